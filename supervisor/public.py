@@ -14,7 +14,7 @@ from supervisor.client.messages import hand_on_messages, send, send_or_start
 from supervisor.client.nodes import CitusNode, node_of
 from supervisor.client.publish import NewEvent, Published, publish, publish_many
 from supervisor.client.results import Results, result_of
-from supervisor.client.signals import remove_signal, signal
+from supervisor.client.signals import remove_signal, signal, signal_many
 from supervisor.client.streams import server_sent_events, stream_of
 from supervisor.control.correction import correct_job
 from supervisor.control.jobs import answer_step, cancel_jobs, delete_jobs, release_order, reschedule_jobs, retry_jobs
@@ -98,6 +98,7 @@ __all__ = [
     "send_or_start",
     "server_sent_events",
     "signal",
+    "signal_many",
     "stream_of",
     "supervisor_service",
 ]

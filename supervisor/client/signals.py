@@ -13,12 +13,13 @@ Elsewhere: the same for SQL (db/schema/functions/057_steps.sql); waiting (durabl
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
+from collections.abc import Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Final, overload
 
 from supervisor import adapters
 from supervisor.db.queries import signals as signals_sql
 from supervisor.db.statements import queue_schema
+from supervisor.errors import InvalidJob
 from supervisor.model.job_options import Seconds, check_seconds
 from supervisor.model.payload import check_key, encode_value
 from supervisor.model.steps import MAX_STEP_BYTES, MAX_STEP_NAME_BYTES
@@ -27,10 +28,11 @@ from supervisor.runtime.encryption import seal
 if TYPE_CHECKING:
     from supervisor.model.connections import AsyncUserConn, UserConn
 
-__all__ = ["remove_signal", "signal"]
+__all__ = ["remove_signal", "signal", "signal_many"]
 
 KEPT_S: Final = 30 * 86_400.0
 MAX_KEPT_S: Final = 366 * 86_400.0
+MAX_BULK_BYTES: Final = 64 * 1024 * 1024
 
 
 @overload
@@ -66,10 +68,45 @@ def signal(
         SchemaMissing: the database is not migrated.
     """
     where = queue_schema(schema)
-    check_key("name", name, MAX_STEP_NAME_BYTES)
-    text = encode_value(value, field="value", max_bytes=MAX_STEP_BYTES)
+    text = _text(name, value)
     kept_s = check_seconds("keep", keep, MAX_KEPT_S)
-    return adapters.of(conn).run(signals_sql.signal(where, name, seal(text), kept_s))
+    return adapters.of(conn).run(signals_sql.signal(where, name, text, kept_s))
+
+
+@overload
+def signal_many(
+    conn: UserConn, signals: Mapping[str, object], *, keep: Seconds = KEPT_S, schema: str | None = None
+) -> set[str]: ...
+@overload
+def signal_many(
+    conn: AsyncUserConn, signals: Mapping[str, object], *, keep: Seconds = KEPT_S, schema: str | None = None
+) -> Coroutine[Any, Any, set[str]]: ...
+def signal_many(
+    conn: UserConn | AsyncUserConn, signals: Mapping[str, object], *, keep: Seconds = KEPT_S, schema: str | None = None
+) -> set[str] | Coroutine[Any, Any, set[str]]:
+    """Send many signals in one statement, all or none. The other arguments and the errors are as for `signal`.
+
+    Args:
+        signals: The value for each name, up to 64 MiB together.
+
+    Returns:
+        The names for which this is the first signal.
+    """
+    where = queue_schema(schema)
+    if not isinstance(signals, Mapping):
+        raise InvalidJob(
+            "signals", f"must map names to values, as dict.fromkeys(names) does, not be a {type(signals).__name__}"
+        )
+    texts = {name: _text(name, value) for name, value in signals.items()}
+    if (size := sum(len(f"{name}{text}".encode()) for name, text in texts.items())) > MAX_BULK_BYTES:
+        raise InvalidJob("signals", f"have {size:,} bytes, and the limit is {MAX_BULK_BYTES:,}: send them in parts")
+    return adapters.of(conn).run(signals_sql.signal_many(where, texts, check_seconds("keep", keep, MAX_KEPT_S)))
+
+
+def _text(name: str, value: object) -> str:
+    """Check a signal, and return its value as it is stored."""
+    check_key("name", name, MAX_STEP_NAME_BYTES)
+    return seal(encode_value(value, field="value", max_bytes=MAX_STEP_BYTES))
 
 
 @overload

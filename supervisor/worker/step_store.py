@@ -1,9 +1,10 @@
 """Stores and reads the steps of this worker's runs, and asks again until the database has answered.
 
-    runs --store--> waiting notes --one statement at a time--> stored, or the run has lost its job
-         --load, wait, start_afresh--> a statement of their own
+    runs --store, load, wait--> requests --one statement at a time--> answered, or the run has lost its job
+         --start_afresh, write_streams--> a statement of their own
 
-While one statement is under way, other runs' notes collect for the next one. So many runs share a commit.
+While one statement is under way, requests collect. The next statement takes all that are of the same sort as the oldest
+one. So many runs share a round trip and a commit. The requests of one job keep their order.
 
 Always true: `store` returns only when its notes are stored, all or none. Every statement may be sent again. A run that
 has lost its job gets LeaseLost and stores nothing. If a run is cancelled while a step of it is being stored, it ends
@@ -18,7 +19,7 @@ import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final, Literal, TypeVar
 
 from supervisor.adapters.operation import Operation
 from supervisor.adapters.psycopg import PsycopgAsyncAdapter
@@ -49,19 +50,28 @@ log = get_logger("worker")
 
 
 @dataclass(slots=True)
-class _Sent:
-    """The notes of one call of `store`."""
+class _Request:
+    """One call of `store`, `load` or `wait`, with its notes or waits."""
 
+    sort: Literal["store", "load", "wait"]
     run: HostedRun
-    notes: Sequence[StepNote]
-    stored: asyncio.Future[None]
+    parts: Sequence[Any]
+    rows: asyncio.Future[Sequence[Any]]
     answered: bool = False
 
-    def answer(self, error: Exception | None = None) -> None:
-        """Let the call return, or raise *error*."""
+    def answer(self, rows: Sequence[Any] | Exception) -> None:
+        """Let the call return, or raise."""
         self.answered = True
-        if not self.stored.done():
-            self.stored.set_result(None) if error is None else self.stored.set_exception(error)
+        if not self.rows.done():
+            self.rows.set_exception(rows) if isinstance(rows, Exception) else self.rows.set_result(rows)
+
+    def refusal(self, error: Exception) -> InvalidStep:
+        """What the run gets if the database refuses this for good."""
+        if self.sort != "store":
+            return _refusal(self.run, self.parts[0].name if self.parts else "any", "the database refuses it", error)
+        note = self.parts[0]
+        ran = "it has run, but " if note.step.state == "done" and note.ran_s is not None else ""
+        return _refusal(self.run, label_of(note.step), f"{ran}the database refuses to store it", error)
 
 
 class StepStore:
@@ -94,7 +104,7 @@ class StepStore:
         self._session = session
         self._ended = ended
         self._lease_until = lease_until
-        self._waiting: list[_Sent] = []
+        self._waiting: list[_Request] = []
         self._sending: asyncio.Task[None] | None = None
         self._repeats = LogThrottle()
         of_gathers = WorkerChildren(link, schema, session)
@@ -112,21 +122,33 @@ class StepStore:
             DatabaseUnavailable: The run was asked to stop before the database had answered.
             InvalidStep: The database refuses them for good.
         """
-        sent = _Sent(run, notes, self.loop.create_future())
-        self._waiting.append(sent)
+        await self._shared(_Request("store", run, notes, self.loop.create_future()))
+
+    async def load(self, run: HostedRun) -> list[StoredStep]:
+        """The steps that the job has begun. Raises as `store` does, and CannotDecrypt."""
+        return [*map(steps_sql.read_step, await self._shared(_Request("load", run, (), self.loop.create_future())))]
+
+    async def wait(self, run: HostedRun, waits: Sequence[Wait]) -> list[WaitAnswer]:
+        """Let *run* wait in just these steps, and learn which are over. Raises as `load` does."""
+        return steps_sql.read_answers(await self._shared(_Request("wait", run, waits, self.loop.create_future())))
+
+    async def _shared(self, request: _Request) -> Sequence[Any]:
+        self._waiting.append(request)
         if self._sending is None:
             self._sending = asyncio.Task(self._send())  # past the task factory: it is no branch of this run
         try:
-            await sent.stored
+            return await request.rows
         except asyncio.CancelledError:
-            if not sent.answered:  # this costs less than a shield around each step
-                sent.stored = self.loop.create_future()
-                await asyncio.wait([sent.stored])
-                sent.stored.exception()  # the run ends in any case
+            if request.sort != "store":
+                request.answered = True
+            elif not request.answered:  # this costs less than a shield around each step
+                request.rows = self.loop.create_future()
+                await asyncio.wait([request.rows])
+                request.rows.exception()  # the run ends in any case
             raise
 
     async def _send(self) -> None:
-        batch: list[_Sent] = []
+        batch: list[_Request] = []
         try:
             while self._waiting:
                 # Runs that are ready now join this statement: a commit costs more than one turn of the loop.
@@ -141,57 +163,69 @@ class StepStore:
                     stopped = DatabaseUnavailable("the worker stopped while it stored a step", unsure=True)
                     one.answer(stopped)
 
-    def _next_batch(self) -> list[_Sent]:
-        """The next notes, with each job once: one statement cannot write a row twice."""
-        batch: dict[int, _Sent] = {}
-        chars = 0
+    def _next_batch(self) -> list[_Request]:
+        """The requests of the next statement. Each is the first of its job: one statement cannot write a row twice."""
+        batch: list[_Request] = []
+        left: list[_Request] = []
+        first: dict[int, _Request] = {}
+        sort, chars = self._waiting[0].sort, 0
         for one in self._waiting[:_MOST]:
-            if chars > _MOST_CHARS or batch.setdefault(one.run.job.id, one) is not one:
-                break
-            chars += sum(len(note.step.value or "") for note in one.notes)
-        del self._waiting[: len(batch)]
-        return list(batch.values())
+            if first.setdefault(one.run.job.id, one) is one and one.sort == sort and chars <= _MOST_CHARS:
+                batch.append(one)
+                if sort == "store":
+                    chars += sum(len(note.step.value or "") for note in one.parts)
+            else:
+                left.append(one)
+        self._waiting[:_MOST] = left
+        return batch
 
-    async def _send_batch(self, batch: list[_Sent]) -> None:
-        since = time.monotonic()
+    async def _send_batch(self, batch: list[_Request]) -> None:
+        since, most = time.monotonic(), len(batch)
         while batch := [one for one in batch if not one.answered]:
-            session, notes = self._session(), [note for one in batch for note in one.notes]
+            session, sent = self._session(), batch[:most]
             try:
-                kept = await self._link.call(partial(self._store, session, notes))
+                answers = await self._link.call(partial(self._statement, session, sent))
             except (DatabaseUnavailable, DatabaseError) as error:
                 if _is_for_good(error, since):
                     await self._refused(batch, error)
                     return
                 self._delayed(error)
-                for one in batch:
+                most = max(1, len(sent) // 2)  # all together may be too much for the time limit
+                for one in (*batch, *self._waiting):
                     if one.run.stop_reason is not None:
                         one.answer(_unavailable(error))
                 await asyncio.sleep(_AGAIN_S)
                 continue
-            index = 0
-            for one in batch:
-                if index in kept:
-                    one.answer()
-                    self._count(one)
+            for one in sent:
+                if (rows := answers.get(one.run.job.id)) is not None:
+                    one.answer(rows)
+                    if one.sort == "store":
+                        self._count(one)
                 elif self._is_lost(one.run, session):
                     one.answer(LeaseLost(one.run.job.id))
-                index += len(one.notes)
-            if len(kept) < index:
+            if len(answers) < len(sent):
                 await asyncio.sleep(_MOVED_S)
 
-    async def _refused(self, batch: list[_Sent], error: Exception) -> None:
-        """End the runs whose notes the database refuses for good."""
+    async def _statement(self, session: int, batch: list[_Request], conn: Any) -> Mapping[int, Sequence[Any]]:
+        """Send *batch*. Return the rows for each job; one that *session* does not hold is missing."""
+        if batch[0].sort == "load":
+            return await steps_sql.journals(conn, self._schema, [one.run.job.id for one in batch])
+        if batch[0].sort == "wait":
+            return await steps_sql.await_all(conn, self._schema, session, {one.run.key: one.parts for one in batch})
+        notes = [note for one in batch for note in one.parts]
+        return {notes[index].id: () for index in await steps_sql.store_steps(conn, self._schema, session, notes)}
+
+    async def _refused(self, batch: list[_Request], error: Exception) -> None:
+        """End the runs whose requests the database refuses for good."""
         if len(batch) > 1 and not of_the_moment(getattr(error, "sqlstate", None)):  # one of them is the cause
             for one in batch:
                 await self._send_batch([one])
             return
         for one in batch:
-            step = one.notes[0].step
-            ran = "it has run, but " if step.state == "done" and one.notes[0].ran_s is not None else ""
-            one.answer(_refusal(one.run, label_of(step), f"{ran}the database refuses to store it", error))
+            one.answer(one.refusal(error))
 
-    def _count(self, sent: _Sent) -> None:
-        for _, _, step, error, ran_s, _ in sent.notes:
+    def _count(self, sent: _Request) -> None:
+        for _, _, step, error, ran_s, _ in sent.parts:
             if ran_s is not None and step.kind != "branch" and step.name != TIMER:
                 if step.state == "done":
                     self._ended(sent.run, step.kind, "done")
@@ -205,18 +239,6 @@ class StepStore:
         """
         now = self._session()
         return run.lost or (session == now and (now != 0 or run.stop_reason is not None))
-
-    async def _store(self, session: int, notes: list[StepNote], conn: Any) -> set[int]:
-        return await steps_sql.store_steps(conn, self._schema, session, notes)
-
-    async def load(self, run: HostedRun) -> list[StoredStep]:
-        """The steps that the job has begun. Raises as `store` does, and CannotDecrypt."""
-        return await self._ask(run, "any", lambda _: steps_sql.journal_of(self._schema, run.job.id))
-
-    async def wait(self, run: HostedRun, waits: Sequence[Wait]) -> list[WaitAnswer]:
-        """Let *run* wait in just these steps, and learn which are over. Raises as `load` does."""
-        name = waits[0].name if waits else "any"
-        return await self._ask(run, name, lambda session: steps_sql.await_steps(self._schema, session, *run.key, waits))
 
     async def start_afresh(self, run: HostedRun, payload: str, headers: Mapping[str, object]) -> None:
         """Forget the steps of the job, and give it *payload* and further *headers*. Raises as `store` does."""

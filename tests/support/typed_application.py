@@ -70,6 +70,7 @@ from supervisor import (
     send_or_start,
     server_sent_events,
     signal,
+    signal_many,
     stream_of,
     supervisor_service,
 )
@@ -291,5 +292,6 @@ async def talk(sync: Connection[Any], aio: AsyncConnection[Any], ended: Ended) -
     assert_type(send_or_start(sync, send.at(unique_key="k").new_job(7), "line", "hello"), Enqueued)
     started = await send_or_start(aio, NewJob("chat", unique_key="k"), "line")
     assert_type(await hand_on_messages(aio, ended.id, started), int)
+    assert_type(signal_many(sync, {"approval:7": True}), set[str])
     assert_type(remove_signal(sync, "approval:7"), bool)
     assert_type(why_not_strict(charge_all), list[str])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from supervisor.db.sending import ask
+from supervisor.db.sending import array, ask
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
@@ -14,6 +14,12 @@ def signal(schema: str, name: str, value: str, keep_s: float) -> Operation[bool]
     """Send the signal *name* with *value* (JSON text). Return whether it is the first one of this name."""
     [row] = yield from ask(schema, "signal", name=name, value=value, keep_s=keep_s)
     return bool(row[0])
+
+
+def signal_many(schema: str, values: dict[str, str], keep_s: float) -> Operation[set[str]]:
+    """Send a signal for each name in *values*. Return the names that had none yet."""
+    found = yield from ask(schema, "signal_many", names=array(values), vals=array(values.values()), keep_s=keep_s)
+    return {row[0] for row in found}
 
 
 def remove(schema: str, name: str) -> Operation[bool]:

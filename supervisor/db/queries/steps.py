@@ -5,7 +5,7 @@ Elsewhere: the SQL functions (schema/functions/057_steps.sql); what a run does w
 
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Final, NamedTuple, TypedDict, TypeVar
 
@@ -217,29 +217,58 @@ def _stored(found: Sequence[FetchedRow]) -> set[int]:
 
 def journal_of(schema: str, job_id: int) -> Operation[list[StoredStep]]:
     """The steps that a job has begun, in their order. Then those of the kind PAST."""
-    return [read_step(row) for row in (yield from ask(schema, "journal_of", id=job_id))]
+    return [read_step(row[1:]) for row in (yield from ask(schema, "journal_of", ids=numbers([job_id])))]
+
+
+async def journals(conn: ServiceConnection, schema: str, ids: Collection[int]) -> dict[int, list[FetchedRow]]:
+    """Do that for several jobs. The rows of each are for `read_step`."""
+    found = _by_job(await conn.fetch(prepared("journal_of", schema), {"ids": numbers(sorted(ids))}))
+    return {job_id: found.get(job_id, []) for job_id in ids}
 
 
 def await_steps(
     schema: str, session: int, job_id: int, token: int, waits: Sequence[Wait]
 ) -> Operation[list[WaitAnswer] | None]:
     """Let a run wait in just these steps, and learn which are over. None if it has lost its job."""
-    found = yield from ask(
-        schema,
-        "await_steps",
-        session=session,
-        id=job_id,
-        claims=token,
-        names=quoted(wait.name for wait in waits),
-        numbers=numbers(wait.number for wait in waits),
-        places=numbers(wait.place for wait in waits),
-        kinds=quoted(wait.kind for wait in waits),
-        signals=array(wait.signal for wait in waits),
-        untils=array(None if wait.until is None else wait.until.isoformat() for wait in waits),
-        fors_s=numbers(wait.for_s for wait in waits),
+    found = yield from ask(schema, "await_steps", **_awaited(session, {(job_id, token): waits}))
+    return read_answers([row[1:] for row in found]) if found else None
+
+
+async def await_all(
+    conn: ServiceConnection, schema: str, session: int, runs: Mapping[tuple[int, int], Sequence[Wait]]
+) -> dict[int, list[FetchedRow]]:
+    """Do that for several *runs*, by id and token. The rows of each job that is still held are for `read_answers`."""
+    return _by_job(await conn.fetch(prepared("await_steps", schema), _awaited(session, runs)))
+
+
+def read_answers(rows: Sequence[Sequence[Any]]) -> list[WaitAnswer]:
+    """The answers in one job's *rows* of `await_steps`, decrypted. Raises CannotDecrypt."""
+    return [readable(WaitAnswer(*row)) for row in rows[1:]]
+
+
+def _awaited(session: int, runs: Mapping[tuple[int, int], Sequence[Wait]]) -> dict[str, object]:
+    waits = [wait for of_run in runs.values() for wait in of_run]
+    return {
+        "session": session,
+        "ids": numbers(job_id for job_id, _ in runs),
+        "claims": numbers(token for _, token in runs),
+        "jobs": numbers(job_id for (job_id, _), of_run in runs.items() for _ in of_run),
+        "names": quoted(wait.name for wait in waits),
+        "numbers": numbers(wait.number for wait in waits),
+        "places": numbers(wait.place for wait in waits),
+        "kinds": quoted(wait.kind for wait in waits),
+        "signals": array(wait.signal for wait in waits),
+        "untils": array(None if wait.until is None else wait.until.isoformat() for wait in waits),
+        "fors_s": numbers(wait.for_s for wait in waits),
         **_identified(waits),
-    )
-    return [readable(WaitAnswer(*row)) for row in found[1:]] if found else None
+    }
+
+
+def _by_job(rows: Sequence[FetchedRow]) -> dict[int, list[FetchedRow]]:
+    found: dict[int, list[FetchedRow]] = {}
+    for row in rows:
+        found.setdefault(row[0], []).append(row[1:])
+    return found
 
 
 def start_afresh(

@@ -9,16 +9,19 @@ select * from {schema}.store_steps(
     %(identities)s::text[], %(items)s::text[])
 
 
--- journal_of: the steps that a job has begun, in their order. See functions/057_steps.sql.
-select name, number, place, kind, state, value, failures, origin, seen, again, took_s, left_s, ends, ago_s, last_error, identity
-  from {schema}.read_journal(%(id)s)
-
-
--- await_steps: say in which steps a running job waits, and learn which waits are over. See functions/057_steps.sql.
+-- journal_of: the steps that jobs have begun, for each job in their order. See functions/057_steps.sql.
 --
--- Returns  no row if the run has lost its job. Otherwise an empty row, and then one for each wait, in their order.
-select ends, value, ago_s, left_s from {schema}.await_steps(
-    %(session)s, %(id)s, %(claims)s, %(names)s::text[], %(numbers)s::integer[], %(places)s::integer[], %(kinds)s::text[],
+-- Params   ids: ascending, since rows of jobs may be locked.
+select j.id, name, number, place, kind, state, value, failures, origin, seen, again, took_s, left_s, ends, ago_s, last_error, identity
+  from unnest(%(ids)s::bigint[]) as j (id) cross join lateral {schema}.read_journal(j.id)
+
+
+-- await_steps: say in which steps running jobs wait, and learn which waits are over. See functions/057_steps.sql.
+--
+-- Returns  no row for a run that has lost its job. Otherwise an empty row, and then one for each wait, in their order.
+select id, ends, value, ago_s, left_s from {schema}.await_steps(
+    %(session)s, %(ids)s::bigint[], %(claims)s::bigint[], %(jobs)s::bigint[],
+    %(names)s::text[], %(numbers)s::integer[], %(places)s::integer[], %(kinds)s::text[],
     %(origins)s::text[], %(signals)s::text[], %(untils)s::timestamptz[], %(fors_s)s::float8[],
     %(identities)s::text[], %(items)s::text[])
  order by nth

@@ -362,6 +362,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "wait_step": _WORKER,
     "any_left": _WORKER,
     "waits_until": _WORKER,
+    "waits_over": _WORKER,
     "signalled": _WORKER,
     "pass_steps": _WORKER,
     "owed_to": (),

@@ -148,11 +148,12 @@ CASES = [
 
     # Steps.
     case("store_steps", kinds="{step}", **_STEP),
-    case("await_steps", "select journal_of($running)", claims=1, kinds="{signal}", signals="{sent}"),
-    case("try_send", "await_steps", _ACK, *_GATES, claims=1, kinds="{message}", names="{topic}"),
+    case("await_steps", "select journal_of($running)", jobs="{$running}", kinds="{signal}", signals="{sent}"),
+    case("try_send", "await_steps", _ACK, *_GATES, jobs="{$running}", kinds="{message}", names="{topic}"),
     case("try_send", "store_steps", kinds="{message}", names="{topic}", **_STEP),
     case("select await_steps($session, $running, 1, '{w}', '{1}', '{5}', '{sleep}', '{}', '{}', '{}', '{9}')",
          "settle", events="{waiting}", **_SETTLE),
+    case("signal_many", *_GATES, names="{go}"),
     case("signal", "pass_gates", "remove_signal", name="go", since=0),
     case("try_send", *_GATES, id="$receiving"),
     case("try_send_or_start", job='{"kind": "k", "unique_key": "u"}'),

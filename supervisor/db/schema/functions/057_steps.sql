@@ -181,37 +181,39 @@ begin
 end
 $fn$;
 
--- await_steps: say in which steps a running job waits now, and learn which of these waits are over.
+-- await_steps: say in which steps running jobs wait now, and learn which of these waits are over.
 --
--- Params   p_session, p_id, p_claims: the run. Arrays of one length: names, numbers, places, kinds (sleep, signal, jobs,
---          message), origins, signals, identities, items. untils or fors_s: when the wait ends at the latest; both null:
---          never. These two count only when a wait begins, or begins anew after it has failed.
--- Others   Steps that are not named no longer wake the job.
--- Returns  for each wait its position in the arrays, and ends, value, ago_s and left_s as in read_journal. One row with the
---          position 0 says that the run holds its job. The call may be repeated.
+-- Params   p_session; p_ids, p_claims: the runs, each of another job. Arrays of one length, with an entry for each wait:
+--          jobs, names, numbers, places, kinds (sleep, signal, jobs, message), origins, signals, identities, items.
+--          untils or fors_s: when the wait ends at the latest; both null: never. These two count only when a wait begins,
+--          or begins anew after it has failed.
+-- Others   Steps that are not named no longer wake their job.
+-- Returns  for each wait its job, its position in the arrays, and ends, value, ago_s and left_s as in read_journal. A row
+--          with the position 0 says that a run holds its job; the others have no rows. The call may be repeated.
+-- Locks    the rows of the jobs, in the order of ids.
 create or replace function {schema}.await_steps(
-    p_session bigint, p_id bigint, p_claims bigint, p_names text[], p_numbers integer[], p_places integer[], p_kinds text[],
-    p_origins text[], p_signals text[], p_untils timestamptz[], p_fors_s float8[], p_identities text[], p_items text[]
-) returns table (nth integer, ends text, value text, ago_s float8, left_s float8)
+    p_session bigint, p_ids bigint[], p_claims bigint[], p_jobs bigint[], p_names text[], p_numbers integer[], p_places integer[],
+    p_kinds text[], p_origins text[], p_signals text[], p_untils timestamptz[], p_fors_s float8[], p_identities text[], p_items text[]
+) returns table (id bigint, nth integer, ends text, value text, ago_s float8, left_s float8)
 language plpgsql {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
-    v_now timestamptz := clock_timestamp();
+    v_now  constant timestamptz := clock_timestamp();
+    v_held constant bigint[] := array(select p_ids[i] from unnest({schema}.held_runs(p_session, p_ids, p_claims, '{}')) as i);
 begin
-    if {schema}.held_runs(p_session, array[p_id], array[p_claims], array[false]) is null then
-        return;
-    end if;
-    return query select 0, null::text, null::text, null::float8, null::float8;
+    return query select unnest(v_held), 0, null::text, null::text, null::float8, null::float8;
     update {schema}.step s set state = 'woken'
-     where s.job_id = p_id and s.state || '' = 'waiting'
-       and (s.name, s.number) not in (select w.name collate "C", w.number from unnest(p_names, p_numbers) as w (name, number));
+     where s.job_id = any (v_held) and s.state || '' = 'waiting'
+       and (s.job_id, s.name, s.number) not in (
+           select w.job, w.name collate "C", w.number from unnest(p_jobs, p_names, p_numbers) as w (job, name, number));
     insert into {schema}.step as s (job_id, name, number, place, kind, state, began_at, until, signal, origin, identity, item)
-    select p_id, w.name, w.number, w.place, w.kind, 'waiting', v_now,
+    select w.job, w.name, w.number, w.place, w.kind, 'waiting', v_now,
            case when w.until is not null or w.for_s is not null
                 then least(coalesce(w.until, v_now + make_interval(secs => w.for_s)), {schema}.parked_at()) end,
            w.signal, w.origin, w.identity::json, w.item
-      from unnest(p_names, p_numbers, p_places, p_kinds, p_origins, p_signals, p_untils, p_fors_s, p_identities, p_items)
-           as w (name, number, place, kind, origin, signal, until, for_s, identity, item)
+      from unnest(p_jobs, p_names, p_numbers, p_places, p_kinds, p_origins, p_signals, p_untils, p_fors_s, p_identities, p_items)
+           as w (job, name, number, place, kind, origin, signal, until, for_s, identity, item)
+     where w.job = any (v_held)
         on conflict (job_id, name, number) do update
        set state = 'waiting', seen = null, again = null, signal = excluded.signal, identity = coalesce(excluded.identity, s.identity),
            began_at = case when s.state = 'woken' then s.began_at else excluded.began_at end,
@@ -220,13 +222,18 @@ begin
            value = case when s.state = 'woken' then s.value end
      where s.state <> 'waiting';
     if 'message' = any (p_kinds) then
-        perform {schema}.offer_messages(p_id, p_names, p_numbers);
+        perform {schema}.offer_messages(w.job, array_agg(w.name), array_agg(w.number))
+           from unnest(p_jobs, p_names, p_numbers, p_kinds) as w (job, name, number, kind)
+          where w.kind = 'message' and w.job = any (v_held) group by w.job;
     end if;
     return query
-    select w.nth::integer, e.state, e.value::text, extract(epoch from v_now - e.at)::float8, extract(epoch from s.until - v_now)::float8
-      from unnest(p_names, p_numbers) with ordinality as w (name, number, nth)
-      join {schema}.step s on s.job_id = p_id and s.name = w.name collate "C" and s.number = w.number
-     cross join lateral {schema}.wait_end(s, v_now) e;
+    select w.job, w.nth::integer, e.state, e.value::text, extract(epoch from v_now - e.at)::float8,
+           extract(epoch from s.until - v_now)::float8
+      from unnest(p_jobs, p_names, p_numbers) with ordinality as w (job, name, number, nth)
+     cross join lateral (select x as step, x.until from {schema}.step x
+                          where x.job_id = w.job and x.name = w.name collate "C" and x.number = w.number offset 0) s
+     cross join lateral {schema}.wait_end(s.step, v_now) e
+     where w.job = any (v_held);
 end
 $fn$;
 

@@ -29,14 +29,15 @@ language sql as $fn$
                                        p_failures, p_errors, p_ran_s, p_origins, p_seens, p_agains, p_pauses_s, '{}', '{}')
 $fn$;
 
--- await_steps without keys and items.
+-- await_steps for one run, without keys and items.
 create or replace function {schema}.await_steps(
     p_session bigint, p_id bigint, p_claims bigint, p_names text[], p_numbers integer[], p_places integer[], p_kinds text[],
     p_origins text[], p_signals text[], p_untils timestamptz[], p_fors_s float8[]
 ) returns table (nth integer, ends text, value text, ago_s float8, left_s float8)
 language sql as $fn$
-    select * from {schema}.await_steps(p_session, p_id, p_claims, p_names, p_numbers, p_places, p_kinds, p_origins, p_signals,
-                                       p_untils, p_fors_s, '{}', '{}')
+    select a.nth, a.ends, a.value, a.ago_s, a.left_s
+      from {schema}.await_steps(p_session, array[p_id], array[p_claims], array_fill(p_id, array[cardinality(p_names)]), p_names,
+                                p_numbers, p_places, p_kinds, p_origins, p_signals, p_untils, p_fors_s, '{}', '{}') a
 $fn$;
 
 -- beyond_0_3: why release 0.3.0 would mix up a job's steps or give them other keys; null if it would not. For journal_of,

@@ -22,7 +22,7 @@ begin
       from {schema}.step s where s.job_id = p_id and s.state || '' = 'waiting';
     if v_noted then
         insert into {schema}.gate_note (gate, key) values ({step_gate}, 'j:' || p_id);
-        perform {schema}.tell_gates(clock_timestamp());
+        perform {schema}.tell_gates(now());  -- one notification for all of a transaction
     end if;
     return v_until;
 end
@@ -48,6 +48,17 @@ language sql stable as $fn$
      order by s.job_id
 $fn$;
 
+-- waits_over: the waits of a job whose signal or message is there, or whose gathered jobs have ended. Internal; PostgreSQL
+-- inlines it.
+create or replace function {schema}.waits_over(p_id bigint) returns table (name text, number integer)
+language sql stable as $fn$
+    select s.name, s.number from {schema}.step s
+     where s.job_id = p_id and s.state || '' = 'waiting'
+       and (s.signal is not null and {schema}.signalled(s) or s.jobs is not null and not {schema}.any_left(s.jobs)
+            or s.kind = 'message' and exists (select from {schema}.message m
+                                               where m.job_id = s.job_id and m.topic = s.name and not m.taken offset 0))
+$fn$;
+
 -- pass_steps: resume the jobs whose signal or message has come, or whose gathered jobs have all ended. Internal; called
 -- by pass_notes.
 --
@@ -67,9 +78,15 @@ declare
     c_share constant bigint := greatest(1, p_most / greatest(1, (select count(*) from unnest(p_keys) as k where k like 's:%')));
     v_woken integer;
     v_seen  integer;
+    v_job   record;
     r       record;
 begin
-    foreach v_key in array p_keys loop
+    -- Most jobs that have just begun to wait have nothing yet, and need no lock.
+    foreach v_key in array array(
+        select k.key from (select k, case when left(k, 2) = 'j:' then substr(k, 3)::bigint end from unnest(p_keys) as k offset 0) k (key, id)
+         where k.id is null or exists (select from {schema}.waits_over(k.id) offset 0)
+            or exists (select from {schema}.job j where j.id = k.id and j.gated is not true offset 0))
+    loop
         v_woken := 0;
         v_seen := 0;
         for r in
@@ -86,18 +103,16 @@ begin
             end if;
             v_seen := v_seen + 1;
             continue when not {schema}.hold_row(r.job_id, {step_gate}, 'j:' || r.job_id);
-            with marked as (  -- it has a message and no step yet (057_steps_sending.sql)
+            select j.lease, j.gated, j.fair_key, j.run_at,
+                   (select num_nonnulls(g.gate, g.concurrency_key, g.rate_key) > 0 from {schema}.gated g where g.job_id = r.job_id) as keyed
+              into v_job from {schema}.job j where j.id = r.job_id;
+            if v_job.gated is not true then  -- it may have a message and no step yet (057_steps_sending.sql)
                 update {schema}.job j set gated = true
-                 where j.id = r.job_id and j.gated is not true and exists (select from {schema}.message m where m.job_id = r.job_id)
-                returning j.run_at)
-            insert into {schema}.gated (job_id, gate, due_at) select r.job_id, null, m.run_at from marked m on conflict do nothing;
-            continue when not exists (select from {schema}.job j where j.id = r.job_id and j.lease is null);
-            with over as materialized (
-                select s.name, s.number from {schema}.step s
-                 where s.job_id = r.job_id and s.state || '' = 'waiting'
-                   and (s.signal is not null and {schema}.signalled(s) or s.jobs is not null and not {schema}.any_left(s.jobs)
-                        or s.kind = 'message' and exists (select from {schema}.message m
-                                                           where m.job_id = s.job_id and m.topic = s.name and not m.taken offset 0))),
+                 where j.id = r.job_id and exists (select from {schema}.message m where m.job_id = r.job_id);
+                insert into {schema}.gated (job_id, gate, due_at) select r.job_id, null, v_job.run_at where found on conflict do nothing;
+            end if;
+            continue when v_job.lease is not null;
+            with over as materialized (select o.name collate "C" as name, o.number from {schema}.waits_over(r.job_id) o),
             -- The sender of a signal may have locked a wait, and may keep its transaction open for long.
             free as materialized (
                 select f.name, f.number from over o
@@ -114,11 +129,12 @@ begin
             select max(greatest(v_now, w.not_before)) into v_at from woken w;
             continue when v_at is null;
             v_woken := v_woken + 1;
-            if {schema}.set_due(r.job_id, v_at) is null then
-                update {schema}.job j set run_at = v_at where j.id = r.job_id;
-                perform {schema}.take_turns(array[j.id]) from {schema}.job j where j.id = r.job_id and num_nonnulls(j.fair_key) = 1;
-                v_ids := v_ids || r.job_id;
+            continue when case when v_job.keyed then {schema}.set_due(r.job_id, v_at) is not null end;
+            update {schema}.job j set run_at = v_at where j.id = r.job_id;
+            if v_job.fair_key is not null then
+                perform {schema}.take_turns(array[r.job_id]);
             end if;
+            v_ids := v_ids || r.job_id;
         end loop;
     end loop;
     return v_ids;
@@ -218,7 +234,7 @@ begin
         end if;
     end loop;
     insert into {schema}.gate_note (gate, key) values ({step_gate}, 's:' || p_name);
-    perform {schema}.tell_gates(clock_timestamp());
+    perform {schema}.tell_gates(now());  -- one notification for all of a transaction
     return true;
 end
 $fn$;

@@ -1,0 +1,98 @@
+"""Runs of one worker share their statements, and each gets its own answer."""
+
+import asyncio
+import random
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+import pytest
+
+from supervisor import signal, signal_many
+from supervisor.db.connections.link import Link
+from supervisor.db.queries.steps import StepNote, StoredStep, Wait
+from supervisor.db.statements import channel
+from supervisor.errors import InvalidJob, InvalidStep, LeaseLost
+from supervisor.worker.step_store import StepStore
+from tests.support.jobs import enqueue
+from tests.support.queue import Holder
+
+
+class CountingLink(Link):
+    calls = 0
+
+    async def call(self, work):
+        self.calls += 1
+        return await super().call(work)
+
+
+@asynccontextmanager
+async def held(db, count):
+    holder = Holder(db)
+    for _ in range(count):
+        enqueue(db, "k")
+    runs = [
+        SimpleNamespace(job=SimpleNamespace(id=one.id, kind="k"), key=(one.id, one.token), lost=False, stop_reason=None)
+        for one in holder.claim(count).jobs
+    ]
+    link = CountingLink(db.conninfo, name="test", statement_timeout_s=30, connect_timeout_s=30)
+    try:
+        yield StepStore(link, db.schema, lambda: holder.session), runs, link
+    finally:
+        await link.close()
+
+
+def waits_of(run, count):
+    return [Wait("w", n, 2 + n, "signal", signal=f"{run.job.id}:{n}") for n in range(count)]
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_each_run_gets_its_own_answers_from_three_statements(db, seed):
+    chance = random.Random(seed)
+    async with held(db, 20) as (store, runs, link):
+        chance.shuffle(runs)
+        waits = [waits_of(run, chance.randrange(4)) for run in runs]
+        sent = {wait.signal: chance.randrange(1000) for own in waits for wait in own if chance.random() < 0.5}
+        signal_many(db.connect(), sent)
+
+        async def ask(run, own):
+            note = StepNote(*run.key, StoredStep("s", 1, 1, "step", "done", str(run.job.id), 0))
+            _, answers, steps = await asyncio.gather(store.store(run, [note]), store.wait(run, own), store.load(run))
+            values = [str(sent[wait.signal]) if wait.signal in sent else None for wait in own]
+            assert [answer.value for answer in answers] == values
+            assert [step.value for step in steps] == [str(run.job.id), *values]
+
+        await asyncio.gather(*map(ask, runs, waits))
+        assert link.calls == 3
+
+
+async def test_a_run_that_is_lost_or_refused_harms_no_other(db):
+    async with held(db, 3) as (store, runs, _):
+        lost, refused, fine = (run.job.id for run in runs)
+        db.execute("update supervisor.job set claims = claims + 1 where id = %s", [lost])
+        db.execute(f"alter table supervisor.step add check (job_id <> {refused})")
+        ends = await asyncio.gather(*(store.wait(run, waits_of(run, 1)) for run in runs), return_exceptions=True)
+        assert [*map(type, ends)] == [LeaseLost, InvalidStep, list]
+        assert db.rows("select job_id from supervisor.step") == [(fine,)]
+
+
+async def test_a_run_gives_up_only_its_own_waits(db):
+    async with held(db, 2) as (store, runs, _):
+        for counts in ((2, 2), (1, 2)):
+            await asyncio.gather(*map(store.wait, runs, map(waits_of, runs, counts)))
+        assert db.rows("select job_id, number from supervisor.step where state = 'woken'") == [(runs[0].job.id, 1)]
+
+
+def test_signals_in_bulk_equal_single_ones_and_notify_once(db):
+    conn, ear = db.connect(), db.connect()
+    odd = {"NULL": None, 'a "b", {c} \\': 'd "e" \\', " é ": {"ok": [1.5, True]}}
+    signal(conn, "old", 1)
+    db.execute("insert into supervisor.waiting (parent) values (1)")
+    ear.execute(f'listen "{channel(db.schema)}"')
+    assert signal_many(conn, {**odd, "old": 2}) == set(odd)
+    assert signal_many(conn, {}) == set()
+    for wrong in ({"new": 1, "": 2}, {"new": 1, "bad": object()}, ["new"]):
+        with pytest.raises(InvalidJob):
+            signal_many(conn, wrong)
+    assert dict(db.rows("select name, value from supervisor.signal")) == {**odd, "old": 1}
+    conn.execute("select pg_notify(%s, 'end')", [channel(db.schema)])
+    assert [one.payload == "end" for one in ear.notifies(timeout=30, stop_after=2)] == [False, True]
