@@ -64,7 +64,7 @@ from pydantic_ai.messages import (
 )
 from pydantic_ai.tools import AgentDepsT
 
-from supervisor.durable.inferred.error_texts import FROM_TEXT
+from supervisor.durable.values.stored_classes import FROM_TEXT
 from supervisor.errors import InvalidStep, SignalTimeout
 from supervisor.model.job import Job
 from supervisor.model.steps import ROUND_HEADER, Series, StepName, Waiting, current_step

@@ -31,12 +31,12 @@ from typing import Any, Final
 from supervisor.client.inheriting import parent_headers
 from supervisor.durable.values.stand_ins import NotKept, probing
 from supervisor.errors import LeaseLost
-from supervisor.model import job as context
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import Handler, Job
 from supervisor.model.hooks import hooks
 from supervisor.model.outcome import RECYCLED, Outcome
 from supervisor.model.retry_on import judged
+from supervisor.model.run_services import RunServices
 from supervisor.model.steps import INHERITED_HEADER, is_wait
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import bind
@@ -51,7 +51,7 @@ from supervisor.worker.tracing import NO_SPAN, RunSpan
 _ENQUEUE_HOOKS: Final = hooks().enqueues
 
 
-def job_of(job: ClaimedJob, deadline: float | None, services: context.RunServices) -> Job:
+def job_of(job: ClaimedJob, deadline: float | None, services: RunServices) -> Job:
     """The `Job` object that a handler gets for a claimed job."""
     return Job(
         id=job.id,

@@ -14,6 +14,8 @@ import threading
 import time
 import warnings
 
+import structlog
+
 from tests.durable.programs.drained import Cuts, Drained
 from tests.durable.programs.figures import Figures
 from tests.durable.programs.generate import generate
@@ -58,6 +60,7 @@ def main() -> int:
         return subprocess.run(command, cwd=previous().root).returncode
     print(f"seed      {asked.seed}", flush=True)
     logging.disable()  # programs fail on purpose, and leave tasks behind
+    structlog.configure(logger_factory=structlog.ReturnLoggerFactory())
     warnings.filterwarnings("ignore", "coroutine .* was never awaited")
     threading.excepthook = lambda _: None  # a thread that fails leaves no value, so its program is wrong
     proc.adopt_orphans()
