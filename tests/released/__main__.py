@@ -8,7 +8,7 @@ from fnmatch import fnmatch
 from pathlib import Path
 
 from tests.released import tree
-from tests.released.exceptions import left_out
+from tests.released.exceptions import EDITS, left_out, of_release
 from tests.upgrade.releases import COMMITS
 
 QUICK = ["testing/test_drain*", "testing/test_run*", "testing/test_enqueued*", "durable/test_failures*"]
@@ -21,7 +21,9 @@ def main() -> int:
     words.add_argument("--release", action="append", choices=COMMITS, help="only this one; may be repeated")
     words.add_argument("--files", nargs="+", default=["*"], help="only those that match, such as 'e2e/*'")
     words.add_argument("--quick", dest="files", action="store_const", const=QUICK, help="a part of about a minute")
+    words.add_argument("--one-version", action="store_true", help="only on PostgreSQL 18")
     asked, rest = words.parse_known_args()
+    rest += ["-k", "not pg15 and not pg16"] if asked.one_version else []
     codes = {release: _run(release, asked.files, rest) for release in asked.release or COMMITS}
     for release, code in codes.items():
         print(f"{release}: {'no file matches' if code is None else 'FAILED' if code else 'passed'}")
@@ -38,8 +40,10 @@ def _run(release: str, patterns: list[str], rest: list[str]) -> int | None:
             return None
         exceptions += [test for file in files for test in tree.patching(root, file)]
         # The databases of the tests are new, and stand for ones that were upgraded from the release.
-        before, after = (fixtures := root / "tests/support/database.py").read_text().split(_MIGRATES)
-        fixtures.write_text(f"{before}{_MIGRATES}, as_release={release!r}{after}")
+        upgraded = {"tests/support/database.py": (_MIGRATES, f"{_MIGRATES}, as_release={release!r}")}
+        for name, (old, new) in (upgraded | of_release(release, EDITS)).items():
+            before, after = (root / name).read_text().split(old)
+            (root / name).write_text(before + new + after)
         print(f"release {release}: {len(files)} files", flush=True)
         command = [sys.executable, "-m", "pytest", "-q", *rest, *(f"--deselect={one}" for one in exceptions), *files]
         return subprocess.run(command, cwd=root).returncode

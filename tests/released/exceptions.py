@@ -1,46 +1,67 @@
-"""The tests of earlier releases that are left out: a file, or the beginning of a test's id, with the reason."""
+"""The tests of earlier releases that are left out: a file, or the beginning of a test's id, with the reason.
 
-INTERNAL = {
-    "unit/test_bench_ports.py": "it tests the benchmarks",
-    "unit/test_bench_stats.py": "it tests the benchmarks",
-    "e2e/test_bench.py": "it tests the benchmarks",
-    "unit/test_circles.py": "it judges the source",
-    "unit/test_names.py": "it judges the source",
-    "unit/test_typing.py": "it lists all public names, and the internal modules of their types",
-    "unit/test_metrics.py": "it tests an internal module",
-    "unit/test_rest.py": "it tests an internal module",
-    "durable/test_programs.py": "its generator drives the engine from inside",
+Each key begins with the releases to which it applies: "12" stands for 0.1.0 and 0.2.0.
+"""
+
+CORRECTED = {
+    "2 db/test_turns.py::test_the_key_is_made_of_arguments": "braces that name no argument were dropped from a key",
+    "2 testing/test_pydantic_ai.py::TestAgents": "runs side by side shared their steps, so each now stores one more",
+    "2 process/test_traces.py::test_each_step_that_runs": "a step whose error was caught ran again in each run",
+    "2 e2e/test_mcp.py::test_a_reader_finds": "an unknown tool gave a result, where the protocol has an error",
+    "2 e2e/test_rehearsal.py::test_the_command_says_it": "it said that nothing was changed, although files can be",
 }
-"""These import only public names, and yet test nothing that users were offered."""
+"""These expect a wrong result."""
+
+ADDED = {
+    "123 e2e/test_cli.py::test_version_completion": "there are more commands",
+    "12 process/test_cron.py::test_orders_count_at_once": "a run by hand has the header `tick` too",
+    "1 testing/test_drain.py::test_an_async_handler_on_a_sync_connection": "that now works",
+    "2 adapters/test_light.py::test_nothing_is_imported_that_was_not": "psycopg2 is accepted too",
+    "2 db/test_enqueue_options.py::test_a_handlers_limits_go": "a rate may be above 50 a second",
+    "2 db/test_enqueue_options.py::test_what_is_wrong_is_said_by_name_and_costs_the_transaction_nothing"
+    "[pg18-rate_limit is 51": "a rate may be above 50 a second",
+    "3 durable/test_unseen_changes.py::test_gathered_jobs_in_other_places_stop_the_job[pg18-ba]": "it now goes on",
+}
+"""These expect that something is missing or refused."""
+
+WORDING = {
+    "1 unit/test_story.py::test_a_job_with_a_past": "a sentence of the story",
+    "2 dashboard/test_needs.py::test_an_outage_is_shown": "'is away' is now 'unavailable'",
+    "2 e2e/test_cli_needs.py::test_an_outage_is_seen": "'is away' is now 'unavailable'",
+    "23 process/test_imports.py::test_jobs_get_their_own_answers": "a warning names what is open, but not its variable",
+    "23 process/test_imports.py::test_each_thing_that_a_fork": "a warning names what is open, but not its variable",
+}
+"""These expect the words of a text for people."""
 
 _STATEMENTS = "its fixtures send the internal statements of that release's service"
 
-EXCEPTIONS = {
-    "0.1.0": {
-        "db/test_enqueue_sql.py": _STATEMENTS,
-        "db/test_enqueue_unique.py": _STATEMENTS,
-        "db/test_gate_order.py": _STATEMENTS,
-        "db/test_gate_races.py": _STATEMENTS,
-        "dashboard/test_gates.py": _STATEMENTS,
-        "unit/test_settings.py": "it imports internal names of a public module",
-        "unit/test_story.py::test_a_job_with_a_past": "it expects the wording of a sentence for people",
-        "testing/test_drain.py::test_an_async_handler_on_a_sync_connection": "what was refused now works",
-    },
-    "0.2.0": {
-        "db/test_gate_order.py": _STATEMENTS,
-        "db/test_gate_races.py": _STATEMENTS,
-        "db/test_turns.py::test_a_retry_and_a_delayed_job": _STATEMENTS,
-        "db/test_turns.py::test_jobs_that_pass_a_gate": _STATEMENTS,
-        "db/test_turns.py::test_the_key_is_made_of_arguments": "braces that name no argument were dropped from a key",
-        "adapters/test_light.py::test_nothing_is_imported_that_was_not": "the error now names psycopg2 too",
-        "db/test_enqueue_options.py::test_a_handlers_limits_go": "a rate above 50 a second is no longer refused",
-        "db/test_enqueue_options.py::test_what_is_wrong_is_said_by_name_and_costs_the_transaction_nothing"
-        "[pg18-rate_limit is 51": "a rate above 50 a second is no longer refused",
-        "testing/test_pydantic_ai.py::TestAgents": "runs side by side shared their steps, so each now stores one more",
-    },
-    "0.3.0": {},
+INTERNAL = {
+    "123 unit/test_bench_ports.py": "it tests the benchmarks",
+    "123 unit/test_bench_stats.py": "it tests the benchmarks",
+    "123 e2e/test_bench.py": "it tests the benchmarks",
+    "123 unit/test_circles.py": "it judges the source",
+    "123 unit/test_names.py": "it judges the source",
+    "123 unit/test_typing.py": "it lists all public names, and the internal modules of their types",
+    "123 unit/test_metrics.py": "it tests an internal module",
+    "123 unit/test_rest.py": "it tests an internal module",
+    "123 durable/test_programs.py": "its generator drives the engine from inside",
+    "1 unit/test_settings.py": "it imports internal names of a public module",
+    "2 process/test_refused.py::test_others_go_on_beside_it[pg18-t.fail": "it has a trigger on an internal table",
 }
+"""These import only public names, and yet test something that users were not offered."""
+
+EDITS = {
+    "2 support/durable_handlers.py": ("find=find_payment", "find=find_payment, find_after=0"),
+}
+"""What is replaced in a file, so that its tests can run. `find` was asked while a lost call could still be under way.
+It is now asked after 30 s, which is longer than the tests wait."""
+
+
+def of_release(release, table):
+    """The rows of *table* that apply to *release*, by their paths."""
+    rows = ((*key.split(" ", 1), value) for key, value in table.items())
+    return {f"tests/{name}": value for releases, name, value in rows if release.split(".")[1] in releases}
 
 
 def left_out(release: str) -> list[str]:
-    return [f"tests/{name}" for name in INTERNAL | EXCEPTIONS[release]]
+    return list(of_release(release, CORRECTED | ADDED | WORDING | INTERNAL))

@@ -20,6 +20,15 @@ MOVED = {
     "supervisor:exit_codes": "supervisor.runtime:exit_codes",
 }
 """Internal names that the fixtures import, and that cannot be found by their names alone."""
+OF_TODAY = (
+    "pyproject.toml",
+    "constraints.txt",
+    "CHANGELOG.md",
+    "CONTRIBUTING.md",
+    "SECURITY.md",
+    "tests/support/gates.py",
+)
+"""What the wheel is built from, and fixtures that send the internal statements of a service."""
 
 
 def unpack(commit: str, root: Path) -> list[str]:
@@ -29,6 +38,8 @@ def unpack(commit: str, root: Path) -> list[str]:
     for name in (*PACKAGES, ".venv"):
         shutil.rmtree(root / name, ignore_errors=True)
         (root / name).symlink_to(ROOT / name)
+    for name in OF_TODAY:
+        shutil.copy(ROOT / name, root / name)
     tests = sorted(file for folder in FOLDERS for file in (root / "tests" / folder).glob("test_*.py"))
     public = [str(file.relative_to(root)) for file in tests if all(map(_is_public, _imports(file)))]
     for file in (root / "tests").rglob("*.py"):
