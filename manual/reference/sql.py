@@ -94,6 +94,7 @@ RELATIONS: Final = {
         ("last_job", "bigint", "The job of that tick."),
         ("created_at, updated_at", _TIME, "When the row was made, and when it was last changed."),
         ("added_at", _TIME, "When an application added the entry. Null if a handler declares it."),
+        ("jitter, set_jitter", "double precision", "The jitter in seconds: as defined, and as an operator has set it."),
     ),
 }
 """For the sort, the name and the summary of a relation: the names, the type and the meaning of its columns."""

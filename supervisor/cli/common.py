@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Any
 from supervisor.cli import env_files
 from supervisor.db.configured_database import database
 from supervisor.runtime import log, stop_budget
+from supervisor.runtime.callbacks import Callbacks
 
 if TYPE_CHECKING:
     from supervisor.model.connections import SyncConn
@@ -147,9 +148,14 @@ def run_parent(settings: Settings, url: str, watched: Watch = nullcontext, *, sy
     return uvloop.run(run())
 
 
+before_leaving: Callbacks[[]] = Callbacks()
+"""Called by `leave`, which runs no exit function of Python."""
+
+
 def leave(code: int) -> None:
     """End the process at once. Exit hooks of libraries must not delay it."""
     log.flush(stop_budget.LAST_LINES_S)
     sys.stdout.flush()
     sys.stderr.flush()
+    before_leaving()
     os._exit(code)

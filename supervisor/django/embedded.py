@@ -14,7 +14,7 @@ from urllib.parse import parse_qsl, urlsplit
 from supervisor.db.embedded.project_databases import root_of
 from supervisor.db.embedded.server import EmbeddedPostgres
 
-_SERVER: Final = EmbeddedPostgres(quiet=True)
+SERVER: Final = EmbeddedPostgres(quiet=True)
 
 
 def embedded_database(project: str | Path) -> dict[str, Any]:
@@ -29,7 +29,7 @@ def embedded_database(project: str | Path) -> dict[str, Any]:
         SettingsInvalid: The extra `embedded` is not installed.
     """
     with redirect_stdout(sys.stderr):  # no log line may get into the output of dumpdata
-        address = urlsplit(_SERVER.start(project=root_of(Path(project).resolve())))
+        address = urlsplit(SERVER.start(project=root_of(Path(project).resolve())))
     given = dict(parse_qsl(address.query))
     return {
         "ENGINE": "django.db.backends.postgresql",

@@ -98,7 +98,7 @@ class Cron:
         check_missed(self.missed)
         check_jitter(self.jitter)
         if (reason := misleading_step(self.expression)) is not None:
-            warnings.warn(f"cron {reason}", RuntimeWarning, stacklevel=3)
+            warnings.warn(f"cron {self.expression!r} {reason}", RuntimeWarning, stacklevel=3)
 
 
 class CronEntry(NamedTuple):

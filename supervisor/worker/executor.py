@@ -60,7 +60,6 @@ from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.threads import NoThread, Threads
 
 _LEASE_RECHECK_S = 0.05
-
 _CUT_FOR_S = 1.5
 _STARVED_FOR_S = 0.5
 _UNKNOWN_END = Outcome(JobEvent.FAILED, "the handler ended, but no memory was left to record how", None, "error")

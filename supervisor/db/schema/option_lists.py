@@ -6,6 +6,7 @@ A placeholder names a group and a form, as in `{more_record}`. `{x.more_names}` 
     more       MORE                                     rest      MORE, unique_key and on_conflict
     optional   those of MORE that are null if not given keys      those that may name arguments
     declared   unique_key, and DECLARED                 kept      those that are columns of ADDED (job_columns.py)
+    apart      those of rest that are not stored in the headers
 
 The forms are the cases of `placeholder`. A length of time is an interval in `enqueue`, and seconds in JSON and checks.
 """
@@ -20,6 +21,7 @@ _GROUPS: Final = {
     "plain": PLAIN,
     "more": MORE,
     "rest": ("unique_key", "on_conflict", *MORE),
+    "apart": ("unique_key", "on_conflict", *(name for name in MORE if name != "progress_timeout")),
     "optional": tuple(name for name in MORE if OPTIONS[name].default == "null"),
     "keys": KEYS,
     "declared": ("unique_key", *DECLARED),

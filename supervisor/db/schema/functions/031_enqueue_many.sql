@@ -31,10 +31,10 @@ $fn$;
 -- Params   p_jobs: the elements. p_each: null, or `each` of enqueue_many; then p_jobs has one element.
 create or replace function {schema}.new_jobs(p_jobs jsonb, p_each jsonb, p_now timestamptz) returns table (
     ord integer, kind text, payload jsonb, queue text, priority integer, run_at timestamptz, created_at timestamptz,
-    max_attempts integer, max_crashes integer, timeout interval, headers jsonb, gated boolean, {rest_columns}
+    max_attempts integer, max_crashes integer, timeout interval, headers jsonb, gated boolean, {apart_columns}
 ) language sql stable as $fn$
     select coalesce(own.ord, x.ord)::integer, x.kind, coalesce(own.payload, x.payload), x.queue, x.priority, x.run_at, x.created_at,
-           x.max_attempts, x.max_crashes, x.timeout, x.headers, x.gated, {x.rest_own}
+           x.max_attempts, x.max_crashes, x.timeout, x.headers, x.gated, {x.apart_own}
       from (select e.ord, n.*, {schema}.names_gate(e.job) as gated, {x.rest_values}
               from jsonb_array_elements(p_jobs) with ordinality as e (job, ord)
              cross join lateral {schema}.new_job(e.job, p_now) n

@@ -24,6 +24,7 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from supervisor.adapters.django import address
 from supervisor.cli import env_files
 from supervisor.cli.app import main, run
+from supervisor.cli.common import before_leaving
 from supervisor.cli.error_report import report, say
 from supervisor.django.aliases import SHARING_REMEDY, queues, sharing
 from supervisor.django.checks import check_address
@@ -35,6 +36,7 @@ from supervisor.django.database import (
     queue_alias,
     worker_database,
 )
+from supervisor.django.embedded import SERVER
 from supervisor.django.settings import exported, names_database
 from supervisor.errors import SettingsInvalid
 from supervisor.runtime import exit_codes
@@ -69,6 +71,7 @@ class Command(BaseCommand):
                     self.stderr.write(str(problem))
         choose_all(words)
         prepare()
+        before_leaving.add(SERVER.stop)  # if settings.py has started it
         main(words, f"{os.path.basename(argv[0])} {argv[1]}")
 
     def add_arguments(self, parser: argparse.ArgumentParser) -> None:
