@@ -64,10 +64,9 @@ from pydantic_ai.messages import (
 )
 from pydantic_ai.tools import AgentDepsT
 
-from supervisor.durable.values.stored_classes import FROM_TEXT
 from supervisor.errors import InvalidStep, SignalTimeout
 from supervisor.model.job import Job
-from supervisor.model.steps import ROUND_HEADER, Series, StepName, Waiting, current_step
+from supervisor.model.steps import FROM_TEXT, ROUND_HEADER, Series, StepName, Waiting, current_step
 from supervisor.model.streams import MAX_CHUNK_BYTES, StreamWriter
 
 __all__ = ["JobDurability", "steps_of"]

@@ -45,6 +45,8 @@ uses of the name, or in an object for each use ("TURN BRANCH") and perhaps for "
 object has the uses that were forgotten with them, by the digests of their arguments."""
 BEGUN_BY_HEADER: Final = "supervisor-begun-by"
 """The header of a job whose steps release 0.2.0 has begun. It keeps the keys and the behaviour of that release."""
+FROM_TEXT: Final = "_supervisor_text"
+"""That release has stored only the text of a step's error. The class that is made for it has the text by this name."""
 MAX_ENDED_BYTES: Final = 32 * 1024 * 1024
 """The most that a job's payload and steps may have together for the steps to reach its follow-up."""
 MAX_GATHERED: Final = 10_000

@@ -14,7 +14,8 @@ from contextlib import suppress
 from typing import Any, Final
 
 from supervisor.durable.values.stand_ins import Refuse, not_kept
-from supervisor.durable.values.stored_classes import FROM_TEXT, MADE_UP, blank, find_class, newest_first
+from supervisor.durable.values.stored_classes import MADE_UP, blank, find_class, newest_first
+from supervisor.model.steps import FROM_TEXT
 from supervisor.runtime.secrets import HIDDEN
 
 _TRACEBACK: Final = "\nTraceback (most recent call last):\n"

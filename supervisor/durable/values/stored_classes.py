@@ -17,8 +17,6 @@ from typing import Any, Final
 
 MADE_UP: Final = "_supervisor_stand_in"
 """In the namespace of each class that only stands in for another of the same name."""
-FROM_TEXT: Final = "_supervisor_text"
-"""In that of a class which was made from the text of an error (inferred/error_texts.py): that text."""
 
 callers_variables: Final[ContextVar[Callable[[str], Iterator[Any]] | None]] = ContextVar("variables", default=None)
 """Where to look first for a class that a function of this module has defined."""

@@ -25,7 +25,6 @@ from typing import Any, Final
 
 from supervisor.durable.values.stand_ins import NotKept, Refuse, not_kept, probing
 from supervisor.durable.values.stored_classes import (
-    FROM_TEXT,
     MADE_UP,
     blank,
     find_class,
@@ -34,6 +33,7 @@ from supervisor.durable.values.stored_classes import (
     state_of,
 )
 from supervisor.durable.values.stored_values import Full, ValueReader, ValueWriter
+from supervisor.model.steps import FROM_TEXT
 
 MAX_BYTES: Final = 64 * 1024
 ONLY_TEXT: Final = 'release 0.2.0 has stored only the text of its error: retry this job with `replay="inferred"`'
