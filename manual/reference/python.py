@@ -110,9 +110,9 @@ def members(of: Object) -> list[Object]:
     """The methods and attributes of a class that programs use, with those from its bases in this package.
 
     Left out are the arguments that its docstring describes, what an error inherits from a public one, and the fields
-    of the settings, which have their own page.
+    of the settings, which have their own page. Only Celery calls the members of its transport and backend.
     """
-    if not isinstance(of, Class) or of.name == "Settings":
+    if not isinstance(of, Class) or of.name == "Settings" or of.path.startswith("supervisor.celery."):
         return []
     listed = _homes().keys()
     elsewhere = {one.path for base in of.mro() if base.path in listed and _is_error(of) for one in (base, *base.mro())}

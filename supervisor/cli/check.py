@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 import typer
 
 from supervisor.cli.doctor import STYLES, FailOn
-from supervisor.cli.options import DatabaseUrl, Json, Schema, SkipDown
+from supervisor.cli.options import CeleryApp, DatabaseUrl, Json, Schema, SkipDown
 
 if TYPE_CHECKING:
     from supervisor.preflight.findings import Findings
@@ -24,6 +24,7 @@ def check(
         str | None,
         typer.Option(metavar="MODULES", help="The modules with the new handlers, as for run.", show_default=False),
     ] = None,
+    celery: CeleryApp = None,
     queue: Annotated[
         list[str] | None, typer.Option(metavar="NAME", help="Only this queue; repeatable.", show_default=False)
     ] = None,
@@ -68,6 +69,8 @@ def check(
     Notes: `skipped` is a stored step that the code no longer has. `former` is a renamed step that a follow-up will see
     under its stored name.
 
+    Of a Celery application, `refused` is a problem, `ignored` is a warning, and `differs` is a note.
+
     Error hooks are not called. Django's ORM can read.
     """
     from supervisor.cli import output
@@ -81,7 +84,12 @@ def check(
     from supervisor.runtime import exit_codes
 
     settings = load(
-        several=True, database_url=database_url, schema=schema, handlers=handlers, replay="strict" if strict else None
+        several=True,
+        database_url=database_url,
+        schema=schema,
+        handlers=handlers,
+        celery=celery,
+        replay="strict" if strict else None,
     )
     room = threading.Semaphore(_AT_ONCE)
 

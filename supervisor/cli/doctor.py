@@ -127,8 +127,8 @@ def _examiner(settings: Settings, role: Purpose, long_s: float) -> Callable[[Set
     from supervisor.doctor import Finding, Level, Report, Thresholds
     from supervisor.runtime.platform.loops import runner
 
-    known, reason = kinds(settings.handlers) if role is Purpose.WORKER else (None, "")
-    what = f"the handlers ({', '.join(settings.handlers)}) cannot be imported here: {reason}"
+    known, reason = kinds(settings.modules) if role is Purpose.WORKER else (None, "")
+    what = f"the handlers ({', '.join(settings.modules)}) cannot be imported here: {reason}"
     remedy = "correct SUPERVISOR_HANDLERS, or run the doctor on a machine where the service runs"
 
     def examine(one: Settings) -> Report:

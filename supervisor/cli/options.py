@@ -15,6 +15,10 @@ DatabaseUrl = Annotated[
 Schema = Annotated[
     str | None, typer.Option(metavar="NAME", help="Schema of the job queue (default: supervisor).", show_default=False)
 ]
+CeleryApp = Annotated[
+    str | None,
+    typer.Option(metavar="APP", help="A Celery application, as for celery -A: proj.celery:app.", show_default=False),
+]
 Json = Annotated[bool, typer.Option("--json", help="Print the result as one JSON document.")]
 SkipDown = Annotated[
     bool,

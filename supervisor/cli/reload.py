@@ -56,7 +56,7 @@ def run_reloading(settings: Settings, database_url: str) -> int:
         wanted.send_bytes(_STOP)
 
     before = [(number, signal.signal(number, stop)) for number in _SIGNALS]
-    threading.Thread(target=_watch, args=(places(settings.handlers), wanted), name="files", daemon=True).start()
+    threading.Thread(target=_watch, args=(places(settings.modules), wanted), name="files", daemon=True).start()
     try:
         return service.run()
     finally:
@@ -104,7 +104,7 @@ class _Service:
         if text == _STOP:
             return _Event.STOP
         log.info("reload.changed", files=text.decode())
-        problem = import_problem(self._spec.settings.handlers)
+        problem = import_problem(self._spec.settings.modules)
         if not problem:
             return _Event.CHANGE
         log.error("reload.refused", reason="the handlers cannot be imported", traceback=problem, did="changed nothing")
@@ -126,6 +126,7 @@ def places(modules: tuple[str, ...]) -> list[Path]:
     """The directories and files to watch: the current directory, and where the handlers are."""
     found = {Path.cwd()}
     for module in modules:
+        module = module.removeprefix("celery:").partition(":")[0]
         spec = PathFinder.find_spec(module.partition(".")[0], [os.getcwd(), *sys.path])  # imports nothing
         if spec is not None and not any(place in Path(spec.origin or "").parents for place in found):
             found.update(map(Path, spec.submodule_search_locations or ([spec.origin] if spec.origin else [])))

@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from supervisor.cli.options import DatabaseUrl, RunDir, Schema
+from supervisor.cli.options import CeleryApp, DatabaseUrl, RunDir, Schema
 from supervisor.runtime.platform.windows import refuse_on_windows
 
 _LEVELS = "debug, info, warning or error"
@@ -18,6 +18,7 @@ def run(
     handlers: Annotated[
         str | None, typer.Option(metavar="MODULES", help="Modules with handlers (default: handlers).")
     ] = None,
+    celery: CeleryApp = None,
     queues: Annotated[
         str | None,
         typer.Option(
@@ -81,6 +82,7 @@ def run(
             database_url=database_url,
             schema=schema,
             handlers=handlers,
+            celery=celery,
             queues=queues,
             processes=processes,
             concurrency=concurrency,

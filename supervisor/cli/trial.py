@@ -59,7 +59,7 @@ def rehearse(settings: Settings, jobs: Selection | list[int], count: int, *, as_
             every = _ids(PsycopgAdapter(conn), schema, jobs)
             sample = failures.dead_kinds(conn, schema, rehearsal.sample(every, count))
         found = rehearsal.rehearse(
-            url, schema, settings.handlers, sample, statement_timeout_s=settings.statement_timeout_s
+            url, schema, settings.modules, sample, statement_timeout_s=settings.statement_timeout_s
         )
     alike = rehearsal.grouped(found)
     traces = rehearsal.traces(found)

@@ -150,7 +150,7 @@ def _handler(kind: str, settings: Settings) -> Handler[...]:
         sys.path.insert(0, os.getcwd())
     leave_root_logger()
     try:
-        import_handlers(settings.handlers)
+        import_handlers(settings.modules)
     except HandlersFailed as error:
         if isinstance(error.__cause__, KeyboardInterrupt):
             raise KeyboardInterrupt from None
@@ -161,7 +161,7 @@ def _handler(kind: str, settings: Settings) -> Handler[...]:
         return found
     near = difflib.get_close_matches(kind, registry(), n=1)
     hint = f"did you mean {near[0]}?" if near else "name its module with --handlers"
-    raise CommandFailed(f"no handler for {kind} is in {', '.join(settings.handlers)}: {hint}", exit_codes.USAGE)
+    raise CommandFailed(f"no handler for {kind} is in {', '.join(settings.modules)}: {hint}", exit_codes.USAGE)
 
 
 def _run(

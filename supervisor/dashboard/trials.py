@@ -107,7 +107,7 @@ class Trials:
             rehearsal.rehearse,
             self._url,
             schema,
-            self._settings.handlers,
+            self._settings.modules,
             jobs,
             statement_timeout_s=self._settings.statement_timeout_s,
         )

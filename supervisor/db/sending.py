@@ -35,6 +35,12 @@ def ask(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:
     return _sent(schema, Statement(text, tuple([arguments[one] for one in names])))
 
 
+def ask_often(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:
+    """Do what `ask` does, with a statement that is worth preparing."""
+    text, names = positional(name, schema)
+    return _sent(schema, Statement(text, tuple([arguments[one] for one in names]), often=True))
+
+
 def send(schema: str, text: str, /, *args: Any, often: bool = False) -> Operation[Rows]:
     """Send *text*, with its placeholders replaced for *schema*, and return its rows."""
     return _sent(schema, Statement(render(text, schema), args, often))

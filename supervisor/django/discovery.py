@@ -86,6 +86,14 @@ def declare_tasks() -> None:
         finders.add(_declare_late)
 
 
+def declare_celery_tasks() -> None:
+    """Make handlers of Celery's tasks, if the project has imported an application that sends them here."""
+    if (app := getattr(sys.modules.get("celery"), "current_app", None)) is not None:
+        way = str(app.conf.broker_transport or app.conf.broker_url).removeprefix("pg_")
+        if way.startswith(("supervisor.celery", "supervisor://")):
+            import_handlers(["celery:"])
+
+
 @lru_cache(maxsize=1000)  # each job of a kind that is no task would search again
 def _declare_late(kind: str) -> None:
     """Make a handler of the task with the path *kind*, if there is one."""

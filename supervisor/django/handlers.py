@@ -7,7 +7,7 @@ and makes a handler of each task. Tests that run jobs by `supervisor.testing.dra
 import django
 from django.apps import apps
 
-from supervisor.django.discovery import declare_tasks, import_tasks, import_urls
+from supervisor.django.discovery import declare_celery_tasks, declare_tasks, import_tasks, import_urls
 from supervisor.worker.starting import green_threads
 
 if not apps.ready:
@@ -16,3 +16,4 @@ import_tasks()
 with green_threads.declined():
     import_urls()
 declare_tasks()
+declare_celery_tasks()

@@ -172,7 +172,7 @@ class OnConnection(InTest):
         self.schema = schema
         self.savepoints = Savepoints()
         self._adapter = adapter
-        self._conn = conn
+        self.conn = conn
         self._session = session
         self._in_use = threading.Lock()
 

@@ -44,6 +44,11 @@ class Services(WorkerRunServices):
     in_test = True
     stands_in = True
 
+    @property
+    def conn(self) -> object:
+        """The connection on which the job was claimed; None if it runs without a database."""
+        return getattr(self._offers.steps, "conn", None)
+
     def cancelled(self) -> bool:
         """Whether the run is to stop. No timer watches a plain handler, so its timeout is checked here."""
         if time.monotonic() >= self._run.deadline:

@@ -7,13 +7,15 @@ Elsewhere: the finder of Django's tasks (django/discovery.py).
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from supervisor.model.handler import Handler, registry
 
 finders: Final[set[Callable[[str], None]]] = set()
 """Each is called with a kind, and declares its handler if it can. None of them raises."""
+advisers: Final[list[Callable[[], Iterable[tuple[str, str]]]]] = []
+"""Each tells `supervisor check` what does not hold of a framework's settings: texts, each after its rule."""
 
 
 def find(kind: str) -> Handler[...] | None:

@@ -53,7 +53,7 @@ def check(url: str, settings: Settings, wanted: preflight_sql.Wanted, *, limit_s
         jobs, last_id = preflight_sql.extent(conn, schema, wanted)
     count = max(1, min(_MOST_PROCESSES, usable_cpus(), jobs // _JOBS_FOR_A_PROCESS))
     keys = None if settings.payload_keys is None else settings.payload_keys.get_secret_value()
-    asked = {"url": url, "schema": schema, "handlers": list(settings.handlers), "keys": keys, **patience}
+    asked = {"url": url, "schema": schema, "handlers": list(settings.modules), "keys": keys, **patience}
     asked["replay"] = settings.replay
     findings, causes = Findings(), []
     with ExitStack() as stack:

@@ -27,7 +27,7 @@ from supervisor.db.queries import preflight as preflight_sql
 from supervisor.db.queries.steps import read_step
 from supervisor.db.schema import expected_release
 from supervisor.errors import CannotDecrypt, HandlersFailed, PayloadInvalid, SupervisorError
-from supervisor.model.finders import find
+from supervisor.model.finders import advisers, find
 from supervisor.model.handler import registry
 from supervisor.model.replay import use as use_replay
 from supervisor.preflight.findings import Findings, Misfit
@@ -97,6 +97,9 @@ def _of_handlers() -> Findings:
     for handler in dict.fromkeys(registry().values()):
         for reason in why_not_strict(handler) if handler.is_strict else ():
             findings.add("handlers", handler.kind, Misfit("strict", reason), [])
+    for adviser in advisers:
+        for remark in adviser():
+            findings.add("settings", "", Misfit(*remark), [])
     return findings
 
 

@@ -165,6 +165,12 @@ class Fields(BaseSettings):
         "are forked.",
         ("handlers",),
     )
+    celery: str | None = _setting(
+        "A [Celery application](from-celery.md) whose tasks run as jobs, as for `celery -A`: `proj.celery:app`. With "
+        "it, `SUPERVISOR_HANDLERS` has no default.",
+        None,
+        says="none",
+    )
     patches_off: Annotated[tuple[str, ...], NoDecode, BeforeValidator(read_names)] = _setting(
         "[Patches](patches.md) of Python and of libraries to switch off, separated by commas, or `all`.",
         (),

@@ -84,6 +84,13 @@ class Settings(Fields):
         unset = {name: value for name, value in defaults.items() if name not in settings.model_fields_set}
         return cls.load(**{**flags, **unset}) if unset else settings
 
+    @property
+    def modules(self) -> tuple[str, ...]:
+        """What a worker imports: `handlers`, after `celery:` and the application of Celery if there is one."""
+        if self.celery is None:
+            return self.handlers
+        return (f"celery:{self.celery}", *(self.handlers if "handlers" in self.model_fields_set else ()))
+
     @field_validator(*SECRETS, mode="after")
     @classmethod
     def _check_address(cls, value: SecretStr | None) -> SecretStr | None:

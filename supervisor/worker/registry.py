@@ -1,6 +1,7 @@
 """Imports the modules that SUPERVISOR_HANDLERS names.
 
 With a package, its direct submodules are imported too. So `handlers` finds every file in that folder.
+`celery:proj.celery:app` stands for the tasks of that application (`Settings.modules`).
 """
 
 import importlib
@@ -19,6 +20,9 @@ def import_handlers(modules: Iterable[str]) -> None:
     """
     for name in modules:
         try:
+            if name.startswith("celery:"):
+                importlib.import_module("supervisor.celery.handlers").declare(name.removeprefix("celery:"))
+                continue
             module = importlib.import_module(name)
             for found in pkgutil.iter_modules(getattr(module, "__path__", ())):
                 if not found.name.startswith("_"):

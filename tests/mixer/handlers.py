@@ -24,7 +24,8 @@ async def follow_up(job: Job, ended: Ended) -> None:
 
 DECLARED: Final[dict[str, dict[str, Any]]] = {
     "mix.plain": {"when_dead": follow_up},
-    "mix.thread": {"aliases": ("mix.former",), "result_for": 5, "max_result_bytes": 100, "kill_after": 20},
+    "mix.thread": {"aliases": ("mix.former",), "result_for": 5, "max_result_bytes": 100, "kill_after": 20,
+                   "main_thread": int(os.environ.get(RELEASE, "0")) % 2 == 1},
     "mix.ordered": {"ordering_key": "o:{account}", "fair_key": "t:{tenant}", "on_dead": "hold", "max_attempts": 3},
     "mix.limited": {
         "concurrency_key": "c:{tenant}", "concurrency_limit": 2, "rate_key": "r:{tenant}", "rate_limit": 10,

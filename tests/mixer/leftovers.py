@@ -12,7 +12,7 @@ WITH_DEAD_JOBS: Final = {"gated": "job_id", "step": "job_id", "past_step": "job_
 FOR_A_TIME: Final = {
     "dead_letter": "finished_at", "failed_job": "at", "result": "expires_at", "run_log": "expires_at",
     "signal": "expires_at", "unique_hold": "until", "rate": "until", "rate_owed": "until", "need_site": "at",
-    "message": "check_at", "stream_part": "expires_at", "stack": "at",
+    "message": "check_at", "stream_part": "expires_at", "stack": "at", "celery_state": "expires_at",
 }  # fmt: skip
 """These are pruned by the time in this column."""
 WITH_PARTS: Final = ("stream_event",)

@@ -30,6 +30,7 @@ VALUES: Final[Mapping[str, tuple[object, object]]] = {
     "as_release": ("0.1", "0.4"),
     "keep_history_by": ("kind:t.effect=0", "queue:default=36500d"),
     "keep_dead_by": ("kind:t.effect=0", "queue:default=36500d"),
+    "celery": (None, "tests.celery.shop:app"),
     "patches_off": (None, "all"),
     "direct_hosts": (None, "127.0.0.1,db.example:6432"),
     "handlers": ("tests.support.handlers", "tests.support.handlers,tests.support.observe_handlers"),

@@ -4,7 +4,7 @@ from psycopg import Connection
 from supervisor import handler
 
 
-@handler("shop.welcome", max_attempts=5, timeout=30)
+@handler("shop.welcome", max_attempts=5, timeout=30, kill_after=0)
 def welcome(user_id: int) -> str:
     return f"welcome, user {user_id}"
 

@@ -161,7 +161,7 @@ class DashboardPool:
     def _take(self) -> Connection:
         while self._idle:
             _, conn = self._idle.pop()
-            if not _stirs(conn):
+            if not stirs(conn):
                 return conn
             conn.close()
         return connect_sync(self._conninfo, statement_timeout_s=self._statement_timeout_s)
@@ -193,7 +193,7 @@ class DashboardPool:
         self._threads.shutdown(wait=False)
 
 
-def _stirs(conn: Connection) -> bool:
+def stirs(conn: Connection) -> bool:
     """Whether data has arrived on an idle connection. Usually this means that the server has closed it."""
     try:
         return bool(select.select([conn.fileno()], [], [], 0)[0])

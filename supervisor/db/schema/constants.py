@@ -42,7 +42,7 @@ need must be checked; a job with a fair_key is due, and needs a place in its lan
 
 PRUNED: Final = (
     "dead", "done", "history_default", "results", "logs", "failures", "unique_keys", "rates", "signals", "messages",
-    "streams", "tally", "run_stats", "need_sites", "awaited", "sessions",
+    "streams", "tally", "run_stats", "need_sites", "awaited", "sessions", "celery",
 )  # fmt: skip
 """The chores of retention (functions/091_retention.sql)."""
 
@@ -82,6 +82,7 @@ ENCRYPTED: Final = {
     "jobs of messages": EncryptedColumn("message", "starts", "jsonb"),
     "streams": EncryptedColumn("stream_event", "value", "json"),
     "schedules": EncryptedColumn("schedule", "payload", "jsonb"),
+    "states of Celery": EncryptedColumn("celery_state", "value", "json"),
     "logs": EncryptedColumn("run_log", "lines", "text"),
 }
 """Every place that may hold encrypted values, by its name for people. `supervisor keys` reads and rewrites these."""

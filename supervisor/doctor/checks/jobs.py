@@ -103,7 +103,7 @@ async def kinds(context: Context) -> Iterable[Verdict]:
         verdicts.append(
             warning(
                 f"jobs of kind {_some(strange)} wait, and the modules of SUPERVISOR_HANDLERS "
-                f"({', '.join(context.settings.handlers)}) have no handler for them",
+                f"({', '.join(context.settings.modules)}) have no handler for them",
                 "add the module with their handlers to SUPERVISOR_HANDLERS, unless other supervisors run these jobs",
             )
         )

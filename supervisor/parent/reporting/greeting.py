@@ -40,7 +40,7 @@ def greet(settings: Settings, fleet: Fleet, health_port: int | None) -> None:
         nonlocal said
         if not said:
             said = True
-            _say("handlers", _listed(message.kinds) or f"none in {', '.join(settings.handlers)}")
+            _say("handlers", _listed(message.kinds) or f"none in {', '.join(settings.modules)}")
 
     fleet.on_ready.add(worker_ready)
 

@@ -308,7 +308,7 @@ class Fleet:
             self._spawner.end()  # it may remember the failed import; the next one tries again
             what, trace = Restart.WITHIN_BUDGET, failure or trace
         if what is Restart.STOP_SERVICE:
-            self.on_fatal(HandlersFailed(", ".join(self._settings.handlers), failure or death.why))
+            self.on_fatal(HandlersFailed(", ".join(self._settings.modules), failure or death.why))
             return
         if self._stopping:
             return

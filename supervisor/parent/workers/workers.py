@@ -53,7 +53,7 @@ class Workers:
             settings=settings,
             config=self._config,
             spawner=(ForkServer if has_proc() and not breaks_fork_server() else Spare)(
-                settings.handlers, str(common.metrics_dir), () if settings.traces == "off" else tracing.LIBRARIES
+                settings.modules, str(common.metrics_dir), () if settings.traces == "off" else tracing.LIBRARIES
             ),
             link=common.lease_link,
             metrics_dir=common.metrics_dir,

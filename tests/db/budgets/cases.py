@@ -109,6 +109,11 @@ _KEEP = json.dumps({status: {"*": 366 * 86_400, "kind:saga": 0} for status in ("
 _STATUSES = '"status": ["queued", "running", "dead", "cancelled", "done"]'
 
 CASES = [
+    case("celery_put", "celery_get", "celery_size_chord", "celery_end_member", "celery_end_member", "celery_forget",
+         key="k", keys="{k}", part="p", final=True, size=1, more=0),
+    case("select enqueue('k', unique_key => 'celery:1')", "celery_uncommitted", "celery_cancel", keys="{celery:1}",
+         kill=False),
+    *each("celery_resume celery_retry", token=1),
     *each(PLAIN),
     *each("doctor_parents open_schedules recent_dead tally_lines", grows=UNTIL_ANALYZED),
     *(case(text) for text in OF_APPLICATIONS),

@@ -118,6 +118,9 @@ begin
         delete from {schema}.failed_job f where f.ctid = any (array(
             select x.ctid from {schema}.failed_job x where not x.dead and x.at < v_now - interval '7 days'
              order by x.at limit p_limit for update skip locked));
+    when 'celery' then
+        delete from {schema}.celery_state s where s.ctid = any (array(
+            select x.ctid from {schema}.celery_state x where x.expires_at < v_now order by x.expires_at limit p_limit for update skip locked));
     when 'results' then
         delete from {schema}.result r where r.ctid = any (array(
             select x.ctid from {schema}.result x

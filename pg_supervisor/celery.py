@@ -1,0 +1,1 @@
+from supervisor.celery import *

@@ -1,0 +1,24 @@
+"""Runs a Celery application on pg-supervisor.
+
+    broker_transport = "supervisor.celery:Transport"
+    result_backend = "supervisor.celery:Backend"
+    supervisor run --celery proj.celery:app
+
+    task.delay() --transport.py, sending.py--> a job (message.py) --handlers.py, running.py--> Celery's own tracer
+    AsyncResult, chords --backend.py--> store.py            schedules --beat.py--> task.apply_async()
+
+After this package was imported, the broker address `supervisor://` names the transport too.
+
+Always true: nothing of Celery is replaced. What Celery does not document as an extension point is in internals.py.
+
+Elsewhere: what has no meaning here (check.py); the page for users (docs/from-celery.md).
+"""
+
+from supervisor.celery import internals
+from supervisor.celery.backend import Backend
+from supervisor.celery.database import commit_with
+from supervisor.celery.transport import Transport
+
+__all__ = ["Backend", "Transport", "commit_with"]
+
+internals.name_transport("supervisor", "supervisor.celery:Transport")

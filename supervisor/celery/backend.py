@@ -1,0 +1,201 @@
+"""The result backend: the states of tasks, and chords.
+
+Always true: a success is never replaced. A member of a chord counts once, however often it runs. The last one adds the
+body in the transaction that counts it. A failed chord stays, so it goes on if its dead members are retried.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable, Iterable, Iterator
+from functools import partial
+from typing import Any, Final
+
+from celery import exceptions, signature, states
+from celery.backends.base import KeyValueStoreBackend
+from celery.result import GroupResult, allow_join_result
+
+from supervisor.celery import database, internals, store
+from supervisor.celery.message import label_of
+from supervisor.db.connections.link import is_outage
+from supervisor.db.sending import array
+from supervisor.errors import DatabaseUnavailable
+
+_CHORDS_FOR_S: Final = 90 * 86_400.0
+_FIRST_PAUSE_S: Final = 0.002
+
+
+class Backend(KeyValueStoreBackend):
+    """Celery's `result_backend`. States are kept for `result_expires`, and unfinished chords for at least 90 days.
+
+    `get` asks the database, at first often and then every `interval`. It raises RuntimeError if the caller has not
+    committed the task yet. Callbacks of `then` are called only by `get` or `ready`.
+    """
+
+    supports_autoexpire = True
+    supports_native_join = True
+    supports_result_compression = True
+
+    def as_uri(self, include_password: bool = False) -> str:
+        """The name that Celery shows."""
+        return "supervisor://"
+
+    def get(self, key: bytes) -> Any:
+        """The value of *key*, or None."""
+        return self.mget([key])[0]
+
+    def mget(self, keys: list[bytes]) -> list[Any]:
+        """The value of each of *keys*, or None."""
+        found = dict(store.read(key.decode() for key in keys))
+        return [found.get(key.decode()) for key in keys]
+
+    def set(self, key: bytes, value: str | bytes) -> None:
+        """Store *value*."""
+        store.put(key.decode(), value, self.expires or None)
+
+    def delete(self, key: bytes) -> None:
+        """Erase *key*."""
+        store.forget(key.decode())
+
+    def _store_result(
+        self, task_id: str, result: Any, state: str, traceback: str | None = None, request: Any = None, **_: Any
+    ) -> Any:
+        document = {**internals.state_document(self, result, state, traceback, request), "task_id": task_id}
+        key = self.get_key_for_task(task_id).decode()
+        store.put(key, self.encode(document), self.expires or None, final=state == states.SUCCESS)
+        return result
+
+    # ---- waiting
+
+    def wait_for_pending(self, result: Any, callback: Any = None, propagate: bool = True, **options: Any) -> Any:
+        """Wait for an AsyncResult, and return its value."""
+        _refuse_uncommitted(result)
+        [(_, document)] = self.get_many([result.id], **options)
+        internals.resolve(result, document)
+        return result.maybe_throw(propagate=propagate, callback=callback)
+
+    def iter_native(self, result: Any, *args: Any, **options: Any) -> Any:
+        """Yield the members of a group as they end."""
+        _refuse_uncommitted(result)
+        return super().iter_native(result, *args, **options)
+
+    def get_many(
+        self,
+        task_ids: Iterable[str],
+        timeout: float | None = None,
+        interval: float | None = 0.5,
+        on_message: Callable[[Any], object] | None = None,
+        on_interval: Callable[[], object] | None = None,
+        max_iterations: int | None = None,
+        READY_STATES: frozenset[str] = states.READY_STATES,
+        **_: Any,
+    ) -> Iterator[tuple[str, Any]]:
+        """Yield each task with its state when it is ready. *on_message* gets each new state that is seen."""
+        seen, began, rounds = dict.fromkeys(task_ids), time.monotonic(), 0
+        while True:
+            for task_id, value in self._read(list(seen)):
+                if value is not None and value != seen[task_id]:
+                    seen[task_id], document = value, self.decode_result(value)
+                    if on_message is not None:
+                        on_message(document)
+                    if document["status"] in READY_STATES:
+                        del seen[task_id]
+                        yield task_id, document
+            if not seen or (rounds := rounds + 1) == max_iterations:
+                return
+            if on_interval is not None:
+                on_interval()
+            waited_s = time.monotonic() - began
+            if (left_s := math.inf if timeout is None else timeout - waited_s) <= 0:
+                raise exceptions.TimeoutError("The operation timed out.")
+            time.sleep(min(_FIRST_PAUSE_S + waited_s / 4, interval or 0.5, left_s))
+
+    def _read(self, ids: list[str]) -> Iterable[tuple[str, Any]]:
+        try:
+            return zip(ids, self.mget([self.get_key_for_task(one) for one in ids]), strict=True)
+        except DatabaseUnavailable as error:
+            if error.unsure or is_outage(error):  # the caller waits on
+                return ()
+            raise
+
+    # ---- chords
+
+    def apply_chord(self, header_result_args: Any, body: Any, **_: Any) -> None:
+        """Keep the shape of a header that has groups in it. A generator is left unread."""
+        members = header_result_args[1]
+        if type(members) in (list, tuple) and any(isinstance(one, GroupResult) for one in members):
+            self.app.GroupResult(*header_result_args).save(backend=self)
+
+    def set_chord_size(self, group_id: str, chord_size: int) -> None:
+        """Celery calls this before it sends the last member."""
+        store.ask("celery_size_chord", size=chord_size, more=0, **self._chord(group_id))
+
+    def add_to_chord(self, chord_id: str, result: Any) -> None:
+        """Let the chord wait for one more member."""
+        with database.connection() as conn:
+            store.ask_on(conn, "celery_size_chord", size=None, more=1, **self._chord(chord_id))
+
+    def mark_as_done(self, task_id: str, result: Any, request: Any = None, *args: Any, **options: Any) -> None:
+        """Store a success, together with what it means for its chord."""
+        mark = partial(super().mark_as_done, task_id, result, request, *args, **options)
+        if request and request.chord:
+            database.together(mark)
+        else:
+            mark()
+
+    def on_chord_part_return(self, request: Any, state: str, result: Any, **_: Any) -> None:
+        """Count a member that has ended."""
+        if not request.group or not request.id:
+            return
+        index = 2**31 if request.group_index is None else request.group_index
+        value = store.stored(self.encode([index, time.time(), request.id, state, self.encode_result(result, state)]))
+        member = {"part": f"{index} {request.id}", "value": value, "final": state == states.SUCCESS}
+
+        def count() -> None:
+            if store.ask("celery_end_member", **member, **self._chord(request.group))[0][0]:
+                self._end_chord(request.group, signature(request.chord, app=self.app))
+
+        database.together(count)
+
+    def _chord(self, group_id: str) -> dict[str, Any]:
+        keep_s = max(self.expires, _CHORDS_FOR_S) if self.expires else None
+        return {"key": self.get_key_for_chord(group_id).decode(), "keep_s": keep_s}
+
+    def _end_chord(self, group_id: str, body: Any) -> None:
+        key = self._chord(group_id)["key"]
+        members = sorted((self.decode(value) for _, value in store.read([key])), key=lambda one: one[:2])
+        header = self.restore_group(group_id, cache=False)
+        try:
+            for *_, task_id, state, value in members:
+                if state in states.PROPAGATE_STATES:
+                    cause = self.exception_to_python(value)
+                    raise exceptions.ChordError(f"Dependency {task_id} raised {cause!r}") from cause
+            if header is None:
+                body.delay([member[-1] for member in members])
+            else:
+                with allow_join_result():
+                    body.delay(header.join_native(timeout=self.app.conf.result_chord_join_timeout))
+        except exceptions.ChordError as error:
+            self.chord_error_from_stack(body, error)
+        except Exception as error:
+            store.read([])  # raises if the database is the cause: then all is tried again, and no errback is called
+            self.chord_error_from_stack(body, exceptions.ChordError(f"Callback error: {error!r}"))
+        else:
+            store.forget(key)
+
+
+def _refuse_uncommitted(result: Any) -> None:
+    """Raise if the wait for *result* could never end."""
+    if (conn := database.of_caller()) is None:
+        return
+    found, left = {}, [result]
+    while left:
+        if (one := left.pop()) is not None and id(one) not in found:
+            found[id(one)] = label_of(getattr(one, "id", None))
+            left += [one.parent, *getattr(one, "results", ())]
+    if store.ask_on(conn, "celery_uncommitted", keys=array(found.values()))[0][0]:
+        raise RuntimeError(
+            "this task cannot run before the transaction that has sent it commits: wait for its result afterwards. "
+            "With ATOMIC_REQUESTS, give the view `transaction.non_atomic_requests`"
+        )

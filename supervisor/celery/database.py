@@ -1,0 +1,189 @@
+"""On which connection a statement is sent. The first of these that there is:
+
+    1. the one that this package has pinned: for a transaction of its own, or because a test or a rehearsal runs the job
+    2. for a new task: the one of `commit_with`, or Django's inside of `atomic`
+    3. outside of workers and of async code: Django's
+    4. one of this process's own, which commits at once
+
+Always true: the state of a running task never waits for a transaction of that task.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import os
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from contextvars import ContextVar
+from functools import cache
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+from supervisor import adapters
+from supervisor.adapters.base import SyncAdapter
+from supervisor.db.configured_database import database
+from supervisor.db.connections.client_pool import ClientPool
+from supervisor.db.statements import queue_schema
+from supervisor.errors import DatabaseUnavailable, InvalidJob
+from supervisor.runtime import this_worker
+
+if TYPE_CHECKING:
+    from supervisor.model.connections import UserConn
+
+T = TypeVar("T")
+
+_PAUSE_S: Final = 0.25
+_URL: Final = "SUPERVISOR_DATABASE_URL"
+
+_named: Final[ContextVar[Any]] = ContextVar("celery_named", default=None)
+pinned: Final[ContextVar[Any]] = ContextVar("celery_pinned", default=None)
+patience: Final[ContextVar[Callable[[], None] | None]] = ContextVar("celery_patience", default=None)
+"""If it is set, `repeated` waits out an outage, until this function raises."""
+
+
+@contextmanager
+def setting(variable: ContextVar[T], value: T) -> Iterator[None]:
+    """Give *variable* the *value* in this block."""
+    before = variable.set(value)
+    try:
+        yield
+    finally:
+        variable.reset(before)
+
+
+def commit_with(conn: UserConn) -> AbstractContextManager[None]:
+    """Add the tasks that are sent in this block in the transaction of *conn*. Django's `atomic` needs no such block.
+
+    Args:
+        conn: A SQLAlchemy Session or Connection, or any other sync connection that `enqueue` takes. With an
+            AsyncSession, send the tasks in a function that you give to its `run_sync`.
+    """
+    adapter_of(conn)
+    return setting(_named, conn)
+
+
+def adapter_of(conn: object) -> SyncAdapter:
+    """The adapter of *conn*. Raises InvalidJob if it is async."""
+    if not isinstance(adapter := adapters.of(conn), SyncAdapter):
+        raise InvalidJob("conn", "is async, and Celery sends tasks without await: use a sync one, as in run_sync")
+    return adapter
+
+
+def schema() -> str:
+    """The schema of the queue."""
+    return queue_schema(None) if this_worker.facts is None else this_worker.facts.schema
+
+
+def of_caller() -> Any:
+    """The connection with whose transaction a new task commits; None if the caller has none."""
+    if pinned.get() is not None:
+        return None
+    if (named := _named.get()) is not None:
+        return named
+    django = None if _is_async() else _of_django(for_task=True)
+    return django if django is not None and django.connection is not None and not django.autocommit else None
+
+
+@contextmanager
+def connection(*, for_task: bool = False) -> Iterator[Any]:
+    """The connection for a statement, by the rule above."""
+    if (conn := pinned.get()) is not None or (for_task and (conn := of_caller()) is not None):
+        yield conn
+    elif this_worker.facts is not None or (django := _of_django(for_task=for_task)) is None:
+        url = this_worker.facts.database_url if this_worker.facts else _configured(os.environ.get(_URL))
+        with _pool(url).connection() as conn:
+            yield conn
+    elif _is_async():
+        from supervisor.adapters.django import address
+
+        # It is closed as Django's own are: an open one would keep a test's database from being dropped.
+        with closing(_pool(address(django))) as pool, pool.connection() as conn:
+            yield conn
+    else:
+        if django.errors_occurred and django.autocommit and django.connection and not django.is_usable():
+            django.close()  # outside of requests, nothing else does that
+        yield django
+
+
+def repeated(work: Callable[[Any], T]) -> T:
+    """Call *work* with a connection; in a worker, until the database answers. It must do no harm if it runs twice."""
+    while True:
+        try:
+            with connection() as conn:
+                return work(conn)
+        except DatabaseUnavailable:
+            if (raise_if_over := patience.get()) is None or pinned.get() is not None:
+                raise
+            raise_if_over()
+            time.sleep(_PAUSE_S)
+
+
+def together(work: Callable[[], T]) -> T:
+    """Do the same as `repeated`, so that all states and tasks that *work* writes commit together."""
+
+    def in_transaction(conn: Any) -> T:
+        with adapter_of(conn).block(), setting(pinned, conn):
+            return work()
+
+    return repeated(in_transaction) if pinned.get() is None else work()
+
+
+@cache
+def _pool(url: str) -> ClientPool:
+    pool = ClientPool(url, "pg-supervisor celery")
+    atexit.register(pool.close)
+    return pool
+
+
+@cache
+def _configured(_variable: str | None) -> str:
+    """The address by the settings. It is read again if a test changes the variable."""
+    from supervisor.settings import Settings
+
+    embedded = ExitStack()
+    atexit.register(embedded.close)
+    return embedded.enter_context(database(Settings.load()))
+
+
+def _is_async() -> bool:
+    """Whether Django would refuse a statement in this thread."""
+    return asyncio._get_running_loop() is not None
+
+
+def _of_django(*, for_task: bool) -> Any:
+    """Django's connection to the queue's database, if it has one."""
+    if (conf := sys.modules.get("django.conf")) is None or not conf.settings.configured:
+        return None
+    from django.apps import apps
+    from django.db import DEFAULT_DB_ALIAS, connections
+
+    from supervisor.django.database import queue_alias
+    from supervisor.django.surrounding import enqueue_alias
+
+    if not _has_queue(usual := queue_alias() if apps.models_ready else DEFAULT_DB_ALIAS):
+        return None
+    return connections[enqueue_alias() if for_task and apps.models_ready and not _is_async() else usual]
+
+
+@cache
+def _has_queue(alias: str) -> bool:
+    from django.db import connections
+
+    from supervisor.adapters.django import differs
+    from supervisor.django.settings import names_database
+    from supervisor.settings import Settings
+
+    if connections[alias].vendor != "postgresql":
+        return False
+    if this_worker.facts is not None:
+        url = this_worker.facts.database_url
+    elif names_database() and (named := Settings.load().database_url) is not None:
+        url = named.get_secret_value()
+    else:
+        return True
+    difference = differs(connections[alias], url)
+    if difference is not None and difference.startswith("may "):  # such an answer must not be remembered
+        raise DatabaseUnavailable(f"{_URL} and Django's DATABASES {difference}")
+    return difference is None

@@ -1,0 +1,126 @@
+"""Makes a handler of each task of an application, and sends Celery's worker signals.
+
+    the import, before the fork     celeryd_init, worker_init, celeryd_after_setup
+    each worker                     worker_process_init ... worker_process_shutdown
+    the first worker                worker_ready, beat ... worker_shutting_down, worker_shutdown
+
+Always true: commands and tests that import the handlers send none of these.
+"""
+
+import logging
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from pathlib import Path
+from typing import Any
+
+from celery import signals
+
+from supervisor.celery import beat, internals
+from supervisor.celery.check import remarks
+from supervisor.celery.message import TaskMessage
+from supervisor.celery.running import TaskRun, announce, hard_limit
+from supervisor.celery.sending import rate_options
+from supervisor.model.ended import Ended
+from supervisor.model.finders import advisers, finders
+from supervisor.model.handler import Handler, Job, handler, registry
+from supervisor.model.hooks import on_worker_start
+from supervisor.model.options import DEFAULT_MAX_CRASHES
+from supervisor.runtime import this_worker
+from supervisor.runtime.log import get_logger
+
+log = get_logger("celery")
+
+_app: Any = None
+_declared: set[str] = set()
+
+
+def declare(path: str) -> None:
+    """Declare the tasks of the application at *path*. If that is empty, it is the current application."""
+    global _app
+    if _app is None:
+        _app = app = internals.load(path)
+        finders.add(lambda _: _declare_tasks())
+        advisers.append(lambda: remarks(app))
+        if this_worker.imports_handlers:
+            _prepare_workers(app)
+    _declare_tasks()
+
+
+def _declare_tasks() -> None:
+    for name in sorted(_app.tasks.keys() - _declared):
+        _declared.add(name)
+        task = _app.tasks[name]
+        queue = _queue_of(task)
+        handler(
+            name,
+            queue=queue,
+            max_attempts=1,
+            max_crashes=DEFAULT_MAX_CRASHES if task.acks_late else 0,
+            timeout=hard_limit(task),
+            kill_after=0,
+            retry_on={Exception: None},
+            when_dead=_follow_up(queue),
+            steps=False,
+            main_thread=True,
+            **rate_options(task),
+        )(run_task)
+
+
+def run_task(job: Job, args: list[Any] | None = None, kwargs: dict[str, Any] | None = None, celery: str = "{}") -> None:
+    """Run a task of Celery."""
+    TaskRun(_app.tasks[job.kind], job, TaskMessage.of_job(job.id, job.kind, args, kwargs, celery)).perform()
+
+
+def announce_end(job: Job, ended: Ended) -> None:
+    """Tell Celery that the job of a task is dead or cancelled."""
+    announce(_app, job, ended)
+
+
+def _queue_of(task: Any) -> str:
+    try:
+        return internals.usual_queue(task)
+    except Exception:  # the route depends on the arguments, so each job brings its own
+        return str(task.app.conf.task_default_queue)
+
+
+def _follow_up(queue: str) -> Handler[...]:
+    """Each queue has its own, so that the supervisors of a task run its follow-up too."""
+    kind = f"celery.ended.{queue}"
+    return registry().get(kind) or handler(kind, queue=queue, priority=-100, steps=False, main_thread=True)(
+        announce_end
+    )
+
+
+def _prepare_workers(app: Any) -> None:
+    worker = internals.WorkerStandIn(app)
+    if not (tracer_log := logging.getLogger("celery.app.trace")).level:
+        tracer_log.setLevel(logging.WARNING)  # Celery's default; below it, each result would be logged
+    signals.celeryd_init.send(sender=worker.hostname, instance=worker, conf=app.conf, options={})
+    signals.worker_init.send(sender=worker)
+    signals.celeryd_after_setup.send(sender=worker.hostname, instance=worker, conf=app.conf)
+
+    @on_worker_start
+    def celery_worker() -> Iterator[None]:
+        facts = this_worker.facts
+        assert facts is not None
+        app.loader.init_worker_process()
+        signals.worker_process_init.send(sender=None)
+        with _as_first(worker, Path(facts.shared_dir, "celery-ready")) if facts.number == 0 else nullcontext():
+            yield
+            signals.worker_process_shutdown.send(sender=None, pid=os.getpid(), exitcode=0)
+
+
+@contextmanager
+def _as_first(worker: internals.WorkerStandIn, ready: Path) -> Iterator[None]:
+    """Do what happens once in a supervisor. The file *ready* keeps the successor of a killed worker from that."""
+    if not ready.exists():
+        ready.touch()
+        for rule, text in remarks(worker.app):
+            (log.info if rule == "differs" else log.warning)("celery.setting", check=rule, reason=text)
+        signals.worker_ready.send(sender=worker)
+    with beat.running(worker.app):
+        yield
+    ready.unlink(missing_ok=True)
+    signals.worker_shutting_down.send(sender=worker.hostname, sig="SIGTERM", how="Warm", exitcode=0)
+    signals.worker_shutdown.send(sender=worker)

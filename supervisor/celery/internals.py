@@ -1,0 +1,121 @@
+"""All that this package takes from Celery and kombu beyond their documented extension points.
+
+The tests run it on the oldest and the newest Celery that pyproject.toml allows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+from types import SimpleNamespace
+from typing import Any
+
+from billiard.einfo import ExceptionInfo
+from celery import _state, signals, states
+from celery.app import defaults, trace
+from celery.app.task import Context
+from celery.app.utils import find_app
+from celery.result import denied_join_result
+from celery.utils.nodenames import default_nodename
+from celery.worker.request import Request
+from kombu.transport import TRANSPORT_ALIASES
+
+
+def name_transport(scheme: str, path: str) -> None:
+    """Let addresses with *scheme* use the transport at *path*."""
+    TRANSPORT_ALIASES.setdefault(scheme, path)
+
+
+def applications() -> list[Any]:
+    """The applications of this process, the current one first. A transport is not told which one it works for."""
+    current = _state._tls.current_app or _state.default_app
+    return sorted(_state._get_active_apps(), key=lambda app: app is not current)
+
+
+def task_named(name: str) -> Any:
+    """The task with this name, or None if this process has not imported it."""
+    return next((app._tasks[name] for app in applications() if name in app._tasks), None)
+
+
+def load(path: str) -> Any:
+    """The application that `celery -A` would find at *path*, or the current one, ready to run its tasks."""
+    app = find_app(path) if path else _state.get_current_app()
+    app.loader.init_worker()
+    trace.setup_worker_optimizations(app, hostname())  # without it, a task with its own __call__ loses its request
+    return app
+
+
+def changed_settings(app: Any) -> dict[str, Any]:
+    """Celery's settings that *app* does not leave at their defaults, by their present names."""
+    found = {name: app.conf.get(name) for name in defaults.DEFAULTS}
+    return {name: value for name, value in found.items() if value not in (None, defaults.DEFAULTS[name])}
+
+
+def usual_queue(task: Any) -> str:
+    """The queue of *task* if the caller names none. Raises what a router raises that needs the arguments."""
+    return str(task.app.amqp.router.route(dict(task._get_exec_options()), task.name, (), {}, task)["queue"].name)
+
+
+@cache
+def hostname() -> str:
+    """The name that Celery would give a worker here."""
+    return str(default_nodename(None))
+
+
+class WorkerStandIn:
+    """The sender of worker signals. It has what Celery's own receivers read."""
+
+    pool_cls = "solo"
+
+    def __init__(self, app: Any) -> None:
+        self.app, self.hostname, self.controller = app, hostname(), self
+
+
+@cache
+def _tracer(task: Any) -> Callable[..., Any]:
+    made: Callable[..., Any] = trace.build_tracer(task.name, task, task.app.loader, hostname(), app=task.app)
+    return made
+
+
+def run(task: Any, request: dict[str, Any]) -> tuple[str, Any]:
+    """Run *task* as Celery's worker does. Return its state, and its exception if it has not succeeded."""
+    if signals.task_received.receivers:
+        message = SimpleNamespace(delivery_info=request["delivery_info"], properties=request["properties"])
+        body = (request["args"], request["kwargs"], request)
+        received = Request(message, app=task.app, task=task, body=body, headers=request, decoded=True)
+        signals.task_received.send(sender=WorkerStandIn(task.app), request=received)
+    with denied_join_result():
+        value, info, took_s, _ = _tracer(task)(request["id"], request["args"], request["kwargs"], request)
+    if info is None and took_s is None and isinstance(value, ExceptionInfo):  # the tracer itself has failed
+        return states.FAILURE, RuntimeError(value.traceback)
+    return (states.SUCCESS, None) if info is None else (info.state, info.retval)
+
+
+def announce_failure(task: Any, request: dict[str, Any], error: Exception) -> None:
+    """Do all that follows a failure of *task*: its state, its chord, errbacks, `on_failure` and the signal."""
+    task.push_request(request, called_directly=False)
+    try:
+        raise error
+    except Exception:
+        trace.TraceInfo(states.FAILURE, error).handle_error_state(task, task.request)
+    finally:
+        task.pop_request()
+
+
+def announce_revoked(task: Any, request: dict[str, Any], *, expired: bool, killed: bool) -> None:
+    """Do all that follows if *task* is revoked: its state, its chord and the signal."""
+    context = Context(request)
+    stored = not request.get("ignore_result", task.ignore_result) or task.store_errors_even_if_ignored
+    reason = "terminated" if killed else "expired" if expired else "revoked"
+    task.backend.mark_as_revoked(context.id, reason, request=context, store_result=stored)
+    signals.task_revoked.send(task, request=context, terminated=killed, signum=9 if killed else None, expired=expired)
+
+
+def state_document(backend: Any, result: Any, state: str, traceback: str | None, request: Any) -> dict[str, Any]:
+    """What Celery's backends store for a task."""
+    return dict(backend._get_result_meta(result=result, state=state, traceback=traceback, request=request))
+
+
+def resolve(result: Any, document: dict[str, Any]) -> None:
+    """Give an AsyncResult its final state."""
+    result._maybe_set_cache(document)

@@ -1,0 +1,126 @@
+"""A message of Celery as the payload of a job, and back.
+
+    {"args": [7], "kwargs": {"lang": "en"}, "celery": "the rest of the message, as JSON text"}
+
+Always true: a task gets exactly what was sent. jsonb sorts keys, and cannot hold every text and number. If it would
+change the arguments, the rest has the whole body too, and the task gets that.
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from kombu import compression, serialization
+from kombu.utils import json as typed_json
+
+from supervisor.errors import InvalidJob
+from supervisor.model.options import MAX_TAG_CHARACTERS
+from supervisor.model.payload import encode
+
+_JSON: Final = "application/json"
+PICKLE: Final = "application/x-python-serialize"
+_USUAL: Final[dict[str, Any]] = {
+    "lang": "py", "retries": 0, "timelimit": [None, None],
+    **dict.fromkeys(("shadow", "eta", "expires", "group", "group_index", "parent_id", "stamped_headers")),
+}  # fmt: skip
+"""Headers that are not stored if they have these values."""
+
+
+def label_of(task_id: object) -> str:
+    """The unique key of a task's job. If another job has it, it is a tag."""
+    label = f"celery:{task_id}"
+    fits = len(label) <= MAX_TAG_CHARACTERS and label.isprintable() and "," not in label and label[-1] != " "
+    return label if fits else f"celery:{hashlib.sha256(label.encode()).hexdigest()}"
+
+
+@dataclass(slots=True)
+class TaskMessage:
+    """A message of Celery's protocol 2. Its *body* is serialized, and has the arguments and the canvas."""
+
+    headers: dict[str, Any]
+    properties: dict[str, Any]
+    body: str | bytes
+    content_type: str = _JSON
+    encoding: str = "utf-8"
+
+    @classmethod
+    def sent(cls, message: dict[str, Any]) -> TaskMessage:
+        """Read what kombu publishes. Raises InvalidJob."""
+        headers, body = {**_USUAL, **message["headers"]}, message["body"]
+        if "task" not in headers:
+            raise InvalidJob("message", "is no task of Celery's protocol 2: set task_protocol = 2")
+        if message["content-type"] == PICKLE:
+            raise InvalidJob("serializer", f"of {headers['task']} is pickle, which would let jobs hold code: use json")
+        if method := headers.pop("compression", None):  # PostgreSQL compresses large values itself
+            body = compression.decompress(body, method)
+        return cls(headers, message["properties"], body, message["content-type"], message["content-encoding"])
+
+    @classmethod
+    def of_job(cls, job_id: int, kind: str, args: Any = (), kwargs: Any = None, celery: str = "{}") -> TaskMessage:
+        """Read a payload. One that Celery has not sent needs only `args` or `kwargs`."""
+        rest = typed_json.loads(celery)
+        headers = {**_USUAL, "id": f"job-{job_id}", "task": kind, **rest.get("headers", {})}
+        if "bytes" in rest:
+            return cls(headers, rest["properties"], base64.b64decode(rest["bytes"]), *rest["format"])
+        body = rest.get("body") or f"[{json.dumps(args or ())},{json.dumps(kwargs or {})},{rest.get('canvas', '{}')}]"
+        return cls(headers, rest.get("properties", {}), body)
+
+    def payload(self) -> dict[str, Any]:
+        """The payload of its job."""
+        headers = {name: one for name, one in self.headers.items() if name not in _USUAL or one != _USUAL[name]}
+        rest: dict[str, Any] = {"headers": headers, "properties": self.properties}
+        data = self.body.encode() if isinstance(self.body, str) else self.body
+        if self.content_type == _JSON:
+            args, kwargs, canvas = json.loads(data)
+            if not (_is_kept(args) and _is_kept(kwargs)):
+                rest["body"] = data.decode()
+            elif canvas and any(canvas.values()):
+                rest["canvas"] = json.dumps(canvas)
+        else:
+            args, kwargs, _ = self.decoded(None)
+            rest |= {"bytes": base64.b64encode(data).decode(), "format": [self.content_type, self.encoding]}
+        shown = {"args": args, "kwargs": kwargs}
+        if "body" in rest or "bytes" in rest:
+            try:
+                encode(shown)
+            except InvalidJob:
+                shown = {"args": [ascii(one) for one in args], "kwargs": {ascii(k): ascii(kwargs[k]) for k in kwargs}}
+        return {**shown, "celery": typed_json.dumps(rest)}
+
+    def decoded(self, accept: Any) -> tuple[Any, Any, Any]:
+        """The arguments, the keywords and the canvas. Raises if the serializer is not one of *accept*."""
+        allowed = serialization.prepare_accept_content(accept or [self.content_type]) - {PICKLE}
+        args, kwargs, canvas = serialization.loads(self.body, self.content_type, self.encoding, accept=allowed)
+        return args, kwargs, canvas or {}
+
+    def time(self, header: str) -> datetime | None:
+        """Its `eta` or `expires`. Without a zone it is UTC, as in Celery."""
+        found = datetime.fromisoformat(text) if (text := self.headers[header]) else None
+        return found if found is None or found.tzinfo else found.replace(tzinfo=UTC)
+
+    @property
+    def is_expired(self) -> bool:
+        """Whether it is too late to start it."""
+        return (expires := self.time("expires")) is not None and expires <= datetime.now(UTC)
+
+
+def _is_kept(value: object, depth: int = 0) -> bool:
+    """Whether jsonb certainly gives *value* back as it is."""
+    if isinstance(value, dict):
+        return _is_kept([*value, *value.values()], depth) and [*value] == sorted(value, key=_place_in_jsonb)
+    if isinstance(value, list):
+        return depth < 50 and all(_is_kept(one, depth + 1) for one in value)
+    if isinstance(value, str):
+        return "\0" not in value and (value.isascii() or value.encode(errors="ignore").decode() == value)
+    if isinstance(value, float):
+        return 1e-4 < abs(value) < 1e15
+    return not isinstance(value, int) or value.bit_length() < 53
+
+
+def _place_in_jsonb(key: str) -> tuple[int, bytes]:
+    return len(key.encode()), key.encode()

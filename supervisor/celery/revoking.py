@@ -1,0 +1,62 @@
+"""Revokes tasks. It cancels their jobs, and remembers ids and stamps for the tasks that a canvas sends later."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
+
+from celery import states
+
+from supervisor.celery import internals, store
+from supervisor.celery.backend import Backend
+from supervisor.celery.message import label_of
+from supervisor.db.sending import array
+
+_IDS_FOR_S: Final = 30 * 86_400.0
+_STAMPS_FOR_S: Final = 3 * 3600.0
+
+
+def obey(method: str, arguments: Mapping[str, Any]) -> None:
+    """Carry out a command of Celery's remote control. Raises NotImplementedError for most."""
+    if method == "revoke":
+        _revoke([str(one) for one in _listed(arguments["task_id"])], kill=bool(arguments.get("terminate")))
+    elif method != "revoke_by_stamped_headers":
+        raise NotImplementedError(
+            f"pg-supervisor has no remote control, so {method!r} reaches no worker: see `supervisor status`, "
+            "`supervisor jobs` and `supervisor queues`"
+        )
+    elif arguments.get("terminate"):
+        raise NotImplementedError("pg-supervisor finds no running task by its stamps: terminate it by its id")
+    else:
+        for key in _keys_of(arguments["headers"]):
+            store.put(key, "", _STAMPS_FOR_S)
+
+
+def cancel(task_ids: Sequence[str], *, kill: bool = False) -> list[str]:
+    """Cancel the jobs of these tasks, and return the ids that no worker holds. Only *kill* stops a running task."""
+    held = {label for [label] in store.ask("celery_cancel", keys=array(map(label_of, task_ids)), kill=kill)}
+    return [one for one in task_ids if label_of(one) not in held]
+
+
+def is_revoked(request: Mapping[str, Any]) -> bool:
+    """Whether a task was revoked although its job is not cancelled. One without parent and stamps costs nothing."""
+    keys = _keys_of(request.get("stamps") or {})
+    return bool((keys or request["parent_id"]) and store.read([f"revoked:{request['id']}", *keys]))
+
+
+def _revoke(task_ids: Sequence[str], *, kill: bool) -> None:
+    for one in task_ids:
+        store.put(f"revoked:{one}", "", _IDS_FOR_S)
+    idle = cancel(task_ids, kill=kill)
+    if isinstance(backend := internals.applications()[0].backend, Backend):  # others learn of it from the follow-up
+        for one in idle:
+            if backend.get_state(one) in (states.PENDING, states.RETRY):
+                backend.mark_as_revoked(one, "revoked")
+
+
+def _keys_of(stamps: Mapping[str, Any]) -> list[str]:
+    return [f"revoked stamp:{label_of((name, one))}" for name, values in stamps.items() for one in _listed(values)]
+
+
+def _listed(value: Any) -> list[Any]:
+    return value if isinstance(value, list) else [value]

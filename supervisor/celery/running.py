@@ -1,0 +1,219 @@
+"""Runs the job of a task through Celery's tracer, and ends it as the task has ended.
+
+    the task returns, is ignored or replaced   --> done
+    retries                                    --> a failed attempt, and the job gets one more
+    fails                                      --> dead
+    is revoked, or has expired                 --> cancelled   --.
+    outlasts its time limit, or crashes        --> dead        --+--> a follow-up tells Celery (`announce`)
+
+Always true: a task without `acks_late` starts again after a run that was cut short only if an operator retries it.
+What its chain and its links send next is sent once, however often it runs.
+"""
+
+from __future__ import annotations
+
+import signal
+import threading
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext
+from dataclasses import replace
+from datetime import UTC, datetime
+from typing import Any, Final, NoReturn
+
+from celery import states
+from celery.exceptions import SoftTimeLimitExceeded, TimeLimitExceeded, WorkerLostError
+
+from supervisor.celery import database, internals, revoking, sending, store
+from supervisor.celery.backend import Backend
+from supervisor.celery.message import TaskMessage
+from supervisor.celery.sending import SentTask
+from supervisor.model.ended import Ended
+from supervisor.model.job import Job
+from supervisor.model.outcome import MAX_DELAY_S, Cancel, Retry, Snooze, Unavailable
+from supervisor.model.payload import encode
+from supervisor.runtime.encryption import seal
+
+_SENT_FOR_S: Final = 3 * 86_400.0
+_CUT_SHORT: Final = ("crashed", "suspect", "interrupted")
+_ANNOUNCED: Final = ("no_retry", "cancel")
+"""The reasons of a dead job whose handler has raised, so that Celery knows of its end."""
+
+
+class TaskRun:
+    """One run of the *job* of a *task*."""
+
+    def __init__(self, task: Any, job: Job, message: TaskMessage) -> None:
+        self._task, self._job, self._message = task, job, message
+        self._request = _request_of(message, job.queue)
+        self._request["retries"] += job.attempt - 1
+        self._retry: SentTask | None = None
+        self._next: set[str] = set()
+        self._sent: Counter[str] = Counter()
+
+    def perform(self) -> None:
+        """Run the task, and raise what makes its job end accordingly."""
+        task, request = self._task, self._request
+        with _for_job(self._job), database.setting(sending.sender, self._send):
+            try:
+                canvas = _read_body(task, self._message, request)
+            except Exception as error:
+                self._fail(error)
+            self._check_start()
+            if canvas:
+                self._next = set(_names([canvas.get("callbacks"), (canvas.get("chain") or [])[-1:]]))
+            soft_s = request["timelimit"][1] or task.soft_time_limit or task.app.conf.task_soft_time_limit
+            with _soft_limit(float(soft_s)) if soft_s else nullcontext():
+                state, raised = internals.run(task, request)
+            if self._retry is not None:
+                self._try_again(self._retry, raised if state == states.RETRY else None)
+            if state == states.REJECTED:
+                if raised.requeue and task.acks_late:
+                    raise Snooze(0)
+                self._fail(raised)
+        if isinstance(raised, Retry | Snooze | Unavailable):  # for Celery the task has failed
+            raise Cancel(f"a task of Celery cannot raise {type(raised).__name__}: use self.retry")
+        if state == states.FAILURE:
+            raise raised
+
+    def _check_start(self) -> None:
+        """Raise if the task must not start."""
+        job, request, by_operator = self._job, self._request, self._job.rehearsal
+        if (job.token > 1 or job.max_attempts > 1) and job.services is not None and not by_operator:
+            rows = store.ask("celery_resume", id=job.id, token=job.token)
+            if not rows:
+                raise Snooze(0)  # another run has the job, so this changes nothing
+            [(event, error, by_operator)] = rows
+            request["delivery_info"]["redelivered"] = job.token > job.attempt
+            if event in _CUT_SHORT and not self._task.acks_late:
+                self._fail(WorkerLostError(f"it has no acks_late, and its last run was cut short: {error}"))
+        if not by_operator and (self._message.is_expired or revoking.is_revoked(request)):
+            if revoking.cancel([request["id"]]):  # its job has lost its key
+                internals.announce_revoked(self._task, request, expired=self._message.is_expired, killed=False)
+                raise Cancel("the task was revoked, or has expired")
+            raise Snooze(0)
+
+    def _fail(self, error: Exception) -> NoReturn:
+        internals.announce_failure(self._task, self._request, error)
+        raise error
+
+    def _send(self, task: SentTask) -> None:
+        """Take a task that is sent during this run."""
+        headers, own = task.message.headers, self._request
+        is_retry = (headers["id"], headers["task"], headers["retries"]) == (own["id"], own["task"], own["retries"] + 1)
+        name = next((one for one in (headers["id"], headers["task"]) if one in self._next), None)
+        if is_retry and self._retry is None:
+            self._retry = task
+        elif name is None or database.pinned.get() is not None or database.of_caller() is not None:
+            sending.add(task)
+        else:
+            self._sent[name] += 1
+            sending.add_once(task, f"{self._job.id} {own['retries']} {name} {self._sent[name]}", _SENT_FOR_S)
+
+    def _try_again(self, retry: SentTask, raised: Exception | None) -> None:
+        """Make *retry* the next attempt, or a job of its own if this one cannot stand for it."""
+        job, old, new = self._job, self._message, retry.message
+        eta = new.time("eta")
+        wait_s = 0.0 if eta is None else max(0.0, (eta - datetime.now(UTC)).total_seconds())
+        was, will = (
+            (one.properties.get("priority") or 0, one.headers["timelimit"][0] or hard_limit(self._task))
+            for one in (old, new)
+        )
+        if raised is None or retry.queue != job.queue or was != will or wait_s > MAX_DELAY_S:
+            sending.add_once(retry, f"{job.id} retry", _SENT_FOR_S)
+            return
+        stored = replace(new, headers={**new.headers, "retries": old.headers["retries"]})  # attempts count the rest
+        store.ask("celery_retry", id=job.id, token=job.token, payload=seal(encode(stored.payload())))
+        cause = getattr(raised, "exc", None)
+        raise Retry(wait_s, None if cause is None else f"{type(cause).__name__}: {cause}")
+
+
+def hard_limit(task: Any) -> float | None:
+    """The time limit of *task* if its caller gives none."""
+    return float(task.time_limit or task.app.conf.task_time_limit or 0) or None
+
+
+def announce(app: Any, job: Job, ended: Ended) -> None:
+    """Tell Celery that a job is dead or cancelled, unless its task has done that itself."""
+    if ended.reason in (*_ANNOUNCED, "payload", "unknown_kind") or (task := app.tasks.get(ended.kind)) is None:
+        return
+    message = TaskMessage.of_job(ended.id, ended.kind, **ended.payload)
+    request, error = _request_of(message, job.queue), ended.error or ended.reason
+    _read_body(task, message, request)
+    with _for_job(job):
+        if isinstance(task.backend, Backend) and task.backend.get_state(request["id"]) == states.SUCCESS:
+            return  # its worker has died just afterwards
+        if ended.status == "cancelled":
+            expired = ended.reason == "expired" or message.is_expired
+            internals.announce_revoked(task, request, expired=expired, killed=error.startswith("cancelled:"))
+        elif error.startswith("timeout:"):
+            internals.announce_failure(task, request, TimeLimitExceeded(request["timelimit"][0] or hard_limit(task)))
+        else:
+            internals.announce_failure(task, request, WorkerLostError(error.partition("\n")[0]))
+
+
+@contextmanager
+def _for_job(job: Job) -> Iterator[None]:
+    """In a worker, writes wait out an outage. In a test or a rehearsal, they go to its connection."""
+    with (
+        database.setting(database.patience, job.raise_if_cancelled),
+        database.setting(database.pinned, getattr(job.services, "conn", None)),
+    ):
+        yield
+
+
+def _request_of(message: TaskMessage, queue: str) -> dict[str, Any]:
+    """What a task sees as `self.request`, without the body."""
+    properties = message.properties
+    route = properties.get("delivery_info") or {"exchange": "", "routing_key": queue}
+    return {
+        **message.headers,
+        "properties": properties,
+        "reply_to": properties.get("reply_to"),
+        "correlation_id": properties.get("correlation_id"),
+        "hostname": internals.hostname(),
+        "delivery_info": {**route, "priority": properties.get("priority"), "redelivered": False},
+        "is_eager": False,
+    }
+
+
+def _read_body(task: Any, message: TaskMessage, request: dict[str, Any]) -> Any:
+    """Add the body to *request*, and return its canvas."""
+    request["args"], request["kwargs"], canvas = message.decoded(task.app.conf.accept_content)
+    request.update(canvas)
+    return canvas
+
+
+def _names(signatures: Any) -> Iterator[str]:
+    """The id of each task in *signatures*, or its name if it has no id yet."""
+    if isinstance(signatures, list | tuple):
+        for one in signatures:
+            yield from _names(one)
+    elif signatures and signatures.get("subtask_type") in ("chain", "group", "chord"):
+        yield from _names([signatures["kwargs"].get(part) for part in ("tasks", "header", "body")])
+    elif signatures:
+        yield signatures.get("options", {}).get("task_id") or signatures["task"]
+
+
+@contextmanager
+def _soft_limit(seconds: float) -> Iterator[None]:
+    """Interrupt the block after *seconds*, with the signal that Celery uses. Tests in other threads have no limit."""
+    if threading.current_thread() is not threading.main_thread() or not hasattr(signal, "SIGUSR1"):
+        yield
+        return
+
+    def interrupt(*_: object) -> None:
+        if applies:
+            raise SoftTimeLimitExceeded
+
+    applies = True
+    before = signal.signal(signal.SIGUSR1, interrupt)
+    timer = threading.Timer(seconds, signal.pthread_kill, (threading.get_ident(), signal.SIGUSR1))
+    timer.start()
+    try:
+        yield
+    finally:
+        applies = False
+        timer.cancel()
+        timer.join()
+        signal.signal(signal.SIGUSR1, before)

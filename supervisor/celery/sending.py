@@ -1,0 +1,63 @@
+"""Adds the job of a task.
+
+Always true: a job has one attempt until its task asks for another (running.py).
+"""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Callable
+from contextvars import ContextVar
+from datetime import UTC, datetime
+from fractions import Fraction
+from typing import Any, Final, NamedTuple
+
+from celery.utils.time import rate
+
+from supervisor.celery import database, internals, store
+from supervisor.celery.message import TaskMessage, label_of
+from supervisor.client.enqueueing import enqueue
+from supervisor.model.job_options import MAX_DELAY_S
+from supervisor.model.options import MAX_STARTS_PER_S
+
+
+class SentTask(NamedTuple):
+    """A task with the queue and the priority of its job."""
+
+    message: TaskMessage
+    queue: str
+    priority: int
+
+
+def rate_options(task: Any) -> dict[str, Any]:
+    """The `rate_limit` of *task* as options of its jobs."""
+    if task is None or not (per_s := rate(task.rate_limit)) or task.app.conf.worker_disable_rate_limits:
+        return {}
+    each = Fraction(min(per_s, MAX_STARTS_PER_S)).limit_denominator(max(100, round(100 / per_s)))
+    return {"rate_key": f"celery:{task.name}", "rate_limit": each.numerator, "rate_period": each.denominator}
+
+
+def add(task: SentTask) -> None:
+    """Add the job of *task*."""
+    message, name = task.message, task.message.headers["task"]
+    options = rate_options(internals.task_named(name))  # also before a supervisor has declared it
+    eta, expires = message.time("eta"), message.time("expires")
+    if expires is not None:
+        now = datetime.now(UTC)
+        options["start_within"] = min(max((expires - max(eta or now, now)).total_seconds(), 0.001), MAX_DELAY_S)
+    if limit := message.headers["timelimit"][0]:
+        options["timeout"] = float(limit)
+    options |= {"queue": task.queue, "priority": task.priority, "run_at": eta, "schema": database.schema()}
+    label, payload = label_of(message.headers["id"]), message.payload()
+    with database.connection(for_task=True) as conn:
+        if not enqueue(conn, name, payload, max_attempts=1, unique_key=label, **options).created:
+            enqueue(conn, name, payload, max_attempts=1, tags=[label], **options)  # Celery lets tasks share an id
+
+
+def add_once(task: SentTask, cause: str, within_s: float) -> None:
+    """Add the job of *task*, unless one was added for the same *cause* within so many seconds."""
+    database.together(lambda: add(task) if store.hold(f"sent:{cause}", uuid.uuid4().hex, within_s) else None)
+
+
+sender: Final[ContextVar[Callable[[SentTask], None]]] = ContextVar("celery_sender", default=add)
+"""What gets the tasks that are sent. A running task and beat put their own in its place."""

@@ -1,0 +1,51 @@
+"""Values by key in the table `celery_state`. They are encrypted as payloads are, and retention removes expired ones."""
+
+from __future__ import annotations
+
+import base64
+import json
+from collections.abc import Iterable
+from typing import TYPE_CHECKING, Any
+
+from supervisor.celery import database
+from supervisor.db.sending import array, ask_often
+from supervisor.runtime.encryption import open_, seal
+
+if TYPE_CHECKING:
+    from supervisor.adapters.operation import Rows
+
+
+def ask_on(conn: object, name: str, **arguments: Any) -> Rows:
+    """Send a statement of db/queries/celery.sql on *conn*."""
+    return database.adapter_of(conn).run(ask_often(database.schema(), name, **arguments))
+
+
+def ask(name: str, **arguments: Any) -> Rows:
+    """Send such a statement, which does no harm if it is sent twice."""
+    return database.repeated(lambda conn: ask_on(conn, name, **arguments))
+
+
+def stored(value: str | bytes) -> str:
+    """*value* as the table has it."""
+    return seal(json.dumps(value if isinstance(value, str) else [base64.b64encode(value).decode()]))
+
+
+def put(key: str, value: str | bytes, keep_s: float | None, *, final: bool = False) -> None:
+    """Store *value*, unless the key has a *final* one."""
+    ask("celery_put", key=key, value=stored(value), final=final, keep_s=keep_s)
+
+
+def hold(key: str, holder: str, for_s: float) -> bool:
+    """Take or keep *key* for *holder*. False if another one has it."""
+    return bool(ask("celery_put", key=key, value=json.dumps(holder), final=True, keep_s=for_s)[0][0])
+
+
+def read(keys: Iterable[str]) -> list[tuple[str, Any]]:
+    """Each of *keys* that has a value, with that value."""
+    found = [(key, json.loads(open_(text))) for key, text in ask("celery_get", keys=array(keys))]
+    return [(key, value if isinstance(value, str) else base64.b64decode(value[0])) for key, value in found]
+
+
+def forget(key: str) -> None:
+    """Erase *key*."""
+    ask("celery_forget", key=key)

@@ -1,0 +1,43 @@
+-- celery_put: store a value. This and the next six call functions/130_celery.sql.
+select {schema}.celery_put(%(key)s, %(value)s::json, %(final)s, %(keep_s)s::float8)
+
+
+-- celery_get: the values of keys.
+select g.key, g.value from {schema}.celery_get(%(keys)s::text[]) g
+
+
+-- celery_forget: erase a key.
+select true from {schema}.celery_forget(%(key)s)
+
+
+-- celery_size_chord: set the size of a chord, or add to it.
+select true from {schema}.celery_size_chord(%(key)s, %(size)s::int, %(more)s::int, %(keep_s)s::float8)
+
+
+-- celery_end_member: store how a member of a chord has ended.
+select {schema}.celery_end_member(%(key)s, %(part)s, %(value)s::json, %(final)s, %(keep_s)s::float8)
+
+
+-- celery_cancel: cancel the jobs of tasks.
+select {schema}.celery_cancel(%(keys)s::text[], %(kill)s)
+
+
+-- celery_uncommitted: whether the open transaction has added one of these tasks.
+select {schema}.celery_uncommitted(%(keys)s::text[])
+
+
+-- celery_resume: make the running attempt of a job its last one, and read what has happened to the job.
+--
+-- Returns  its last event with its error, and whether an operator has retried it. No row: the run has lost the job.
+-- Index    job_pkey.
+update {schema}.job j set max_attempts = greatest(j.attempts, 1)
+ where j.id = %(id)s and j.claims = %(token)s and j.lease is not null
+returning jsonb_path_query_array(j.errors, '$[*].event ? (@ != "unknown" && @ != "rescheduled")') ->> -1, j.last_error,
+          j.errors @> '[{"event": "retried"}]'
+
+
+-- celery_retry: allow a running job one more attempt, with this payload.
+--
+-- Index    job_pkey.
+update {schema}.job j set max_attempts = j.attempts + 1, payload = %(payload)s::jsonb
+ where j.id = %(id)s and j.claims = %(token)s and j.lease is not null

@@ -1,0 +1,112 @@
+-- celery_put: store a value, unless the key has another one that is final.
+--
+-- Params   p_keep_s: for how many seconds; null: for ever.
+-- Returns  whether the key has this value now.
+-- Rights   those of its owner, as for all functions of this file: producers use them too.
+create or replace function {schema}.celery_put(p_key text, p_value json, p_final boolean, p_keep_s float8) returns boolean
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+begin
+    insert into {schema}.celery_state as s (key, value, final, expires_at)
+    values (p_key, p_value, p_final, coalesce(clock_timestamp() + make_interval(secs => p_keep_s), 'infinity'))
+        on conflict (key, part) do update set value = excluded.value, final = excluded.final, expires_at = excluded.expires_at
+     where not s.final or s.expires_at <= clock_timestamp() or s.value::text = excluded.value::text;
+    return found;
+end
+$fn$;
+
+-- celery_get: the values of these keys. A chord has one for each member that has ended.
+create or replace function {schema}.celery_get(p_keys text[]) returns table (key text, value text)
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+begin
+    return query select s.key::text collate "default", s.value::text from {schema}.celery_state s
+                  where s.key = any (p_keys) and s.value is not null and s.expires_at > clock_timestamp();
+end
+$fn$;
+
+-- celery_forget: erase a key.
+create or replace function {schema}.celery_forget(p_key text) returns void
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+begin
+    delete from {schema}.celery_state s where s.key = p_key;
+end
+$fn$;
+
+-- celery_size_chord: say how many members a chord has (p_size), or how many it gains (p_more).
+create or replace function {schema}.celery_size_chord(p_key text, p_size integer, p_more integer, p_keep_s float8) returns void
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+begin
+    insert into {schema}.celery_state as s (key, size, ended, expires_at)
+    values (p_key, p_size, -p_more, coalesce(clock_timestamp() + make_interval(secs => p_keep_s), 'infinity'))
+        on conflict (key, part) do update set size = coalesce(p_size, s.size), ended = s.ended - p_more;
+end
+$fn$;
+
+-- celery_end_member: store how a member of a chord has ended. It counts once, and only a success replaces a failure.
+--
+-- Returns  whether that was news, and all members have ended.
+-- Locks    the chord, so that the last member sees all others. They expire with it, so none is ever missing.
+create or replace function {schema}.celery_end_member(p_key text, p_part text, p_value json, p_succeeded boolean, p_keep_s float8)
+returns boolean
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+declare
+    v_chord {schema}.celery_state;
+begin
+    insert into {schema}.celery_state as s (key, ended, expires_at)
+    values (p_key, 1, coalesce(clock_timestamp() + make_interval(secs => p_keep_s), 'infinity'))
+        on conflict (key, part) do update set ended = s.ended + 1
+    returning s.* into v_chord;
+    insert into {schema}.celery_state (key, part, value, final, expires_at)
+    values (p_key, p_part, p_value, p_succeeded, v_chord.expires_at + interval '1 hour') on conflict do nothing;
+    if not found then
+        update {schema}.celery_state s set ended = s.ended - 1 where s.key = p_key and s.part = '' returning s.* into v_chord;
+        update {schema}.celery_state s set value = p_value, final = true
+         where s.key = p_key and s.part = p_part and p_succeeded and not s.final;
+    end if;
+    return found and (v_chord.ended = v_chord.size) is true and v_chord.expires_at > clock_timestamp();
+end
+$fn$;
+
+-- celery_jobs: the queued and running jobs of these tasks. Internal.
+--
+-- Params   p_labels: the unique key of a task's job; further jobs of the same task have it as a tag (celery/message.py).
+-- Returns  also the transaction that has last written each job.
+-- Index    job_unique, job_tags.
+create or replace function {schema}.celery_jobs(p_labels text[]) returns table (label text, id bigint, writer xid)
+language plpgsql stable set enable_seqscan = off set jit = off as $fn$
+begin
+    return query
+    select l, j.id, j.xmin from unnest(p_labels) l
+     cross join lateral (select x.id, x.xmin from {schema}.job x where x.unique_key = l
+                         union all
+                         select x.id, x.xmin from {schema}.job x where x.tags @> array[l] offset 0) j
+     where starts_with(l, 'celery:');
+end
+$fn$;
+
+-- celery_cancel: cancel the jobs of these tasks, as cancel_job does. With p_kill, their workers are killed.
+--
+-- Returns  the labels of those that a worker holds.
+create or replace function {schema}.celery_cancel(p_labels text[], p_kill boolean) returns setof text
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+begin
+    return query
+    with jobs as materialized (select j.label, j.id from {schema}.celery_jobs(p_labels) j)
+    select j.label from {schema}.cancel_job(array(select x.id from jobs x), case when p_kill then interval '0' end) c
+      join jobs j on j.id = c.id where c.what = 'asked';
+end
+$fn$;
+
+-- celery_uncommitted: whether the caller's open transaction has added one of these tasks.
+--
+-- The caller sees no rows of other open transactions. Its subtransactions have later ids than it has itself.
+create or replace function {schema}.celery_uncommitted(p_labels text[]) returns boolean
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+declare
+    v_own constant bigint := pg_current_xact_id_if_assigned()::text::bigint;
+begin
+    return v_own is not null and exists (
+        select from {schema}.celery_jobs(p_labels) j
+         cross join lateral (select (j.writer::text::bigint - v_own) & 4294967295 as later) d
+         where case when d.later < 100000000 then pg_xact_status((v_own + d.later)::text::xid8) = 'in progress' end);
+end
+$fn$;

@@ -1,0 +1,92 @@
+"""A Django project with Celery, as Celery's guide lays it out."""
+
+import importlib.util
+import os
+import subprocess
+import sys
+
+import pytest
+from psycopg.conninfo import conninfo_to_dict
+
+from tests.support.service import ROOT
+
+FILES = {
+    "manage.py": "from django.core.management import execute_from_command_line\n"
+    "if __name__ == '__main__': execute_from_command_line()",
+    "proj/__init__.py": "from .celery import app",
+    "proj/celery.py": """
+from celery import Celery
+app = Celery("proj")
+app.config_from_object("django.conf:settings", namespace="CELERY")
+app.autodiscover_tasks()
+""",
+    "proj/tasks.py": """
+from celery import shared_task
+from django.db import connection, transaction
+
+@shared_task
+def note(text):
+    connection.cursor().execute("insert into effects values (0, '', 0, 0, default, %s)", [text])
+
+@shared_task(bind=True)
+def undone(self):
+    with transaction.atomic():
+        note.delay("rolled back in a task")
+        self.update_state("progress", "SEEN")
+        transaction.set_rollback(True)
+    note.delay(self.AsyncResult("progress").state)
+""",
+    "caller.py": """
+import asyncio, datetime, django
+django.setup()
+from django.core.management import call_command
+from django.db import transaction
+from django.utils import timezone
+from django_celery_beat.models import CrontabSchedule, PeriodicTask
+from proj.tasks import note, undone
+
+call_command("migrate")
+for text in ("committed", "rolled back"):
+    with transaction.atomic():
+        note.delay(text)
+        if hasattr(note, "delay_on_commit"):
+            note.delay_on_commit(f"after {text}")
+        else:
+            transaction.on_commit(lambda: note.delay(f"after {text}"))
+        transaction.set_rollback(text == "rolled back")
+async def view():
+    note.delay("async")
+asyncio.run(view())
+undone.delay()
+PeriodicTask.objects.create(
+    name="row", task=note.name, args='["row"]', crontab=CrontabSchedule.objects.create(), one_off=True,
+    last_run_at=timezone.now() - datetime.timedelta(minutes=2),
+)
+""",
+}
+SETTINGS = """
+INSTALLED_APPS = ["proj", "django_celery_beat", "supervisor.django"]
+DATABASES = {{"default": {{"ENGINE": "django.db.backends.postgresql", "NAME": "{dbname}", "USER": "{user}",
+                         "PASSWORD": {password!r}, "HOST": "{host}", "PORT": "{port}"}}}}
+CELERY_BROKER_TRANSPORT = "supervisor.celery:Transport"
+CELERY_RESULT_BACKEND = "supervisor.celery:Backend"
+"""
+
+
+@pytest.mark.skipif(not importlib.util.find_spec("django_celery_beat"), reason="it is installed only with Django 5")
+@pytest.mark.timeout(240)
+def test_tasks_commit_with_atomic_and_the_rows_of_beat_fire(db, tmp_path):
+    (tmp_path / "proj").mkdir()
+    for name, text in {**FILES, "proj/settings.py": SETTINGS.format(**conninfo_to_dict(db.conninfo))}.items():
+        (tmp_path / name).write_text(text)
+    env = {name: value for name, value in os.environ.items() if not name.startswith("SUPERVISOR_")}
+    env |= {"DJANGO_SETTINGS_MODULE": "proj.settings", "PYTHONPATH": str(ROOT)}
+    subprocess.run([sys.executable, "caller.py"], cwd=tmp_path, env=env, check=True)
+    words = ["manage.py", "supervisor", "run", "--processes", "1", "--health-port", "off", "--run-dir", "run"]
+    with subprocess.Popen([sys.executable, *words], cwd=tmp_path, env=env) as service:
+        try:
+            notes = ["SEEN", "after committed", "async", "committed", "row"]
+            db.wait_for('select array_agg(note order by note collate "C") from effects', notes, 90)
+        finally:
+            service.terminate()
+    assert db.statuses() == {"done": 6}

@@ -1,0 +1,123 @@
+"""What becomes of a task that is sent, before any worker sees it."""
+
+import random
+from datetime import UTC, datetime
+from decimal import Decimal
+
+import pytest
+import sqlalchemy
+from celery import Celery, chord
+from kombu import Connection
+from kombu.exceptions import OperationalError
+from sqlalchemy.orm import Session
+
+from supervisor.celery import commit_with
+from supervisor.celery.message import TaskMessage
+from supervisor.errors import InvalidJob
+from tests.celery import shop
+
+
+def application(**settings):
+    app = Celery("other", set_as_current=False)
+    app.conf.update({**shop.SETTINGS, **settings})
+    return app
+
+
+def test_a_task_is_a_job_with_its_name_arguments_route_and_times(db):
+    eta = datetime(2030, 1, 1, tzinfo=UTC)
+    shop.add.apply_async([1], {"y": 2}, eta=eta, priority=3)
+    shop.mail.delay("hello")
+    shop.echo.apply_async(exchange="news", routing_key="feed.sport.today")
+    assert db.rows(
+        "select kind, queue, priority, payload - 'celery', run_at = %s from supervisor.job order by id", [eta]
+    ) == [
+        ("add", "celery", 3, {"args": [1], "kwargs": {"y": 2}}, True),
+        ("mail", "mail", 0, {"args": ["hello"], "kwargs": {}}, False),
+        ("echo", "feeds", 0, {"args": [], "kwargs": {}}, False),
+    ]
+    assert db.rows("select rate_limit, rate_period::text from supervisor.gated") == [(3, "00:00:02")]
+
+
+def test_priorities_keep_the_order_of_the_old_broker(db):
+    for settings in (
+        {"broker_url": "redis://127.0.0.1:1"},
+        {"broker_url": "amqp://127.0.0.1:1"},
+        {"task_queue_max_priority": 9},
+    ):
+        application(**settings).send_task("add", priority=5, queue="ranked")
+    assert db.rows("select priority from supervisor.job order by id") == [(5,), (-5,), (-5,)]
+
+
+def test_any_arguments_come_back_exactly(db):
+    chance = random.Random(51)
+    leaves = [None, True, 1, 2**70, 1.0, -0.0, 1e22, 0.1, float("nan"), "é", "\0", "\ud800", b"\xff", Decimal("1.10")]
+
+    def value(depth):
+        keys = chance.sample(["b", "a", "aa", "é", "job"], chance.randrange(3))
+        return chance.choice(leaves) if not depth else {key: [value(chance.randrange(depth))] for key in keys}
+
+    sent = [([value(chance.randrange(3))], value(2)) for _ in range(200)]
+    for args, kwargs in sent:
+        shop.echo.apply_async(args, kwargs, compression=chance.choice([None, "gzip"]))
+    stored = db.rows("select payload from supervisor.job order by id")
+    assert [ascii(TaskMessage.of_job(1, "echo", **one).decoded(["json"])[:2]) for [one] in stored] == [
+        *map(ascii, sent)
+    ]
+
+
+def test_tasks_commit_with_the_session_that_is_named(db):
+    engine = sqlalchemy.create_engine("postgresql+psycopg://", creator=lambda: db.connect(autocommit=False))
+    with Session(engine) as session, commit_with(session):
+        with session.begin_nested():
+            result = chord([shop.add.s(1, 1), shop.add.s(2, 2)])(shop.total.s())
+        with pytest.raises(RuntimeError, match="before the transaction that has sent it commits"):
+            result.get(timeout=5)
+        session.rollback()
+        shop.add.delay(3, 3)
+        assert db.statuses() == {}
+        session.commit()
+    assert db.statuses() == {"queued": 1}
+
+
+def test_tasks_that_share_an_id_are_all_added_and_all_revoked(db):
+    for _ in range(3):
+        result = shop.add.apply_async((1, 1), task_id="a, b")
+    assert shop.app.control.revoke(result.id, reply=True, limit=1) == [{"supervisor": {"ok": "revoked"}}]
+    assert (db.statuses(), result.state) == ({"cancelled": 3}, "REVOKED")
+
+
+def test_queues_that_have_not_moved_go_to_the_old_broker(db):
+    app = application(broker_url="memory://", broker_transport_options={"queues": ["mail"]})
+    app.send_task("mail", ["new"], queue="mail")
+    stays = app.send_task("add", [1, 2], queue="reports", expires=600, compression="gzip")
+    with Connection("memory://") as old:
+        message = old.default_channel.basic_get("reports", no_ack=True)
+        assert (message.headers["id"], message.payload[0]) == (stays.id, [1, 2])
+    assert db.rows("select kind from supervisor.job") == [("mail",)]
+
+
+def test_what_cannot_work_is_refused(db):
+    with pytest.raises(InvalidJob, match="pickle"):
+        shop.add.apply_async((1, 1), serializer="pickle")
+    with pytest.raises(InvalidJob, match="to no queue"):
+        shop.add.apply_async((1, 1), exchange="news", routing_key="nowhere")
+    with pytest.raises(InvalidJob, match="task_protocol"):
+        application(task_protocol=1).send_task("add")
+    for call in (shop.app.control.inspect().active, shop.app.control.ping, shop.app.control.purge):
+        with pytest.raises(NotImplementedError, match="supervisor"):
+            call()
+    assert db.statuses() == {}
+
+
+def test_a_caller_connects_again_and_an_eager_one_never_does(db, monkeypatch):
+    application(broker_transport=None, broker_url="supervisor://").send_task("add")
+    db.terminate_sessions("pg-supervisor celery")
+    db.wait_for(
+        "select count(*) from pg_stat_activity where application_name ~ 'celery' and datname = %s", 0, 30, [db.name]
+    )
+    shop.add.delay(1, 1)
+    assert db.statuses() == {"queued": 2}
+    monkeypatch.setenv("SUPERVISOR_DATABASE_URL", db.server.conninfo("no_such_database"))
+    assert application(task_always_eager=True).tasks["add"].delay(1, 2).get() == 3
+    with pytest.raises(OperationalError, match="no_such_database"):
+        shop.add.delay(1, 1)

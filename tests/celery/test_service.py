@@ -1,0 +1,79 @@
+"""A supervisor in place of Celery's workers and beat, and the check before it."""
+
+import itertools
+import json
+
+import pytest
+from celery.exceptions import WorkerLostError
+from cryptography.fernet import Fernet
+
+from supervisor import enqueue
+from supervisor.runtime import encryption
+from tests.celery import shop
+from tests.celery.helpers import APP, PATIENCE_S, command, job_of, noted
+from tests.support.waiting import wait_until
+
+SIGNALS = """celeryd_init worker_init worker_process_init worker_ready task_received task_prerun task_success
+task_postrun worker_process_shutdown worker_shutting_down worker_shutdown"""
+
+
+def test_signals_come_in_order_beside_native_handlers_and_all_is_encrypted(db, service, monkeypatch):
+    key = Fernet.generate_key().decode()
+    monkeypatch.setattr(encryption, "keyring", lambda: encryption.Keyring(key))
+    running = service(
+        arguments=["--celery", APP],
+        handlers="tests.support.main_thread_handlers",
+        processes=1,
+        payload_keys=key,
+        keep_payload=True,
+        env={"SHOP_SIGNALS": SIGNALS},
+    )
+    assert shop.add.delay("top ", "secret").get(timeout=PATIENCE_S) == "top secret"
+    for _ in range(3):
+        enqueue(db.connect(), "m.meet")
+    wait_until(lambda: db.statuses() == {"done": 4}, PATIENCE_S)
+    assert running.stop() == 0
+    assert [one for [one] in db.rows("select note from effects where note !~ ' ' order by at")] == SIGNALS.split()
+    assert "secret" not in str([db.rows(f"table supervisor.{one}") for one in ("history", "celery_state")])
+
+
+def test_one_supervisor_fires_the_schedules_and_a_deploy_starts_no_task_twice(db, service):
+    schedule = {"beat_schedule": {"often": {"task": "record", "schedule": 0.5, "args": ["tick"]}}}
+    options = {"celery": APP, "handlers": "", "processes": 1, "env": {"SHOP_SETTINGS": json.dumps(schedule)}}
+    first = service(drain_timeout_s=0, **options)
+    result = shop.nap.delay()
+    wait_until(lambda: result.state == "NAPPING", PATIENCE_S)
+    second = service(**options)
+    before = db.value("select count(*) from supervisor.jobs")
+    wait_until(lambda: noted(db, "tick") > before + 2, PATIENCE_S)  # although the first one's worker is busy
+    assert not second.events("celery.beat_started")
+
+    first.stop()
+    with pytest.raises(WorkerLostError, match="no acks_late"):
+        result.get(timeout=PATIENCE_S)
+    job_of(db, result, "dead")
+    second.wait_event("celery.beat_started", PATIENCE_S)
+    before = noted(db, "tick")
+    wait_until(lambda: noted(db, "tick") > before + 1, PATIENCE_S)
+    causes = db.rows("select key from supervisor.celery_state where key ^@ 'sent:shop often'")
+    runs = sorted(float(key.split()[2]) for [key] in causes)
+    assert min(later - earlier for earlier, later in itertools.pairwise(runs)) > 0.49
+
+
+def test_the_check_names_what_has_no_meaning(db):
+    shop.add.delay(1, 1)
+    clean = command(db, "check", "--celery", APP)
+    assert (clean.returncode, "remote control" in clean.stdout) == (0, True), clean
+    odd = {"task_serializer": "pickle", "worker_pool": "gevent", "worker_lost_wait": 1, "broker_transport": "memory"}
+    said = command(db, "check", "--json", SHOP_SETTINGS=json.dumps(odd), SHOP_SIGNALS="worker_init heartbeat_sent")
+    found = json.loads(said.stdout)["findings"]
+    for word, level in {
+        "pickle": "problem",
+        "broker_transport": "problem",
+        "gevent": "warning",
+        "worker_lost_wait": "warning",
+        "heartbeat_sent": "warning",
+        "rate_limit": "note",
+    }.items():
+        assert [one["level"] for one in found if word in one["detail"]] == [level], word
+    assert (said.returncode, noted(db, "worker_init")) == (4, 0)

@@ -1,0 +1,163 @@
+"""Tasks keep their meaning on a real service. The tests share it."""
+
+import pytest
+from celery import chord, group
+from celery.exceptions import ChordError, TaskRevokedError, TimeLimitExceeded, WorkerLostError
+
+from supervisor import enqueue, retry_jobs
+from tests.celery import shop
+from tests.celery.helpers import APP, PATIENCE_S, command, job_of, noted
+from tests.conftest import SERVICES, VERSION
+from tests.support.database import Database
+from tests.support.service import Service
+from tests.support.waiting import wait_until
+
+
+@pytest.fixture(scope="module")
+def running(servers):
+    db = Database.create(servers.get(VERSION))
+    with Service(db, celery=APP, processes=2, retry_base_s=0.05, keep_payload=True) as service:
+        service.wait_ready(PATIENCE_S)
+        yield service
+    db.drop()
+
+
+@pytest.fixture
+def db(running, request):
+    request.node.stash[SERVICES] = [running]
+    return running.db
+
+
+def get(result):
+    return result.get(timeout=PATIENCE_S)
+
+
+def after_retry(db, dead, result, status="dead"):
+    retry_jobs(db.connect(), [job_of(db, dead, status)[0]])
+    wait_until(lambda: shop.app.AsyncResult(result.id).successful(), PATIENCE_S)
+    return get(shop.app.AsyncResult(result.id))
+
+
+def napping(seconds=600):
+    result = shop.nap.delay(seconds)
+    wait_until(lambda: result.state != "PENDING", PATIENCE_S)
+    return result
+
+
+def test_a_task_has_its_request_its_base_and_the_main_thread():
+    result = shop.where.apply_async(headers={"tenant": 7})
+    assert get(result) == ["wrapped", "MainThread", result.id, 7]
+    result.forget()
+    assert result.state == "PENDING"
+
+
+def test_a_job_can_be_added_by_the_name_of_a_task(db):
+    job = enqueue(db.connect(), "add", {"args": [1, 2]})
+    assert get(shop.app.AsyncResult(f"job-{job.id}")) == 3
+
+
+def test_retries_are_the_attempts_of_one_job(db):
+    for result in (shop.flaky.delay("twice", 2), shop.count_down.delay(2)):
+        assert get(result) == 2
+        assert job_of(db, result, "done")[1] == 3
+    assert get(shop.count_down.delay(2, queue="slow")) == 2
+    assert db.value("select count(*) from supervisor.jobs where queue = 'slow'") == 1
+
+
+def test_a_task_that_has_failed_for_good_is_dead_and_its_retry_completes_the_chord(db):
+    result = chord([shop.add.s(5, 5), shop.flaky.s("for good", 4)])(shop.total.s().on_error(shop.record.si("errback")))
+    with pytest.raises((ChordError, KeyError), match="for good"):
+        get(result)
+    wait_until(lambda: noted(db, "errback"), PATIENCE_S)
+    failed = result.parent.results[1]
+    _, attempts, error = job_of(db, failed, "dead")
+    assert (attempts, error.splitlines()[0]) == (3, "KeyError: 'for good'")
+    assert after_retry(db, failed, result) == 11
+    assert noted(db, "errback") == 1
+
+
+def test_the_canvas_runs_without_polling(db):
+    add = shop.add
+    assert (
+        get((add.s(1, 1) | group(add.s(n) | add.s(1) for n in range(4)) | shop.echo.s())()) == "(([3, 4, 5, 6],), {})"
+    )
+    assert get((shop.spread.s(4) | shop.total.s())()) == 6
+    assert get(add.chunks([(1, 1), (2, 2), (3, 3)], 2)()) == [[2, 4], [6]]
+    assert db.value("select count(*) from supervisor.jobs where kind = 'celery.chord_unlock'") == 0
+
+
+def test_a_soft_limit_interrupts_and_a_hard_one_kills(db):
+    assert get(shop.nap.apply_async(soft_time_limit=1)) == "woken"
+    result = shop.nap.apply_async(time_limit=0.3)
+    with pytest.raises(TimeLimitExceeded):
+        get(result)
+    assert job_of(db, result, "dead")[1] == 1
+
+
+def test_after_a_crash_only_a_task_with_acks_late_runs_again(db):
+    assert get(shop.crash_late.delay("late")) == 1
+    result = shop.crash.delay("early")
+    with pytest.raises(WorkerLostError):
+        get(result)
+    assert noted(db, "early") == 1
+    assert after_retry(db, result, result) == 1
+
+
+def test_what_follows_a_task_that_runs_twice_is_sent_once(db):
+    first = shop.crash_afterwards.s()
+    chained = (first.clone().set(link=[shop.record.si("once")]) | shop.record.si("once"))()
+    body = chord([first.clone(), shop.add.s(1, 1)])(shop.record.si("once"))
+    for twice in (chained.parent, body.parent.results[0]):
+        job_of(db, twice, "done")
+        assert noted(db, twice.id) == 2
+    get(body)
+    assert db.value("select count(*) from supervisor.jobs where payload -> 'args' ->> 0 = 'once'") == 3
+
+
+def test_revoked_and_expired_tasks_are_cancelled(db):
+    later, killed, expired = shop.add.apply_async((1, 1), countdown=600), napping(), shop.nap.apply_async(expires=-1)
+    assert (killed.state, killed.info) == ("NAPPING", {"for": 600})
+    unsent = shop.add.s(1)
+    unsent.freeze().revoke()
+    shop.add.apply_async((1, 1), link=unsent)
+    later.revoke()
+    killed.revoke(terminate=True)
+    for result, how in (
+        (later, "False False"),
+        (unsent.freeze(), "False False"),
+        (killed, "False True"),
+        (expired, "True False"),
+    ):
+        with pytest.raises(TaskRevokedError):
+            get(result)
+        job_of(db, result, "cancelled")
+        db.wait_for("select count(*) from effects where note = %s", 1, PATIENCE_S, [f"revoked {result.id} {how}"])
+    assert after_retry(db, unsent.freeze(), unsent.freeze(), "cancelled") == 3
+
+
+def test_tasks_are_revoked_by_their_stamps():
+    shop.app.control.revoke_by_stamped_headers({"order": [7, 8]})
+    kept, revoked = (shop.add.s(1, 1).stamp(order=number).delay() for number in (6, 7))
+    assert get(kept) == 2
+    with pytest.raises(TaskRevokedError):
+        get(revoked)
+
+
+def test_a_revoke_lets_a_running_task_finish():
+    result = napping(0.5)
+    result.revoke()
+    assert get(result) == "rested"
+
+
+def test_a_rejected_task_comes_again_and_an_ignored_one_is_done(db):
+    result = shop.refuse.delay("refused")
+    job_of(db, result, "done")
+    assert (noted(db, "refused"), result.state) == (2, "PENDING")
+
+
+def test_a_rehearsal_leaves_no_state_and_no_task(db):
+    result = shop.mended.delay()
+    said = command(db, "jobs", "retry", str(job_of(db, result, "dead")[0]), "--rehearse", "1", "--json", MENDED="yes")
+    assert '"done"' in said.stdout, said
+    assert result.state == "FAILURE"
+    assert db.value("select count(*) from supervisor.jobs where payload -> 'args' ->> 0 = 'after mended'") == 1
