@@ -22,7 +22,7 @@ help: ## Show this list
 	@echo "make portable   the demo, crashes and drains without what only Linux has, as on macOS"
 	@echo "make neighbours   handlers beside Sentry, ddtrace, gevent and others, against plain Python 3.11 and 3.14"
 	@echo "make debezium   send events through the real Debezium, with kills (needs a JDK; downloads 200 MB once)"
-	@echo "make celery  Celery's own tests here and on Redis, and 10,000 tasks under kills (needs redis-server)"
+	@echo "make celery  Celery's own tests and a bench, here and on Redis; 10,000 tasks under kills (needs redis-server)"
 	@echo "make citus   crash the Citus servers that TEST_CITUS_URLS names, and check the promises (docs/shards.md)"
 	@echo "make released   the public tests of each earlier release, against this code; ARGS=--quick for a minute of them"
 	@echo "make upgrades   rolling upgrades with kills, and 20 migrations from each release under load; TEST_ROUNDS=2 for less"
@@ -95,6 +95,7 @@ debezium-download:
 celery:
 	@sh scripts/venv.sh dev
 	@TEST_FULL=1 .venv/bin/python -m pytest -s tests/celery/upstream.py tests/celery/test_kills.py $(ARGS)
+	@.venv/bin/python -m bench celery
 
 .PHONY: citus
 citus:

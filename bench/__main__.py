@@ -10,6 +10,7 @@ from bench import (
     aged,
     backlog,
     blocked,
+    celery,
     check,
     crash,
     drain,
@@ -65,6 +66,7 @@ BENCHES: dict[str, Bench] = {
     "outbox": outbox,
     "steps": steps,
     "sync": sync,
+    "celery": celery,
 }
 
 

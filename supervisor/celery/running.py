@@ -24,7 +24,7 @@ from typing import Any, Final, NoReturn
 from celery import states
 from celery.exceptions import SoftTimeLimitExceeded, TimeLimitExceeded, WorkerLostError
 
-from supervisor.celery import database, internals, revoking, sending, store
+from supervisor.celery import control, database, internals, sending, store
 from supervisor.celery.backend import Backend
 from supervisor.celery.message import TaskMessage
 from supervisor.celery.sending import SentTask
@@ -87,8 +87,8 @@ class TaskRun:
             request["delivery_info"]["redelivered"] = job.token > job.attempt
             if event in _CUT_SHORT and not self._task.acks_late:
                 self._fail(WorkerLostError(f"it has no acks_late, and its last run was cut short: {error}"))
-        if not by_operator and (self._message.is_expired or revoking.is_revoked(request)):
-            if revoking.cancel([request["id"]]):  # its job has lost its key
+        if not by_operator and (self._message.is_expired or control.is_revoked(request)):
+            if control.cancel([request["id"]]):  # its job has lost its key
                 internals.announce_revoked(self._task, request, expired=self._message.is_expired, killed=False)
                 raise Cancel("the task was revoked, or has expired")
             raise Snooze(0)

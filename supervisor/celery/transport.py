@@ -6,6 +6,7 @@ first message, so tests with `task_always_eager` need no database.
 
 from __future__ import annotations
 
+import json
 import warnings
 from functools import cached_property
 from queue import Empty
@@ -15,14 +16,14 @@ from kombu import Connection, Exchange, Queue, serialization
 from kombu.exceptions import OperationalError
 from kombu.transport import virtual
 
-from supervisor.celery import internals, revoking, sending
+from supervisor.celery import control, internals, sending
 from supervisor.celery.message import TaskMessage
 from supervisor.errors import DatabaseUnavailable, InvalidJob
 from supervisor.model.options import MAX_PRIORITY, MIN_PRIORITY
 from supervisor.runtime.version import VERSION
 
 _CONTROL: Final = ".pidbox"
-_replies: Final[dict[str, str]] = {}  # the ticket of a revoke, by the queue at which its caller waits
+_replies: Final[dict[str, list[Any]]] = {}  # to commands, by the queue at which the caller waits
 
 
 def moved_queues(options: dict[str, Any]) -> list[str] | None:
@@ -83,15 +84,20 @@ class JobChannel(virtual.Channel):
     def _control(self, message: dict[str, Any], exchange: str) -> None:
         kind = message["content-type"]
         command = serialization.loads(message["body"], kind, message["content-encoding"], accept=[kind])
-        revoking.obey(command["method"], command["arguments"])
-        if self.connection.moved is not None:
+        replies = control.obey(command["method"], command["arguments"], command["destination"])
+        if self.connection.moved is not None and command["method"] != "ping":
             workers = Exchange(exchange, "fanout", durable=False)
             self.connection.forward(message, exchange=workers, declare=[workers])
         if ticket := command.get("ticket"):
-            _replies["{routing_key}.{exchange}".format(**command["reply_to"])] = ticket
+            _replies["{routing_key}.{exchange}".format(**command["reply_to"])] = [
+                self.prepare_message(
+                    json.dumps(one), 0, "application/json", "utf-8", {"ticket": ticket}, {"delivery_tag": ticket}
+                )
+                for one in replies
+            ]
 
     def basic_consume(self, queue: str, *args: Any, **options: Any) -> None:
-        """Refuse a worker of Celery. Only the reply to a revoke can be consumed."""
+        """Refuse a worker of Celery. Only replies to commands can be consumed."""
         if queue not in _replies:
             raise NotImplementedError(
                 "only `supervisor run --celery` runs the tasks of this transport. To empty the old broker, start "
@@ -100,16 +106,16 @@ class JobChannel(virtual.Channel):
         super().basic_consume(queue, *args, **options)
 
     def _get(self, queue: str, timeout: float | None = None) -> Any:
-        if (ticket := _replies.pop(queue, None)) is None:
+        if not _replies.get(queue):
             raise Empty
-        body = '{"supervisor": {"ok": "revoked"}}'
-        return self.prepare_message(body, 0, "application/json", "utf-8", {"ticket": ticket}, {"delivery_tag": ticket})
+        return _replies[queue].pop()
 
     def _new_queue(self, queue: str, **declared: Any) -> None:
         self.connection.queues[queue] = declared
 
     def _delete(self, queue: str, *_: Any, **__: Any) -> None:
         self.connection.queues.pop(queue, None)
+        _replies.pop(queue, None)
 
     def _has_queue(self, queue: str, **_: Any) -> bool:
         raise NotImplementedError(f"this transport does not count the jobs of {queue!r}: see `supervisor status`")
@@ -130,7 +136,8 @@ class Transport(virtual.Transport):
 
     A task's job has the unique key `celery:` and the task's id. `revoke` cancels it. With `terminate` its worker is
     killed, whatever signal you name. A task whose stamp was revoked is cancelled if it is to start within three hours.
-    A retry with another queue, priority or time limit is a new job.
+    A retry with another queue, priority or time limit is a new job. `ping` lists the supervisors that the database
+    knows as running.
     """
 
     Channel = JobChannel

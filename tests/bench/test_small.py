@@ -164,7 +164,8 @@ def test_a_row_whose_jobs_do_not_have_their_effect_gives_no_figure(
 def test_every_bench_has_a_test() -> None:
     from bench.__main__ import BENCHES
 
-    assert BENCHES.keys() == SMALL.keys() | {"drain", "crash", "outbox"}, "those three: tests/e2e/test_bench.py"
+    elsewhere = {"drain", "crash", "outbox", "celery"}  # tests/e2e/test_bench.py, and `make celery`
+    assert BENCHES.keys() == SMALL.keys() | elsewhere
 
 
 def test_the_suite_makes_the_page_of_what_it_measured(

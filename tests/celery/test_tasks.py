@@ -51,6 +51,12 @@ def test_a_task_has_its_request_its_base_and_the_main_thread():
     assert result.state == "PENDING"
 
 
+def test_a_ping_names_the_supervisor():
+    pongs = wait_until(shop.app.control.inspect(timeout=0.01).ping, PATIENCE_S)
+    assert list(pongs.values()) == [{"ok": "pong"}]
+    assert shop.app.control.ping(["celery@elsewhere"], timeout=0.01) == []
+
+
 def test_a_job_can_be_added_by_the_name_of_a_task(db):
     job = enqueue(db.connect(), "add", {"args": [1, 2]})
     assert get(shop.app.AsyncResult(f"job-{job.id}")) == 3

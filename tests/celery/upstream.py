@@ -2,7 +2,7 @@
 
 They come from the source package of the installed Celery, and are kept in build/celery with their output. Only their
 fixtures are replaced, and no test gets a second try. Many skip themselves unless the name of the backend begins with
-"redis", so ours gets such a name. Their tasks report to Redis in both runs. CELERY_TESTS selects tests, as `-k` does.
+"redis", so ours gets such a name. Their tasks report to Redis in both runs. The outcome on Redis is kept.
 
 Some expect the worker in their own process: they connect to `task_received`, or look which tasks have succeeded. The
 fixtures carry these two signals over from the service's worker.
@@ -102,38 +102,47 @@ def unpacked(name):
     return place
 
 
-def passed(place, **env):
-    files = ["t/integration/test_tasks.py", "t/integration/test_canvas.py", "-k", os.environ.get("CELERY_TESTS", "")]
+def run(place, **env):
+    files = ["t/integration/test_tasks.py", "t/integration/test_canvas.py"]
     words = [sys.executable, "-m", "pytest", "-v", "-p", "celery.contrib.pytest", "--tb=short", "--timeout=150"]
     with (place / "output.txt").open("w") as out:
         subprocess.run([*words, "--junitxml=out.xml", *files], cwd=place, env=os.environ | env, stdout=out, stderr=out)
+
+
+def passed(place):
     cases = ElementTree.parse(place / "out.xml").iter("testcase")
     return {f"{one.get('classname').rpartition('.')[2]}::{one.get('name')}" for one in cases if len(one) == 0}
 
 
 @pytest.mark.timeout(3600)
 def test_what_passes_on_redis_passes_here(db, service, open_dir):
-    theirs, ours = unpacked("redis"), unpacked("supervisor")
+    theirs, ours = HOME / f"redis-{celery.__version__}", unpacked("supervisor")
     (ours / "redis_by_name.py").write_text("from supervisor.celery import Backend")
     (ours / "application.py").write_text(APPLICATION)
     with (ours / "t/integration/conftest.py").open("a") as conftest:
         conftest.write(FIXTURES)
     with redis_server() as broker, redis_server() as other, ThreadPoolExecutor() as beside:
         url = f"redis://127.0.0.1:{broker}"
-        on_redis = beside.submit(
-            passed, theirs, TEST_BROKER=url, TEST_BACKEND=url, REDIS_HOST="127.0.0.1", REDIS_PORT=str(broker)
-        )
+        if not (theirs / "out.xml").exists():
+            beside.submit(
+                run,
+                unpacked(theirs.name),
+                TEST_BROKER=url,
+                TEST_BACKEND=url,
+                REDIS_HOST="127.0.0.1",
+                REDIS_PORT=str(broker),
+            )
         env = {"REDIS_HOST": "127.0.0.1", "REDIS_PORT": str(other), "PYTHONPATH": f"{ROOT}:{ours}"}
         env["TO_TESTS"] = str(open_dir / "signals")
         service(celery="application:app", handlers="", processes=1, env=env)
-        here = passed(
+        run(
             ours,
             TEST_BROKER="supervisor://",
             TEST_BACKEND="redis_by_name:Backend",
             SUPERVISOR_DATABASE_URL=db.conninfo,
             **env,
         )
-        there = on_redis.result()
+    here, there = passed(ours), passed(theirs)
     print(f"\nCelery {celery.__version__}: {len(there)} pass on Redis, and {len(there & here)} of these pass here")
     for name in sorted(there - here):
         print(f"  {name}: {DIFFERENT.get(name, 'NO KNOWN REASON')}")

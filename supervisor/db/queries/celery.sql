@@ -1,4 +1,4 @@
--- celery_put: store a value. This and the next six call functions/130_celery.sql.
+-- celery_put: store a value. This and the next seven call functions/130_celery.sql.
 select {schema}.celery_put(%(key)s, %(value)s::json, %(final)s, %(keep_s)s::float8)
 
 
@@ -24,6 +24,10 @@ select {schema}.celery_cancel(%(keys)s::text[], %(kill)s)
 
 -- celery_uncommitted: whether the open transaction has added one of these tasks.
 select {schema}.celery_uncommitted(%(keys)s::text[])
+
+
+-- celery_supervisors: who answers a ping.
+select {schema}.celery_supervisors()
 
 
 -- celery_resume: make the running attempt of a job its last one, and read what has happened to the job.

@@ -335,6 +335,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "celery_end_member": ("producer", "worker"),
     "celery_cancel": ("producer", "worker"),
     "celery_uncommitted": ("producer", "worker"),
+    "celery_supervisors": ("producer", "worker"),
     "celery_jobs": (),
     "first_seen": ("producer", "worker"),
     "note_received": _WORKER,

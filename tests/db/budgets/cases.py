@@ -113,7 +113,7 @@ CASES = [
          key="k", keys="{k}", part="p", final=True, size=1, more=0),
     case("select enqueue('k', unique_key => 'celery:1')", "celery_uncommitted", "celery_cancel", keys="{celery:1}",
          kill=False),
-    *each("celery_resume celery_retry", token=1),
+    *each("celery_resume celery_retry celery_supervisors", token=1),
     *each(PLAIN),
     *each("doctor_parents open_schedules recent_dead tally_lines", grows=UNTIL_ANALYZED),
     *(case(text) for text in OF_APPLICATIONS),

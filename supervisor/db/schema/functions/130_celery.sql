@@ -110,3 +110,10 @@ begin
          where case when d.later < 100000000 then pg_xact_status((v_own + d.later)::text::xid8) = 'in progress' end);
 end
 $fn$;
+
+-- celery_supervisors: the names of the running supervisors, if any of them runs the tasks of Celery.
+create or replace function {schema}.celery_supervisors() returns setof text
+language sql security definer set search_path = pg_catalog, pg_temp as $fn$
+    select distinct p.name from {schema}.parent p
+     where p.expires_at > clock_timestamp() and 'celery.accumulate' = any ({schema}.running_kinds())
+$fn$;

@@ -1,4 +1,7 @@
-"""Revokes tasks. It cancels their jobs, and remembers ids and stamps for the tasks that a canvas sends later."""
+"""The commands of Celery's remote control that the database can answer: revoke and ping.
+
+A revoke cancels jobs, and remembers ids and stamps for the tasks that a canvas sends later.
+"""
 
 from __future__ import annotations
 
@@ -16,8 +19,11 @@ _IDS_FOR_S: Final = 30 * 86_400.0
 _STAMPS_FOR_S: Final = 3 * 3600.0
 
 
-def obey(method: str, arguments: Mapping[str, Any]) -> None:
-    """Carry out a command of Celery's remote control. Raises NotImplementedError for most."""
+def obey(method: str, arguments: Mapping[str, Any], destination: Sequence[str] | None) -> list[dict[str, Any]]:
+    """Carry out a command, and return the replies. Raises NotImplementedError for all other commands."""
+    if method == "ping":
+        nodes = [f"celery@{name}" for [name] in store.ask("celery_supervisors")]
+        return [{node: {"ok": "pong"}} for node in nodes if not destination or node in destination]
     if method == "revoke":
         _revoke([str(one) for one in _listed(arguments["task_id"])], kill=bool(arguments.get("terminate")))
     elif method != "revoke_by_stamped_headers":
@@ -30,6 +36,7 @@ def obey(method: str, arguments: Mapping[str, Any]) -> None:
     else:
         for key in _keys_of(arguments["headers"]):
             store.put(key, "", _STAMPS_FOR_S)
+    return [{"supervisor": {"ok": "revoked"}}]
 
 
 def cancel(task_ids: Sequence[str], *, kill: bool = False) -> list[str]:
