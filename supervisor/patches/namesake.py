@@ -66,6 +66,8 @@ def complete(package: ModuleType) -> None:
     package.__class__ = _Unloaded
     if not theirs:
         _import("supervisor.client")
+        if "pytest" in sys.modules or "unittest" in sys.modules:  # a mock of `sys.modules` would drop a later import
+            _load(package)
     elif package.__spec__ is not None:  # supervisord finds its data files through this loader; we do not
         package.__spec__.loader = SourceFileLoader(package.__name__, os.path.join(theirs[0], "__init__.py"))
 

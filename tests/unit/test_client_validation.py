@@ -211,3 +211,16 @@ def test_a_producer_loads_only_what_it_uses_and_keeps_its_mocks():
         assert supervisor.enqueue is real and callable(supervisor.handler)
     """
     subprocess.run([sys.executable, "-c", code], check=True)
+
+
+def test_a_mock_of_modules_loses_no_handler():
+    code = """if True:
+        from unittest import mock
+        import sys, supervisor
+
+        with mock.patch.dict(sys.modules, stripe=mock.Mock()):
+            supervisor.handler("pay")(lambda: None)
+        from supervisor.handler import registry
+        assert list(registry()) == ["pay"]
+    """
+    subprocess.run([sys.executable, "-c", code], check=True)
