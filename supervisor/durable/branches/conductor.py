@@ -279,7 +279,7 @@ class Conductor:
                 self.cancel(call)
             raise
         finally:
-            if receiver.call is None and self.tree.alone:  # the future refers to the call, and its error to this frame
+            if self.tree.alone and self.tree.root.call is None:  # the future and the call refer to each other
                 for call in calls:
                     call.future = None
             del future
