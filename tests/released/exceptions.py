@@ -16,11 +16,14 @@ ADDED = {
     "123 e2e/test_cli.py::test_version_completion": "there are more commands",
     "12 process/test_cron.py::test_orders_count_at_once": "a run by hand has the header `tick` too",
     "1 testing/test_drain.py::test_an_async_handler_on_a_sync_connection": "that now works",
+    "1 db/test_enqueue_sql.py::test_what_is_wrong_with_a_job_is_said_in_words_that_quote_no_payload"
+    "[pg18-max_crashes is 0": "`max_crashes` may be 0",
     "2 adapters/test_light.py::test_nothing_is_imported_that_was_not": "psycopg2 is accepted too",
     "2 db/test_enqueue_options.py::test_a_handlers_limits_go": "a rate may be above 50 a second",
     "2 db/test_enqueue_options.py::test_what_is_wrong_is_said_by_name_and_costs_the_transaction_nothing"
     "[pg18-rate_limit is 51": "a rate may be above 50 a second",
     "3 durable/test_unseen_changes.py::test_gathered_jobs_in_other_places_stop_the_job[pg18-ba]": "it now goes on",
+    "3 process/test_stacks.py::test_an_application_keeps_its_own": "with a handler for SIGURG, there are stacks too",
 }
 """These expect that something is missing or refused."""
 
@@ -32,8 +35,6 @@ WORDING = {
     "23 process/test_imports.py::test_each_thing_that_a_fork": "a warning names what is open, but not its variable",
 }
 """These expect the words of a text for people."""
-
-_STATEMENTS = "its fixtures send the internal statements of that release's service"
 
 INTERNAL = {
     "123 unit/test_bench_ports.py": "it tests the benchmarks",

@@ -27,6 +27,7 @@ OF_TODAY = (
     "CONTRIBUTING.md",
     "SECURITY.md",
     "tests/support/gates.py",
+    "tests/support/queue.py",
 )
 """What the wheel is built from, and fixtures that send the internal statements of a service."""
 
