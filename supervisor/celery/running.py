@@ -7,11 +7,12 @@
     outlasts its time limit, or crashes        --> dead        --+--> a follow-up tells Celery (`announce`)
 
 Always true: a task without `acks_late` starts again after a run that was cut short only if an operator retries it.
-What its chain and its links send next is sent once, however often it runs.
+The next step of its chain is sent once, however often it runs. So is a link, if it gets the same arguments.
 """
 
 from __future__ import annotations
 
+import hashlib
 import signal
 import threading
 from collections import Counter
@@ -86,6 +87,8 @@ class TaskRun:
             [(event, error, by_operator)] = rows
             request["delivery_info"]["redelivered"] = job.token > job.attempt
             if event in _CUT_SHORT and not self._task.acks_late:
+                if _has_succeeded(self._task, request):
+                    raise Cancel(f"its run was cut short just after the task had succeeded: {error}")
                 self._fail(WorkerLostError(f"it has no acks_late, and its last run was cut short: {error}"))
         if not by_operator and (self._message.is_expired or control.is_revoked(request)):
             if control.cancel([request["id"]]):  # its job has lost its key
@@ -107,6 +110,8 @@ class TaskRun:
         elif name is None or database.pinned.get() is not None or database.of_caller() is not None:
             sending.add(task)
         else:
+            if name != headers["id"]:  # a link has no id, and an errback or the task itself may send one of its name
+                name += hashlib.sha256(ascii(task.message.body).encode()).hexdigest()
             self._sent[name] += 1
             sending.add_once(task, f"{self._job.id} {own['retries']} {name} {self._sent[name]}", _SENT_FOR_S)
 
@@ -141,8 +146,8 @@ def announce(app: Any, job: Job, ended: Ended) -> None:
     request, error = _request_of(message, job.queue), ended.error or ended.reason
     _read_body(task, message, request)
     with _for_job(job):
-        if isinstance(task.backend, Backend) and task.backend.get_state(request["id"]) == states.SUCCESS:
-            return  # its worker has died just afterwards
+        if _has_succeeded(task, request):
+            return
         if ended.status == "cancelled":
             expired = ended.reason == "expired" or message.is_expired
             internals.announce_revoked(task, request, expired=expired, killed=error.startswith("cancelled:"))
@@ -160,6 +165,11 @@ def _for_job(job: Job) -> Iterator[None]:
         database.setting(database.pinned, getattr(job.services, "conn", None)),
     ):
         yield
+
+
+def _has_succeeded(task: Any, request: dict[str, Any]) -> bool:
+    """Whether a run has stored its success. Then its chain has gone on, and must hear of no failure."""
+    return isinstance(task.backend, Backend) and task.backend.get_state(request["id"]) == states.SUCCESS
 
 
 def _request_of(message: TaskMessage, queue: str) -> dict[str, Any]:

@@ -82,6 +82,12 @@ def test_a_task_that_has_failed_for_good_is_dead_and_its_retry_completes_the_cho
     assert noted(db, "errback") == 1
 
 
+def test_an_errback_does_not_stand_for_a_link_of_the_same_task(db):
+    result = shop.flaky.apply_async(("linked", 5), link=shop.record.si("good"), link_error=shop.record.si("bad"))
+    after_retry(db, result, result)
+    wait_until(lambda: noted(db, "good") == noted(db, "bad") == 1, PATIENCE_S)
+
+
 def test_the_canvas_runs_without_polling(db):
     add = shop.add
     assert (
