@@ -20,6 +20,8 @@ help: ## Show this list
 	@echo "make check   ruff, mypy --strict, pyright --strict for applications, import contracts"
 	@echo "make lowest  run a part of the tests on the lowest releases that pyproject.toml allows (3 minutes)"
 	@echo "make portable   the demo, crashes and drains without what only Linux has, as on macOS"
+	@echo "make chat         the example of a chat, on http://127.0.0.1:8000"
+	@echo "make chat-kills   that chat in Chromium, while 50 workers are killed in mid-answer"
 	@echo "make neighbours   handlers beside Sentry, ddtrace, gevent and others, against plain Python 3.11 and 3.14"
 	@echo "make debezium   send events through the real Debezium, with kills (needs a JDK; downloads 200 MB once)"
 	@echo "make celery  Celery's own tests and a bench, here and on Redis; 10,000 tasks under kills (needs redis-server)"
@@ -77,6 +79,15 @@ lowest:
 portable:
 	@sh scripts/venv.sh dev
 	@sh scripts/portable.sh $(ARGS)
+
+.PHONY: chat chat-kills
+chat:
+	@sh scripts/venv.sh dev
+	@cd docs/examples/chat && "$(CURDIR)/.venv/bin/python" -m uvicorn app:app --no-access-log $(ARGS)
+
+chat-kills:
+	@sh scripts/venv.sh dev
+	@TEST_FULL=1 .venv/bin/python -m pytest tests/dashboard/test_chat.py $(ARGS)
 
 .PHONY: neighbours
 neighbours:

@@ -8,6 +8,7 @@ Elsewhere: how they get into the package (patches/namesake.py).
 from supervisor import errors
 from supervisor.attached import supervisor_service
 from supervisor.client.enqueueing import Enqueued, EnqueuedBatch, NewJob, enqueue, enqueue_batch, enqueue_many
+from supervisor.client.event_response import EventResponse, event_response
 from supervisor.client.forecasts import Forecast, forecast
 from supervisor.client.inbox import inbox
 from supervisor.client.messages import hand_on_messages, send, send_or_start
@@ -45,6 +46,7 @@ __all__ = [
     "EndedStep",
     "Enqueued",
     "EnqueuedBatch",
+    "EventResponse",
     "Forecast",
     "Found",
     "Handler",
@@ -73,6 +75,7 @@ __all__ = [
     "enqueue_batch",
     "enqueue_many",
     "errors",
+    "event_response",
     "forecast",
     "get_job",
     "hand_on_messages",

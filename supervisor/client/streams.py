@@ -2,12 +2,12 @@
 
     async for event in stream_of(results, job):      # Chunk, PartKept, TakenBack; at last StreamEnd
         ...
-    StreamingResponse(server_sent_events(results, job), media_type="text/event-stream")
 
 Always true: a reader that removes the parts that are taken back ends with the chunks of the stored steps, wherever it
 has begun and however often it has gone on from its offset. Between two events it holds no connection of a pool.
 
-Elsewhere: the events (model/streams.py); fetching them (db/queries/streams.py); the page for users (docs/streams.md).
+Elsewhere: the events (model/streams.py); fetching them (db/queries/streams.py); browsers (event_response.py); the
+page for users (docs/streams.md).
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from collections.abc import AsyncGenerator, Callable, Generator, Iterable
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import asdict
 from datetime import timedelta
+from itertools import repeat, takewhile
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, overload
 
 from supervisor import adapters
@@ -102,7 +103,7 @@ def stream_of(
         CannotWait: The next event is not there yet, and *source* cannot be used to wait.
         InvalidJob: A value is bad; the error names the field.
     """
-    seconds, reader = seconds_of(timeout), _reader(source, job, name, after, schema)
+    seconds, reader = seconds_of(timeout), reader_of(job, name, after, schema)
 
     def events(found: list[StreamEvent]) -> list[StreamEvent]:
         if not found:
@@ -112,7 +113,7 @@ def stream_of(
     def missing(error: Exception) -> NoReturn:
         raise error
 
-    return _read(source, reader, math.inf if seconds is None else seconds, events, missing)
+    return read(source, reader, repeat(math.inf if seconds is None else seconds), events, missing)
 
 
 def server_sent_events(
@@ -129,65 +130,87 @@ def server_sent_events(
     response. If there is no such job, or its stream is gone, the event `end` has the status "unknown" or "gone": a
     browser would connect again for ever after an error. Otherwise this is like `stream_of`.
 
+    For browsers, prefer `event_response`. This body stays open until the job ends, which keeps a web server from
+    stopping, and it cannot tell a browser to stop asking.
+
     Args:
         last_event_id: The request's header Last-Event-ID, which a browser sends when it connects again.
     """
     text = last_event_id or "0"
     if not (text.isascii() and text.isdigit() and len(text) < 19):
         raise InvalidJob("last_event_id", "must be the id of an event of this stream")
-    reader = _reader(source, job, name, int(text), schema)
+    reader = reader_of(job, name, int(text), schema)
 
     def missing(error: Exception) -> list[str]:
-        return [
-            _event("end", {"offset": reader.after, "status": "gone" if isinstance(error, StreamGone) else "unknown"})
-        ]
+        if isinstance(error, InvalidJob):
+            raise error
+        return [missing_text(reader, error, reader.after)]
 
-    return _read(source, reader, _KEEP_ALIVE_S, _as_text, missing)
-
-
-def _as_text(events: list[StreamEvent]) -> list[str]:
-    return ["".join(_event(_NAMES[type(one)], asdict(one)) for one in events) or ":\n\n"]
+    return read(source, reader, repeat(quiet_s()), as_text, missing)
 
 
-def _event(name: str, data: dict[str, Any]) -> str:
-    return f"id: {data['offset']}\nevent: {name}\ndata: {json.dumps(data)}\n\n"
+def quiet_s(most_s: float = math.inf) -> float:
+    """For how long a response may send nothing."""
+    return min(most_s, _KEEP_ALIVE_S)
 
 
-def _reader(source: object, job: Enqueued | int, name: str, after: int, schema: str | None) -> StreamReader:
+def as_text(events: list[StreamEvent], event_id: Callable[[StreamEvent], object] = lambda one: one.offset) -> list[str]:
+    """*events* as server-sent events, or a comment if there are none."""
+    return ["".join(_event(event_id(one), _NAMES[type(one)], asdict(one)) for one in events) or ":\n\n"]
+
+
+def missing_text(reader: StreamReader, error: Exception, event_id: object) -> str:
+    """The server-sent event which says that the job or its stream is not there."""
+    status = "gone" if isinstance(error, StreamGone) else "unknown"
+    return _event(event_id, "end", {"offset": reader.after, "status": status})
+
+
+def _event(event_id: object, name: str, data: dict[str, Any]) -> str:
+    return f"id: {event_id}\nevent: {name}\ndata: {json.dumps(data)}\n\n"
+
+
+def reader_of(job: Enqueued | int, name: str, after: int, schema: str | None) -> StreamReader:
+    """A reader for these arguments of `stream_of`. Raises InvalidJob."""
     check_key("name", name, MAX_STEP_NAME_BYTES)
     check_int("after", after, 0, 2**63 - 1)
     return StreamReader(queue_schema(schema), id_of(job), name, after)
 
 
-def _read(
+def read(
     source: Any,
     reader: StreamReader,
-    seconds: float,
+    waits: Iterable[float],
     shape: Callable[[list[StreamEvent]], Iterable[T]],
     missing: Callable[[Exception], Iterable[T]],
+    first: Iterable[T] = (),
 ) -> Any:
-    """A generator, or an async one, of what *shape* makes of each page. That is empty if none came in *seconds*.
+    """A generator, or an async one, of *first* and then of what *shape* makes of each page.
 
-    If the job or its stream is not there, it ends with what *missing* makes of that error.
+    It reads one page for each of *waits*, up to the end of the job. A page is empty if nothing came in so many seconds.
+    If the job, its stream or the reader's place is not there, it ends with what *missing* makes of that error.
     """
+    waits = takewhile(lambda _: not reader.ended, waits)
 
     def plain() -> Generator[T, None, None]:
+        yield from first
         try:
-            while not reader.ended:
+            for seconds in waits:
                 fill(source, reader, seconds)
                 yield from shape(reader.take())
-        except (JobUnknown, StreamGone) as error:
+        except (JobUnknown, StreamGone, InvalidJob) as error:
             yield from missing(error)
 
     async def awaited() -> AsyncGenerator[T, None]:
+        for one in first:
+            yield one
         async with AsyncExitStack() as stack:
             of = await stack.enter_async_context(Results(source, schema=reader.schema)) if is_address else source
             try:
-                while not reader.ended:
+                for seconds in waits:
                     await fill(of, reader, seconds)
                     for one in shape(reader.take()):
                         yield one
-            except (JobUnknown, StreamGone) as error:
+            except (JobUnknown, StreamGone, InvalidJob) as error:
                 for one in missing(error):
                     yield one
 

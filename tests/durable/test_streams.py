@@ -26,6 +26,7 @@ from supervisor import (
     adapters,
     delete_jobs,
     enqueue,
+    event_response,
     handler,
     server_sent_events,
     stream_of,
@@ -353,7 +354,7 @@ async def test_the_route_in_the_manual_answers_a_browser_that_connects_again(db)
     app = fastapi.FastAPI()
     async with Results(db.conninfo) as results, httpx.AsyncClient(transport=httpx.ASGITransport(app)) as client:
         names = {"Annotated": Annotated, "Header": fastapi.Header, "StreamingResponse": StreamingResponse}
-        exec(route.code, {**names, "app": app, "results": results, "server_sent_events": server_sent_events})
+        exec(route.code, {**names, "app": app, "results": results, "event_response": event_response})
         answer = await client.get(f"http://app/jobs/{run.id}/text", headers={"Last-Event-ID": "1"})
     assert answer.headers["content-type"].startswith("text/event-stream")
     assert re.findall("event: (.*)", answer.text) == ["taken_back", "end"]

@@ -20,6 +20,7 @@ from supervisor import (
     EndedStep,
     Enqueued,
     EnqueuedBatch,
+    EventResponse,
     Forecast,
     Found,
     Handler,
@@ -46,6 +47,7 @@ from supervisor import (
     enqueue,
     enqueue_batch,
     enqueue_many,
+    event_response,
     forecast,
     get_job,
     hand_on_messages,
@@ -202,6 +204,7 @@ async def operate(sync: Connection[Any], aio: AsyncConnection[Any]) -> None:
         assert_type(event, Chunk | PartKept | TakenBack | StreamEnd)
     async for event in stream_of(aio, 7, timeout=10):
         print(event.offset, server_sent_events(aio, 7, last_event_id=str(event.offset)))
+    assert_type(event_response(aio, 7, open_for=10), EventResponse)
     assert_type(forecast(sync, 7), Forecast)
     assert_type((await forecast(aio, build.enqueue(sync, report_id=1))).unknown, str | None)
     async with inbox(aio, "billing", "4ee0ff3d-6c80-4b9f-9b0a-5f7f4d9f5a9f") as new:

@@ -16,6 +16,7 @@ import json
 import math
 import secrets
 import time
+import zlib
 from collections.abc import Sequence
 from itertools import groupby
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
@@ -88,6 +89,17 @@ def _new_waiter(schema: str) -> str:
     return f"{channel(schema)}:s{secrets.token_hex(6)[1:]}"
 
 
+def checksum(event: StreamEvent) -> str:
+    """What tells *event* from another one at the same offset."""
+    return f"{zlib.crc32(ascii(event).encode()):08x}"
+
+
+def _event(offset: int, part: int, what: str, value: str) -> Chunk | PartKept | TakenBack:
+    if what == "chunk":
+        return Chunk(offset, part, json.loads(open_(value)))
+    return PartKept(offset, part) if what == "kept" else TakenBack(offset, part)
+
+
 class StreamReader:
     """How far one client has read a stream.
 
@@ -106,6 +118,20 @@ class StreamReader:
         self._events: list[StreamEvent] = []
         self._lived = False
         self._news_at = time.monotonic()
+        self._verifies = False
+        self._checksum: str | None = None  # of the event at `after`
+
+    def verify(self, latest: str | None) -> None:
+        """Let each query compare the latest event again, whose checksum is *latest* if that is known.
+
+        After a failover that has lost commits, other events get the offsets of the lost ones.
+        """
+        self._verifies, self._checksum = True, latest
+
+    @property
+    def asks_after(self) -> int:
+        """The offset behind which the next query begins."""
+        return self.after if self._checksum is None else max(0, self.after - 1)
 
     def take(self) -> list[StreamEvent]:
         """The events that were fetched since the last call."""
@@ -122,7 +148,7 @@ class StreamReader:
         """Note its rows of read_streams. Return whether there is anything to take.
 
         Raises:
-            JobUnknown, StreamGone, CannotDecrypt; InvalidJob if the stream has never had the reader's offset.
+            JobUnknown, StreamGone, CannotDecrypt; InvalidJob if the stream lacks the reader's place.
         """
         _, status, last, *_ = found[0]
         if status == "gone" or (status is None and self._lived and self.after):
@@ -135,13 +161,15 @@ class StreamReader:
             )
         self._lived, before = True, self.after
         for *_, offset, part, what, value in found:
-            if what == "chunk":
-                self._events.append(Chunk(offset, part, json.loads(open_(value))))
-            elif what == "kept":
-                self._events.append(PartKept(offset, part))
-            elif what == "taken_back" and part <= before:  # else its chunks were gone before this reader came to them
-                self._events.append(TakenBack(offset, part))
-            self.after = offset or self.after
+            if offset is None:
+                continue
+            event = _event(offset, part, what, value)
+            if offset == before:
+                if checksum(event) != self._checksum:
+                    raise InvalidJob("after", f"is {before}, but job {self.job_id} now has another event there")
+            elif what != "taken_back" or part <= before:  # else its chunks were gone before this reader came to them
+                self._events.append(event)
+            self.after, self._checksum = offset, checksum(event) if self._verifies else None
         if status != "living" and self.after == last:
             self.ended = True
             self._events.append(StreamEnd(last, status or "done"))  # None: it has lived, and no history is kept
@@ -155,7 +183,7 @@ def _parameters(waiter: str | None, readers: Sequence[StreamReader]) -> dict[str
         "waiter": waiter,
         "ids": numbers(one.job_id for one in readers),
         "streams": array(one.stream for one in readers),
-        "afters": numbers(one.after for one in readers),
+        "afters": numbers(one.asks_after for one in readers),
         "most": _MOST_EVENTS,
     }
 

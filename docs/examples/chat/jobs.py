@@ -1,0 +1,80 @@
+"""One job holds one conversation. All that the page shows comes from its stream, and each step's part is one line."""
+
+from datetime import timedelta
+
+from psycopg import AsyncConnection
+from supervisor import Job, handler
+from supervisor.errors import MessageTimeout, SignalTimeout
+
+import model
+from model import Line, Refund
+
+TABLES = """
+create table if not exists chat_line (chat bigint, number int, role text, text text, primary key (chat, number));
+create table if not exists refund (chat bigint, order_id bigint)
+"""
+PATIENCE = timedelta(days=1)
+
+
+@handler("chat.converse", replay="strict", max_crashes=10)
+async def converse(job: Job) -> None:
+    lines: list[Line] = []  # each run builds it again from the stored steps
+
+    async def keep(line: Line) -> None:
+        lines.append(line)
+        await job.step_transaction("store", store, job.id, len(lines), line)
+
+    while True:
+        try:
+            question = await job.receive("question", timeout=PATIENCE)
+        except MessageTimeout:
+            return
+        await keep(await job.step("show", show, job, Line("user", question)))
+        while True:
+            line, wanted = await job.step("answer", answer, job, tuple(lines))
+            await keep(line)
+            if wanted is None:
+                break
+            await keep(await job.step("show", show, job, Line("tool", await refund_if_approved(job, wanted))))
+
+
+async def refund_if_approved(job: Job, wanted: Refund) -> str:
+    token = str(await job.uuid())
+    await job.step("ask", ask, job, f"Refund order {wanted.order_id}?", token)
+    try:
+        approved = await job.wait_for(f"approval:{job.id}:{token}", timeout=PATIENCE)  # needs no worker meanwhile
+    except SignalTimeout:
+        approved = False
+    if not approved:
+        return f"The refund of order {wanted.order_id} was not approved."
+    await job.step_transaction("refund", refund, job.id, wanted.order_id)  # happens exactly once
+    return f"Order {wanted.order_id} was refunded."
+
+
+async def answer(job: Job, lines: tuple[Line, ...]) -> tuple[Line, Refund | None]:
+    """Ask the model. If the worker dies here, the page takes these words back, and the next run asks again."""
+    out, text, wanted = job.stream(), "", None
+    async for piece in model.reply(lines, request_id=job.step_key()):
+        if isinstance(piece, Refund):
+            wanted = piece
+        else:
+            out.write({"role": "assistant", "text": piece})
+            text += piece
+    return Line("assistant", text), wanted
+
+
+async def show(job: Job, line: Line) -> Line:
+    job.stream().write(line)
+    return line
+
+
+async def ask(job: Job, text: str, token: str) -> None:
+    job.stream().write({"role": "approval", "text": text, "token": token})
+
+
+async def store(conn: AsyncConnection, chat: int, number: int, line: Line) -> None:
+    await conn.execute("insert into chat_line values (%s, %s, %s, %s)", [chat, number, line.role, line.text])
+
+
+async def refund(conn: AsyncConnection, chat: int, order_id: int) -> None:
+    await conn.execute("insert into refund values (%s, %s)", [chat, order_id])
