@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from rich.table import Table
 
     from supervisor.cli.error_report import CommandFailed
-    from supervisor.control.story import HandlerStep
+    from supervisor.control.handler_steps import HandlerStep
     from supervisor.db.queries.gates import JobGate
     from supervisor.db.queries.messages import Mailbox
     from supervisor.model.forecast import Forecast
@@ -106,7 +106,7 @@ def show(
     """Show one job in full: its payload, its times, and the errors of its attempts."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
-    from supervisor.control.story import steps_of
+    from supervisor.control.handler_steps import steps_of
     from supervisor.db.queries import forecast as forecast_sql
     from supervisor.db.queries import gates as gates_sql
     from supervisor.db.queries import messages as messages_sql

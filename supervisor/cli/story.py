@@ -27,16 +27,18 @@ def story(
     from supervisor.cli.common import connection, load
     from supervisor.cli.jobs import no_such_job
     from supervisor.control.story import status_word, tell
+    from supervisor.db.queries import messages as messages_sql
     from supervisor.db.queries import operator as operator_sql
 
     settings = load(database_url=database_url, schema=schema)
     with connection(settings) as conn:
         row = operator_sql.show_job(conn, settings.schema_, job_id, most=0)
         steps = operator_sql.job_steps(conn, settings.schema_, job_id, chars=_MOST_OF_ERROR)
+        mailbox = messages_sql.waiting(conn, settings.schema_, job_id, chars=_MOST_OF_ERROR)
         now = operator_sql.now(conn, settings.schema_)
     if row is None:
         raise no_such_job(job_id, settings.schema_)
-    made = tell({**row, "steps": steps}, now)
+    made = tell({**row, "steps": steps, "messages": mailbox.first}, now)
     if as_json:
         output.print_json(made.document())
     else:
@@ -47,6 +49,7 @@ def _show(out: Console, story: Story, status: str) -> None:
     from rich.text import Text
 
     from supervisor.cli import output
+    from supervisor.control.time_spent import summary
     from supervisor.runtime.formatting import clean, length
 
     title = Text.assemble((f"job {story.id}", "bold"), "  ", output.status_cell(status), "  ", clean(story.kind))
@@ -59,9 +62,11 @@ def _show(out: Console, story: Story, status: str) -> None:
         text = Text(clean(step.text), style=output.STYLES.get(step.what, ""))
         if step.to_come and step.at is not None:
             text.append(f" (in {length((step.at - datetime.now(UTC)).total_seconds())})", style="dim")
-        for line in (step.error or "").strip().splitlines():
+        for line in (step.error or step.value or "").strip().splitlines():
             text.append("\n  " + clean(line), style="dim")
         table.add_row(at, after, text)
     out.print(table)
+    if story.periods:
+        out.print(Text(f"Where the time went: {'; '.join(summary(story.periods).values())}."))
     for sentence in story.unknown:
         out.print(Text(sentence, style="dim"))

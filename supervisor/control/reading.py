@@ -22,9 +22,9 @@ from typing import TYPE_CHECKING, Any, Final, Literal, Unpack, overload
 
 from supervisor import adapters
 from supervisor.control import paging
+from supervisor.control.handler_steps import steps_of
 from supervisor.control.jobs import ids_of
 from supervisor.control.selection import JobFilter, select, with_filter
-from supervisor.control.story import steps_of
 from supervisor.db.queries.details import details
 from supervisor.db.sending import moment
 from supervisor.db.statements import queue_schema

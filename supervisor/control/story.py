@@ -1,7 +1,6 @@
 """The story of one job: what happened to it, event by event, from the database.
 
-    row of the view `jobs` --tell--> Story(steps, unknown) --> cli/story.py, a page of the dashboard
-    its steps --steps_of--> HandlerStep, ... --> the tables of steps (cli/jobs.py, the page of a job)
+    row of the view `jobs` --tell--> Story(steps, unknown, periods) --> cli/story.py, a page of the dashboard
 
 `db.queries.operator.show_job` returns the row. `tell(row, now)` sends no query. If the row has `steps`, as `job_steps`
 returns them, they are part of the story. Each event (a `Step`) has its time, the time since the previous one, a
@@ -10,24 +9,28 @@ worker. Texts may quote what handlers and users wrote, so escape them on a page.
 
 Always true: the events are in order of time, and those in the future come last. Every event comes from the row.
 `unknown` names what the database does not keep: jobs put back before they started, snoozes, all but the last ten
-entries, and the start times of earlier runs.
+entries, and the start times of some earlier runs.
 
-Elsewhere: what is kept (db/schema/functions/060_settle.sql); log lines of a job (docs/logs.md).
+Elsewhere: what is kept (db/schema/functions/060_settle.sql); the words for steps (handler_steps.py); where the time
+went (time_spent.py); log lines of a job (docs/logs.md).
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from dataclasses import asdict, dataclass, replace
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import Any, Final
 
+from supervisor.control import time_spent
+from supervisor.control.handler_steps import HandlerStep, steps_of, utc
+from supervisor.control.time_spent import KeptRun, Period
 from supervisor.model.transitions import RUN_ENDS
-from supervisor.runtime import encryption
-from supervisor.runtime.formatting import clean, first_line, length
+from supervisor.runtime.formatting import length
 
 KEPT_ENTRIES: Final = 10  # the SQL function `noted` keeps as many
 _AT_ONCE_S: Final = 1.0
+_NOT_STARTED: Final = ("unknown", "expired", "released", "held")  # ends of claims that have called no handler
 _NEVER: Final = 9999  # the year of a run_at that stands for none
 
 _RUNS: Final = {str(event): end.story for event, end in RUN_ENDS.items()}
@@ -61,12 +64,6 @@ _OVER: Final = {
     "message": "a message came",
     "jobs": "its jobs are done",
 }
-_FAILED: Final = {
-    "sleep": "its time has passed",
-    "signal": "no signal came in time",
-    "message": "no message came in time",
-}
-_LINKED: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +75,7 @@ class Step:
         what: enqueued, due, started, failed, dead, crashed, suspect, interrupted, unknown, snoozed, released, retried,
             cancelled, rescheduled, corrected, lease, done, undone;
             step, waiting: a step of its handler has ended, or waits.
+            message: one was sent, and is not received. follow_up: its follow-up was added.
         text: One sentence.
         after_s: Seconds since the previous event. None for the first.
         attempt: The number of the attempt.
@@ -85,7 +83,9 @@ class Step:
         by: The database role of the operator who sent the command.
         error: The error as the database keeps it, many lines.
         to_come: Whether the event is in the future.
-        jobs: The first of the jobs that the step has gathered, as in HandlerStep.
+        jobs, more_jobs: The jobs that the step has gathered, as in HandlerStep; or the follow-up.
+        period: The time of the run, step or wait that the event tells of.
+        value: That of a signal or a message, as one line.
     """
 
     at: datetime | None
@@ -98,6 +98,9 @@ class Step:
     error: str | None = None
     to_come: bool = False
     jobs: tuple[int, ...] = ()
+    more_jobs: int = 0
+    period: Period | None = None
+    value: str | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +111,7 @@ class Story:
         id, kind, queue, status: Those of the job.
         steps: The events, in order of time.
         unknown: What the database does not keep, one sentence each.
+        periods: Where its time went, from its enqueue to its end or to now.
     """
 
     id: int
@@ -116,6 +120,7 @@ class Story:
     status: str
     steps: tuple[Step, ...]
     unknown: tuple[str, ...]
+    periods: tuple[Period, ...] = ()
 
     def document(self) -> dict[str, Any]:
         """The story as JSON data, except that times are datetimes."""
@@ -128,27 +133,69 @@ def status_word(status: str, waiting: bool) -> str:
 
 
 def tell(row: Mapping[str, Any], now: datetime) -> Story:
-    """The story of the job in *row*, a row of the view `jobs`. Events after *now* are in the future."""
+    """The story of the job in *row*, a row of the view `jobs`. Events after *now* are in the future.
+
+    Its `steps` and its unreceived `messages` are told too, if the row has these keys.
+    """
     kept = row["errors"]
     entries = [entry for entry in (kept if isinstance(kept, list) else ()) if isinstance(entry, Mapping)]
+    until, of_handler = row["finished_at"] or now, steps_of(row)
+    past = list(_past(entries))
+    of_runs = [*past, *_now(row, until, past, of_handler)]
     steps = [
         *_beginning(row, entries),
-        *map(_entry, entries),
-        *map(_of_handler, steps_of(row)),
+        *of_runs,
+        *(event for one in of_handler for event in _of_step(one, until)),
         *(
-            Step(one.undone_at, "undone", f"step {one.title} was undone by job {one.follow_up}")
-            for one in steps_of(row)
-            if one.undone_at is not None
+            Step(one.sent_at, "message", f"a message of the topic {one.topic!r} was sent: not received", value=one.line)
+            for one in row.get("messages", ())
         ),
-        *_now(row),
         *_end(row),
+        *_follow_up(row, past),
     ]
+    runs = [
+        KeptRun(one.run, one.period.began if one.period else None, one.period.ended if one.period else one.at, one.what)
+        for one in of_runs
+        if one.run and one.at and (one.period or one.what in _RUNS)
+    ]
+    known = [*(one.period for one in steps if one.period), *time_spent.between_runs(row, runs, of_handler, until)]
     dated = sorted((step for step in steps if step.at is not None), key=lambda step: step.at or now)
     ordered = [step for step in steps if step.at is None] + dated
     ordered = [replace(step, to_come=step.at is not None and step.at > now) for step in ordered]
-    return Story(
-        row["id"], row["kind"], row["queue"], row["status"], tuple(_spaced(ordered)), tuple(_unknown(row, entries))
-    )
+    unknown, periods = tuple(_unknown(row, entries)), time_spent.divided(known, row["created_at"], until)
+    return Story(row["id"], row["kind"], row["queue"], row["status"], tuple(_spaced(ordered)), unknown, periods)
+
+
+def _past(entries: list[Mapping[str, Any]]) -> Iterator[Step]:
+    """The events of earlier runs and of commands."""
+    ended = None
+    for entry in entries:
+        event, began = _entry(entry), _time(entry.get("began"))
+        if event.at and began and event.what in _RUNS:
+            if event.what not in _NOT_STARTED:
+                yield Step(began, "started", f"attempt {event.attempt} started", attempt=event.attempt, run=event.run)
+            event = replace(event, period=Period("failed", began, event.at))
+        elif event.at and ended and event.what == "retried":
+            event = replace(event, period=Period("ended", ended, event.at))
+        if event.what in (*_RUNS, "cancelled", "retried"):
+            ended = None if event.what == "retried" else event.at
+        yield event
+
+
+def _of_step(one: HandlerStep, until: datetime) -> Iterator[Step]:
+    """The event of a step of the handler, and that of its undo."""
+    value = one.line if one.state == "done" and one.kind in ("signal", "message") else None
+    yield replace(_of_handler(one), period=time_spent.of_step(one, until), more_jobs=one.more_jobs, value=value)
+    if one.undone_at is not None:
+        yield Step(one.undone_at, "undone", f"step {one.title} was undone by job {one.follow_up}")
+
+
+def _follow_up(row: Mapping[str, Any], past: list[Step]) -> Iterator[Step]:
+    """The event of the follow-up, which was added when the job last ended badly."""
+    if row.get("follow_up") is not None:
+        earlier = (one.period.began if one.period else one.at for one in reversed(past) if one.what == "retried")
+        at = row["finished_at"] if row["status"] in ("dead", "cancelled") else next(earlier, None)
+        yield Step(at, "follow_up", f"its follow-up was added: job {row['follow_up']}", jobs=(row["follow_up"],))
 
 
 def _beginning(row: Mapping[str, Any], entries: list[Mapping[str, Any]]) -> Iterator[Step]:
@@ -177,7 +224,7 @@ def _entry(entry: Mapping[str, Any]) -> Step:
     facts.setdefault("attempt", "?")
     for name in ("was", "to"):
         if (point := _time(entry.get(name))) is not None:
-            facts[name] = _utc(point)
+            facts[name] = utc(point)
     sentence = _RUNS.get(event) or _COMMANDS.get(event)
     if event == "cancelled" and "parent" in entry:
         sentence = "cancelled, because job {parent} no longer waits for it"
@@ -236,143 +283,18 @@ def _of_handler(one: HandlerStep) -> Step:
     return Step(one.ended_at or one.began_at, "step", f"step {one.title}{text}", error=error, jobs=one.jobs)
 
 
-@dataclass(frozen=True, slots=True)
-class HandlerStep:
-    """One step of a durable handler, in words.
-
-    Attributes:
-        name: As operators write it: its name, and from its second use on "#" and the number.
-        kind: step, transaction, sleep, signal, message, jobs.
-        state: done, failed, cancelled, waits, runs; in doubt: it has begun, and it is not known whether it has
-            happened; no value: it has happened, but its value cannot be stored or read; undone; superseded: it has
-            followed from an undone step, and a retry repeats it.
-        took_s: How many seconds it took. None if it has not ended.
-        failures: How many tries have failed.
-        text: What it returned, as JSON text; what it waits for; or its error. It is empty if the value is large.
-        cut: Whether the value is longer than *text*.
-        jobs: The first of the jobs that it has gathered; if some of these have failed, the first of those.
-        more_jobs: How many more there are, as far as is known.
-        began_at, ended_at: When it began and ended.
-        item: What it is for, if it says so and that is not encrypted.
-        follow_up, undone_at: The job by which it is undone or superseded, and when it was undone.
-    """
-
-    name: str
-    kind: str
-    state: str
-    began_at: datetime | None
-    ended_at: datetime | None
-    took_s: float | None
-    failures: int
-    text: str
-    cut: bool = False
-    jobs: tuple[int, ...] = ()
-    more_jobs: int = 0
-    item: str | None = None
-    follow_up: int | None = None
-    undone_at: datetime | None = None
-
-    @property
-    def title(self) -> str:
-        """Its name, with its item."""
-        return self.name if self.item is None else f"{self.name} ({self.item})"
-
-    @property
-    def waits(self) -> bool:
-        """Whether its job waits in it."""
-        return self.state == "waits"
-
-    @property
-    def asks(self) -> bool:
-        """Whether a person has to say what became of it, once its job has ended."""
-        return self.state in ("in doubt", "no value")
-
-    @property
-    def line(self) -> str:
-        """Its text on one line."""
-        if self.state == "done":
-            return clean(self.text) + ("…" if self.text else "(large)") * self.cut
-        return first_line(self.text) or ""
-
-
-def steps_of(row: Mapping[str, Any]) -> list[HandlerStep]:
-    """The steps of the job in *row*, in their order. `steps` is what `db.queries.operator.job_steps` returns."""
-    return [_handler_step(row, step) for step in row.get("steps") or ()]
-
-
-def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerStep:
-    began, ended = step["began_at"], step["ended_at"]
-    error, text = step["last_error"] or "", step["value"] or ""
-    if step.get("needs_answer"):
-        problem = "its stored value no longer fits" if step["state"] == "done" else "its value could not be stored"
-        state, text = "no value", f"ran, but {problem}" + (f": {error}" if error else "")
-    elif step["state"] == "cancelled":
-        state, text = "cancelled", ""
-    elif step["state"] in ("waiting", "woken"):
-        state, text = "waits", _waits_for(step)
-    elif step["state"] == "begun" and step["until"] and row["status"] == "queued":
-        after = f", after {first_line(error)}" if error else ""
-        state, text = "waits", f"its next try, until {_utc(step['until'])}{after}"
-    elif step["state"] == "begun":
-        doubted = row["reason"] == "in_doubt" or not error
-        state, text = "runs" if row["status"] == "running" else "in doubt" if doubted else "failed", error
-    elif step["state"] == "failed":
-        state, text = "failed", _failed(step)
-    else:
-        state = step["state"]
-        text = "" if text == "null" else "(encrypted)" if text.startswith(encryption.START) else text
-        if state != "done" and step["value"] is None:
-            text = error
-    if step["failed"]:
-        jobs, known = [job_id for job_id, *_ in step["failed"]["jobs"]], step["failed"]["count"]
-    else:
-        jobs, known = (step["jobs"] or [])[:_LINKED], step["jobs_all"] or 0
-    return HandlerStep(
-        name=f"{step['name']}#{step['number']}" if step["number"] > 1 else step["name"],
-        kind=step["kind"],
-        state=state,
-        began_at=began,
-        ended_at=ended,
-        took_s=(ended - began).total_seconds() if began and ended else None,
-        failures=step["failures"],
-        text=text,
-        cut=step["cut"],
-        jobs=tuple(jobs),
-        more_jobs=known - len(jobs),
-        **{name: step.get(name) for name in ("item", "follow_up", "undone_at")},
-    )
-
-
-def _waits_for(step: Mapping[str, Any]) -> str:
-    """What a step waits for, in words."""
-    by = _utc(step["until"]) if step["until"] else ""
-    if step["signal"]:
-        return f"the signal {step['signal']!r}" + (f", until {by}" if by else "")
-    if step["kind"] == "message":
-        return f"a message of the topic {step['name']!r}" + (f", until {by}" if by else "")
-    if step["jobs"]:
-        return f"{step['jobs_all']} jobs" if step["jobs_all"] > 1 else f"job {step['jobs'][0]}"
-    return by or "something that the history does not keep"
-
-
-def _failed(step: Mapping[str, Any]) -> str:
-    """Why a step has failed."""
-    if (found := step["failed"]) is None:
-        return str(step["last_error"] or _FAILED.get(step["kind"], ""))
-    some = ", ".join(f"job {job_id} ({kind}) is {status}" for job_id, kind, status in found["jobs"])
-    more = found["count"] - len(found["jobs"])
-    return f"{found['count']} of {found['total']} jobs failed: {some}" + (f" and {more} more" if more else "")
-
-
-def _now(row: Mapping[str, Any]) -> Iterator[Step]:
+def _now(row: Mapping[str, Any], until: datetime, past: list[Step], steps: list[HandlerStep]) -> Iterator[Step]:
     """The events of the current run, or of the run that was done."""
     if row["started_at"] is None or row["status"] not in ("running", "done"):
         return
     who = f" by worker {row['locked_by']}" if row["locked_by"] else ""
+    began, number = row["started_at"], row["claims"]
     word = "claimed" if row["status"] == "running" else "started"
+    if number > 1 and steps and all(one.run != number - 1 for one in past):  # the run before has left no entry
+        word = "resumed"
     suspect = ", alone" if row["suspect"] else ""
     text = f"attempt {row['attempts']} of {row['max_attempts']} {word}{who}{suspect}"
-    yield Step(row["started_at"], "started", text, attempt=row["attempts"], run=row["claims"])
+    yield Step(began, "started", text, attempt=row["attempts"], run=number, period=Period("run", began, until))
     if row["status"] == "running" and row["locked_until"] is not None:
         yield Step(row["locked_until"], "lease", "its worker's lease expires, unless it is renewed")
 
@@ -383,6 +305,8 @@ def _end(row: Mapping[str, Any]) -> Iterator[Step]:
         return
     if status == "done":
         took = f" after {length((at - row['started_at']).total_seconds())}" if row["started_at"] else ""
+        if row["claims"] > 1:
+            took += f", {length((at - row['created_at']).total_seconds())} since its enqueue"
         yield Step(at, "done", f"done{took}", attempt=row["attempts"], run=row["claims"])
     elif status == "cancelled":
         yield Step(at, "cancelled", _CANCELLED.get(row["reason"] or "", "removed from its queue"))
@@ -406,8 +330,8 @@ def _unknown(row: Mapping[str, Any], entries: list[Mapping[str, Any]]) -> Iterat
             f"{missing} of its {runs} claims left no entry here. A claim leaves none if the job is put back before it "
             f"starts, or if it snoozes or waits in a step.{only}"
         )
-    if any(str(entry.get("event")) in _RUNS for entry in entries):
-        yield "The database keeps the start time of the last run only, while it runs or after it is done."
+    if any(str(entry.get("event")) in _RUNS and "began" not in entry for entry in entries):
+        yield "Some runs have no start time: releases before 0.4.0 kept that of the last run only."
 
 
 def _spaced(steps: list[Step]) -> Iterator[Step]:
@@ -418,10 +342,6 @@ def _spaced(steps: list[Step]) -> Iterator[Step]:
         else:
             yield replace(step, after_s=round((step.at - before).total_seconds(), 6))
         before = step.at or before
-
-
-def _utc(point: datetime) -> str:
-    return f"{point.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
 def _time(text: object) -> datetime | None:

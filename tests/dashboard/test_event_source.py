@@ -19,7 +19,7 @@ from tests.support.waiting import wait_until
 
 
 class Site:
-    """An application with the script of the manual. It answers with the statuses in `errors` first, as a proxy would."""
+    """An application with the manual's script. It answers with the statuses in `errors` first, as a proxy would."""
 
     def __init__(self, db):
         self.run, self.port, self.errors, self.answered = Writer(db), free_port(), [], []

@@ -1,4 +1,4 @@
-"""A fake language model. Like a real one, it is slow, and words each answer differently. Put your provider in `reply`."""
+"""A fake model. Like a real one, it is slow, and words each answer differently. Put your provider in `reply`."""
 
 import asyncio
 import os

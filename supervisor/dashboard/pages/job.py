@@ -8,13 +8,16 @@ from functools import partial
 from typing import Final
 
 from supervisor.client.signals import KEPT_S
+from supervisor.control.handler_steps import steps_of
 from supervisor.control.signals import awaited
 from supervisor.control.stacks import LOOK_EVERY_S, JobStack, described
-from supervisor.control.story import steps_of, tell
+from supervisor.control.story import tell
+from supervisor.control.time_spent import Period, fine_length, summary
 from supervisor.dashboard.actions import FORCE_S, JOB_COMMANDS
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import PATIENCE_S, SharedAnswers
+from supervisor.dashboard.time_bars import bars
 from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.db.queries import forecast as forecast_sql
 from supervisor.db.queries import gates as gates_sql
@@ -73,8 +76,10 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     steps = steps_of({**row, "steps": found})
     mailbox = await answers.pool.look(messages_sql.waiting, job_id, chars=_MOST_OF_VALUE)
     logs = await answers.pool.look(logs_sql.job_logs, job_id)
-    story = tell({**row, "steps": found}, datetime.now(UTC))
+    story = tell({**row, "steps": found, "messages": mailbox.first}, datetime.now(UTC))
     of_runs = [event for event in story.steps if event.what not in ("step", "waiting")]
+    ends = [event.text for event in of_runs if event.what in ("dead", "cancelled")]
+    errors = [event for event in of_runs if event.error]
     linked = [one for step in steps for one in step.jobs][-_MOST_NAMED:]
     linked += [one for one, *_ in (gate and gate.parents) or ()]
     linked += [row[name] for name in ("parent", "follows", "follow_up") if row[name] is not None]
@@ -104,6 +109,15 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "stack": stack,
             "most_runs": logs_sql.MOST_RUNS,
             "events": story.steps,
+            "life": story.periods,
+            "spent": summary(story.periods),
+            "last_runs": {
+                one["id"]: Period("run", one["started_at"], one["finished_at"] or datetime.now(UTC))
+                for one in names.values()
+                if one["started_at"] and one["status"] in ("running", "done")
+            },
+            "bars": bars,
+            "fine_length": fine_length,
             "will_run": None if will_run is None else words(will_run, datetime.now(UTC)),
             "steps": steps,
             "asking": [step for step in steps if step.asks and row["status"] in ("dead", "cancelled")],
@@ -111,9 +125,10 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "names": names,
             "gathers": any(step.jobs for step in steps),
             "signals_kept_s": KEPT_S,
-            "verdict": of_runs[-1].text if row["reason"] else None,
+            "verdict": ends[-1] if ends and row["reason"] else None,
             "bad": _BAD,
-            "errors_shown": any(step.error for step in of_runs),
+            "errors_shown": bool(errors),
+            "last_error": errors[-1] if errors and row["status"] != "done" else None,
             "payload_shown": row["payload"] is not None,
             "payload_key": key_of(row["payload"]),
             "result_key": key_of(row["result"]),

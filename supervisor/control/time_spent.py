@@ -1,0 +1,134 @@
+"""Divides the life of a job into periods, by what the job did in each.
+
+Always true: the periods cover the time from the enqueue to the end, or to now, without a gap or an overlap. Time of
+which the database keeps nothing is `unknown`.
+
+Elsewhere: the events (story.py); drawing the periods (dashboard/time_bars.py).
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Final, NamedTuple
+
+from supervisor.control.handler_steps import HandlerStep
+from supervisor.runtime.formatting import length
+
+ACTIVITIES: Final = {
+    "ended": "dead or cancelled",
+    "provider": "waiting for a provider",
+    "retry": "waiting for the next attempt",
+    "step": "in steps",
+    "tries": "in steps that failed, with their pauses",
+    "jobs": "waiting for its jobs",
+    "signal": "waiting for a signal",
+    "message": "waiting for a message",
+    "sleep": "sleeping",
+    "failed": "in runs that did not succeed",
+    "run": "running",
+    "queue": "waiting in its queue",
+    "held": "waiting for its time or turn",
+    "before": "before its first step",
+    "unknown": "not recorded",
+}
+"""The words for each activity. Of several at the same time, the first one counts."""
+
+
+@dataclass(frozen=True, slots=True)
+class Period:
+    """A time in which a job did one thing.
+
+    Attributes:
+        activity: step, tries (of a step that has failed), run, failed (a run); the waits sleep, signal, message, jobs,
+            provider, retry, queue and held (not due, or at a gate); ended (until a retry); before (its first step);
+            unknown.
+        began, ended: By the database's clock.
+    """
+
+    activity: str
+    began: datetime
+    ended: datetime
+
+    @property
+    def seconds(self) -> float:
+        """How long it took."""
+        return (self.ended - self.began).total_seconds()
+
+
+class KeptRun(NamedTuple):
+    """A run of which the database knows. *number* counts the job's claims, and *end* is the event that has ended it."""
+
+    number: int
+    began: datetime | None
+    ended: datetime
+    end: str
+
+
+def of_step(step: HandlerStep, until: datetime) -> Period | None:
+    """The time of *step*, if that is known. One that goes on lasts *until* then."""
+    ended = step.ended_at or (until if step.state in ("waits", "runs") else None)
+    if step.began_at is None or ended is None:
+        return None
+    work = "tries" if step.failures or step.state == "failed" else "step"
+    return Period(step.kind if step.kind in ("sleep", "signal", "message", "jobs") else work, step.began_at, ended)
+
+
+def between_runs(
+    row: Mapping[str, Any], runs: Sequence[KeptRun], steps: Sequence[HandlerStep], until: datetime
+) -> Iterator[Period]:
+    """The periods before and between the runs of the job in *row*, as far as they are known."""
+    created, last = row["created_at"], row["claims"]
+    starts = {run.number: run.began for run in runs}
+    if row["status"] not in ("running", "done"):
+        starts[last + 1] = until
+    for run in runs:
+        if following := starts.get(run.number + 1):
+            yield Period("provider" if run.end == "unavailable" else "retry", run.ended, following)
+    latest = max(starts, default=0)
+    if start := starts.get(latest):  # run_at belongs to the latest start only
+        due = min(row["run_at"], start)
+        if latest == 1 or (due > created and row["finished_at"] is None) or row["status"] == "done":
+            yield Period("queue", max([due, *(run.ended for run in runs if run.number < latest)]), start)
+        if latest == 1:
+            yield Period("held", created, due)
+    if latest > 1 and (first := starts.get(1)):
+        yield Period("held", created, first)
+    if steps and row["steps"][0].get("steps_all", 0) <= len(steps):
+        yield Period("before", created, min(step.began_at or until for step in steps))
+
+
+def divided(known: Iterable[Period], began: datetime, ended: datetime) -> tuple[Period, ...]:
+    """The time from *began* to *ended*, with one activity of *known* for each moment."""
+    changes: list[tuple[datetime, str, int]] = []
+    for one in (Period("unknown", began, ended), *known):
+        if (start := max(one.began, began)) < (end := min(one.ended, ended)):
+            changes += [(start, one.activity, 1), (end, one.activity, -1)]
+    periods: list[Period] = []
+    active: Counter[str] = Counter()
+    for at, changed, by in sorted(changes):
+        if at > began:
+            activity = next(name for name in ACTIVITIES if active[name])
+            if periods and periods[-1].activity == activity:
+                began = periods.pop().began
+            periods.append(Period(activity, began, at))
+            began = at
+        active[changed] += by
+    return tuple(periods)
+
+
+def summary(periods: Sequence[Period]) -> dict[str, str]:
+    """The time of each activity in words, the longest first. Less than 50 ms is left out, unless it is a tenth."""
+    seconds: dict[str, float] = {}
+    for one in periods:
+        seconds[one.activity] = seconds.get(one.activity, 0.0) + one.seconds
+    least = min(0.05, sum(seconds.values()) / 10)
+    longest = sorted(seconds.items(), key=lambda pair: -pair[1])
+    return {name: f"{fine_length(total)} {ACTIVITIES[name]}" for name, total in longest if total >= least}
+
+
+def fine_length(seconds: float) -> str:
+    """A duration, in milliseconds if it is below a second."""
+    return f"{max(seconds, 0) * 1000:.0f} ms" if seconds < 1 else length(seconds)

@@ -1,0 +1,29 @@
+"""Draws periods of a job's life as bars on one axis of time.
+
+Always true: the markup contains only numbers and texts of this package. The colours come from the style sheet.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from markupsafe import Markup
+
+from supervisor.control.time_spent import ACTIVITIES, Period, fine_length
+
+_LEAST_PERCENT: Final = 0.6  # so that a step of milliseconds shows beside a wait of days
+_RECT: Final = Markup('<rect class="in-{}" x="{:.2f}%" width="{:.2f}%" height="100%"><title>{} {}</title></rect>')
+
+
+def bars(life: Sequence[Period], *periods: Period) -> Markup:
+    """*periods* on an axis from the beginning of *life* to its end. What lies outside is left out."""
+    if not life:
+        return Markup()
+    began, ended = life[0].began, life[-1].ended
+    drawn = []
+    for one in periods:
+        start, end = (100 * ((at - began) / (ended - began)) for at in (max(one.began, began), min(one.ended, ended)))
+        if start <= end and one.activity != "unknown":
+            width = max(end - start, _LEAST_PERCENT if len(periods) == 1 else 0)
+            words = fine_length(one.seconds), ACTIVITIES[one.activity]
+            drawn.append(_RECT.format(one.activity, min(start, 100 - width), width, *words))
+    return Markup('<svg class="time" aria-hidden="true">{}</svg>').format(Markup().join(drawn)) if drawn else Markup()

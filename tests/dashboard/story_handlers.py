@@ -1,0 +1,70 @@
+"""Handlers whose jobs have different stories."""
+
+import asyncio
+
+from supervisor import Cancel, Ended, Job, Retry, Unavailable, handler
+
+
+async def work(seconds: float = 0.1) -> str:
+    return await asyncio.sleep(seconds, "ok")
+
+
+@handler("plain")
+async def plain(seconds: float = 0.1) -> None:
+    await work(seconds)
+
+
+@handler("flaky")
+async def flaky(job: Job) -> None:
+    await work()
+    if job.attempt < 3:
+        raise Retry(after=0.3)
+
+
+@handler("broken", max_attempts=2)
+async def broken(job: Job) -> None:
+    await job.step("read", work)
+    await job.step("parse", int, "seven")
+
+
+@handler("needy")
+async def needy() -> None:
+    raise Unavailable("bank", retry_after=3600)
+
+
+@handler("order", replay="strict")
+async def order(job: Job) -> None:
+    await job.step("charge", work)
+    await job.gather("pack", [plain.new_job(seconds) for seconds in (0.1, 0.5, 0.2)])
+    await job.sleep("cool off", 0.3)
+    await job.wait_for("packed")
+    await job.step("ship", work)
+
+
+@handler("talk", replay="strict")
+async def talk(job: Job) -> None:
+    while True:
+        await job.receive("question", timeout=86400)
+        await job.step("answer", work)
+
+
+@handler("undo", replay="strict")
+async def undo(job: Job, ended: Ended) -> None:
+    for step in reversed(ended.steps):
+        await job.undo(step, work)
+
+
+@handler("saga", replay="strict", when_dead=undo)
+async def saga(job: Job, address: str = "nowhere") -> None:
+    await job.step("reserve", work)
+    await job.step("charge", work)
+    if address == "nowhere":
+        raise Cancel("there is no such address")
+
+
+@handler("branches", replay="strict")
+async def branches(job: Job) -> None:
+    async def ask(seconds: float) -> None:
+        await job.step("quote", work, seconds, item=str(seconds))
+
+    await job.wait_all([job.spawn("ask", ask, seconds, item=str(seconds)) for seconds in (0.1, 0.4, 3600)])
