@@ -3,6 +3,7 @@
     docs/index.md --contents.py--> the navigation, and the order of llms.txt
     each page --links.py--> a flat folder, with a page for each file of the repository that a link leads to
               --dialect.py--> the Markdown of the generator --zensical.toml, style.css--> HTML
+    search.js, vocabulary.toml --search.py--> the search
 
 Always true: a link to a file or an anchor that does not exist fails the build. The site loads nothing from other hosts,
 and its links are relative, so it can be served under any address.
@@ -17,7 +18,7 @@ from pathlib import Path
 from typing import Final
 
 from manual.pages import ROOT
-from manual.site import contents, dialect
+from manual.site import contents, dialect, search
 from manual.site.links import DeadLink, Folder
 
 __all__ = ["DeadLink", "build"]
@@ -39,8 +40,8 @@ def build(root: Path, target: Path) -> None:
     with tempfile.TemporaryDirectory() as temporary:
         work = Path(temporary)
         for name, text in folder.pages.items():
-            search = "" if name in listed else _NOT_SEARCHED
-            _write(work / "docs" / name, (search + dialect.converted(text)).encode())
+            head = "" if name in listed else _NOT_SEARCHED
+            _write(work / "docs" / name, (head + dialect.converted(text)).encode())
         for name, path in (folder.pictures | {path.name: path for path in _THEME}).items():
             _write(work / "docs" / name, path.read_bytes())
         settings = (_HERE / "zensical.toml").read_text(encoding="utf-8")
@@ -57,6 +58,7 @@ def build(root: Path, target: Path) -> None:
             raise DeadLink(f"the generator has refused the pages:\n{said}")
         for name, text in (folder.pages | contents.for_models(entries, folder.pages)).items():
             _write(work / "site" / name, text.encode())
+        search.install(work / "site")
         if target.exists():
             shutil.rmtree(target)
         shutil.copytree(work / "site", target)

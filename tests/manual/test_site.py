@@ -14,6 +14,8 @@ import pytest
 from manual.pages import DOCS, INDEX, README, ROOT, anchors
 from manual.site import DeadLink, build
 from manual.site.dialect import GITHUB
+from manual.site.search import vocabulary
+from tests.manual.questions import HELD_OUT, TUNING
 from tests.support.browser import PHONE, Browser, started
 
 PAGES = {"index": README, "pages": INDEX} | {page.stem: page for page in DOCS.glob("*.md") if page != INDEX}
@@ -149,6 +151,45 @@ def test_the_search_finds_a_page_without_another_host(chromium: Browser, address
     assert loaded
     assert [one for one in loaded if not one.startswith(address)] == []
     assert [line for line in chromium.log() if "Failed to load" in line] == []
+
+
+ASK = """
+const [questions, done] = arguments;
+const worker = new Worker(JSON.parse(document.getElementById("__config").textContent).search);
+const ask = (type, data) => new Promise((answer) => {
+  worker.onmessage = (message) => answer(message.data.data);
+  worker.postMessage({ type, data });
+});
+fetch("search.json").then(async (response) => {
+  const index = await response.json(), found = [];
+  await ask(0, index);
+  for (const input of questions) found.push((await ask(2, { input })).items.map(({ id }) => index.items[id].location));
+  done(found);
+});
+"""
+MISTYPED = [("kuberntes", {"kubernetes"}), ("pgboun", {"postgresql"}), ("<b>Debezium?! (*", {"debezium"})]
+
+
+@pytest.mark.parametrize(
+    ("questions", "least"), [(TUNING, 18), (HELD_OUT, 16), (MISTYPED, 3)], ids=["tuning", "held out", "mistyped"]
+)
+def test_a_question_finds_its_page_among_the_first_three(chromium: Browser, address: str, questions, least) -> None:
+    chromium.open(address)
+    answers = chromium.driver.execute_async_script(ASK, [question for question, _ in questions])
+    missed = {
+        question: found[:3]
+        for (question, pages), found in zip(questions, answers, strict=True)
+        if not pages & {one.partition(".html")[0] for one in found[:3]}
+    }
+    print(f"{len(questions) - len(missed)} of {len(questions)}")
+    assert len(questions) - len(missed) >= least, missed
+
+
+def test_the_vocabulary_of_the_search_names_places_that_exist(site: Path) -> None:
+    known = vocabulary()
+    for place in (*known["asked"], *known["ranks"], *known["reference"]):
+        page, _, anchor = place.partition("#")
+        assert anchor in ("", *anchors((site / f"{page}.md").read_text(encoding="utf-8"))), place
 
 
 @pytest.mark.parametrize("name", ["index", "durable", "settings"])
