@@ -30,7 +30,7 @@ from supervisor.worker.tracing import RunSpan
 _MOST_LOGGED = 20
 
 
-class _Part:
+class _Member:
     """One job of a call."""
 
     def __init__(self, calls: Invoker, run: Run, span: RunSpan, thread: HandlerThread | None) -> None:
@@ -81,24 +81,24 @@ async def call_together(
     ids = [run.job.id for run in runs[:_MOST_LOGGED]]
     bind(lambda: {"job_ids": ids, "kind": runs[0].job.kind, "queue": runs[0].job.queue}, runs[0])
     parent_headers.set(handed_on_by_all([run.job.headers for run in runs], handler.batch_by))
-    parts = []
+    members = []
     for run in runs:
         # The span of the first job is the current one in the handler.
         span = calls.begin_span(run) if run is runs[0] else contextvars.copy_context().run(calls.begin_span, run)
-        part = _Part(calls, run, span, thread)
-        if await part.enter(signature):
-            parts.append(part)
-    if not parts:
+        member = _Member(calls, run, span, thread)
+        if await member.enter(signature):
+            members.append(member)
+    if not members:
         return
     answers: Sequence[object]
     try:
         arguments = signature.call_with(
-            Batch([part.item for part in parts], [part.job for part in parts]), calls.hooks.made
+            Batch([member.item for member in members], [member.job for member in members]), calls.hooks.made
         )
         await calls.check_connections(thread)
         value = handler.fn(**arguments) if thread is None else calls.call_plain(runs[0], handler, arguments)
-        answers = outcomes(await value if thread is None and inspect.isawaitable(value) else value, len(parts))
+        answers = outcomes(await value if thread is None and inspect.isawaitable(value) else value, len(members))
     except BaseException as error:
-        answers = [error] * len(parts)
-    for part, answer in reversed([*zip(parts, answers, strict=True)]):  # so the layers of middleware close in order
-        await part.end(answer)
+        answers = [error] * len(members)
+    for member, answer in reversed([*zip(members, answers, strict=True)]):  # so the layers of middleware close in order
+        await member.end(answer)
