@@ -10,7 +10,14 @@ const MOST_RESULTS = 20;
 const MOST_OF_PAGE = 3;
 const FILLERS = new Set(VOCABULARY.fillers.split(/\s+/));
 
+const stems = new Map(Object.entries(VOCABULARY.same));
+
 function stem(word) {
+  if (!stems.has(word)) stems.set(word, withoutEnding(word));
+  return stems.get(word);
+}
+
+function withoutEnding(word) {
   if (word.length < 4 || /[_\d]/.test(word)) return word;
   return word
     .replace(/(?<=..)(ies|ied)$/, "y")

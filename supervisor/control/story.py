@@ -289,6 +289,11 @@ def _now(row: Mapping[str, Any], until: datetime, past: list[Step], steps: list[
         return
     who = f" by worker {row['locked_by']}" if row["locked_by"] else ""
     began, number = row["started_at"], row["claims"]
+    if row["status"] == "done":  # its start is counted back from its end, so it can seem later than its first steps
+        waits = [one.began_at for one in steps if one.kind in _OVER or one.failures]
+        earlier = [at for at in (row["run_at"], *waits, *(one.at for one in past)) if at and at <= began]
+        floor = max(earlier, default=began)
+        began = min([began, *(one.began_at for one in steps if one.began_at and one.began_at > floor)])
     word = "claimed" if row["status"] == "running" else "started"
     if number > 1 and steps and all(one.run != number - 1 for one in past):  # the run before has left no entry
         word = "resumed"

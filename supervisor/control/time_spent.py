@@ -120,11 +120,11 @@ def divided(known: Iterable[Period], began: datetime, ended: datetime) -> tuple[
 
 
 def summary(periods: Sequence[Period]) -> dict[str, str]:
-    """The time of each activity in words, the longest first. Less than 50 ms is left out, unless it is a tenth."""
+    """The time of each activity in words, the longest first. Less than 50 ms is left out, unless it is 1%."""
     seconds: dict[str, float] = {}
     for one in periods:
         seconds[one.activity] = seconds.get(one.activity, 0.0) + one.seconds
-    least = min(0.05, sum(seconds.values()) / 10)
+    least = min(0.05, sum(seconds.values()) / 100)
     longest = sorted(seconds.items(), key=lambda pair: -pair[1])
     return {name: f"{fine_length(total)} {ACTIVITIES[name]}" for name, total in longest if total >= least}
 

@@ -2,10 +2,13 @@
 
 import re
 
+import pytest
+
 from supervisor import correct_job, enqueue, send, signal
 from tests.support.browser import PHONE, WIDE
 from tests.support.waiting import wait_until
 
+TEXT = "return document.querySelector('.timeline').innerText"
 UNDONE = "follow-up was added.*undo done.*step charge was undone.*step reserve was undone"
 #: For each job: its kind, its story, and activities that have taken some of its time.
 STORIES = {
@@ -26,9 +29,12 @@ STORIES = {
 }
 
 
+@pytest.mark.timeout(300)  # it draws twenty pages
 def test_ten_jobs_tell_their_stories(db, service, dashboard, browser):
     conn, page = db.connect(), dashboard()
-    service(handlers="tests.dashboard.story_handlers", processes=1, retry_base_s=0.1, drain_timeout_s=0.1)
+    service(
+        handlers="tests.dashboard.story_handlers", processes=1, keep_payload=True, retry_base_s=0.1, drain_timeout_s=0.1
+    )
     ids = {name: enqueue(conn, kind, in_=3600 * (name == "later")).id for name, (kind, *_) in STORIES.items()}
     send(conn, ids["talk"], "other", "<b>")
     ready = "select count(*) from supervisor.jobs where waits_for = 'signal' or kind = 'undo' and status = 'done'"
@@ -41,7 +47,7 @@ def test_ten_jobs_tell_their_stories(db, service, dashboard, browser):
         browser.size(*WIDE)
         browser.open(f"{page.address}/jobs/{ids[name]}")
         told = re.compile(f"enqueued.*{story}", re.DOTALL)
-        browser.wait(lambda told=told: told.search(browser.text(".timeline")), 30, f"the story of {name}")
+        browser.wait(lambda told=told: told.search(browser.script(TEXT)), 30, f"the story of {name}")
         drawn = browser.script("return [...document.querySelectorAll('#spent rect')].map(one => one.classList[0])")
         assert {f"in-{one}" for one in activities} <= set(drawn), name
         if name == "undone":

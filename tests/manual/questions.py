@@ -1,6 +1,7 @@
 """Questions in a user's own words, each with the pages that answer it. A model has written and labelled them.
 
 Tune the search only with TUNING. HELD_OUT measures it: a change that is made for one of these questions spoils that.
+The search's vocabulary has the same author as these questions, so other people's questions may score lower.
 """
 
 _QUESTIONS = {

@@ -7,7 +7,7 @@ import pytest
 
 from supervisor.control.time_spent import ACTIVITIES, Period, divided, summary
 from supervisor.story import tell
-from tests.unit.test_story import at, entry, row
+from tests.unit.test_story import at, entry, of_handler, row, told
 
 
 def test_each_moment_has_the_first_of_its_activities():
@@ -52,3 +52,9 @@ def test_where_the_time_of_a_job_went(job, spent):
 def test_the_summary_adds_up_and_begins_with_the_longest():
     periods = [Period("run", at(0), at(0.1)), Period("sleep", at(0.1), at(60.1)), Period("run", at(60.1), at(60.3))]
     assert list(summary(periods).values()) == ["1 min sleeping", "300 ms running"]
+
+
+def test_a_run_starts_before_its_steps_even_if_its_end_was_stored_late():
+    steps = [of_handler("s", "done", began_at=at(8.2), ended_at=at(8.4))]
+    story = tell(row(**DONE, claims=1) | {"steps": steps}, at(20))
+    assert told(story)[-3:] == [(8.2, "started"), (8.4, "step"), (10, "done")]

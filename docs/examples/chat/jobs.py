@@ -1,6 +1,7 @@
 """One job holds one conversation. All that the page shows comes from its stream, and each step's part is one line."""
 
 from datetime import timedelta
+from uuid import uuid4
 
 from psycopg import AsyncConnection
 from supervisor import Job, handler
@@ -39,8 +40,7 @@ async def converse(job: Job) -> None:
 
 
 async def refund_if_approved(job: Job, wanted: Refund) -> str:
-    token = str(await job.uuid())
-    await job.step("ask", ask, job, f"Refund order {wanted.order_id}?", token)
+    token = await job.step("ask", ask, job, f"Refund order {wanted.order_id}?")
     try:
         approved = await job.wait_for(f"approval:{job.id}:{token}", timeout=PATIENCE)  # needs no worker meanwhile
     except SignalTimeout:
@@ -64,12 +64,14 @@ async def answer(job: Job, lines: tuple[Line, ...]) -> tuple[Line, Refund | None
 
 
 async def show(job: Job, line: Line) -> Line:
-    job.stream().write(line)
+    job.stream().write({"role": line.role, "text": line.text})
     return line
 
 
-async def ask(job: Job, text: str, token: str) -> None:
+async def ask(job: Job, text: str) -> str:
+    token = str(uuid4())
     job.stream().write({"role": "approval", "text": text, "token": token})
+    return token
 
 
 async def store(conn: AsyncConnection, chat: int, number: int, line: Line) -> None:
