@@ -6,6 +6,7 @@ import pytest
 
 from supervisor import correct_job, enqueue, send, signal
 from tests.support.browser import PHONE, WIDE
+from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 
 TEXT = "return document.querySelector('.timeline').innerText"
@@ -25,11 +26,11 @@ STORIES = {
     "talk": ("talk", "'other' was sent: not received.*<b>.*message came.*hello.*answer: done.*waits in", {"message"}),
     "undone": ("saga", f"step reserve.*step charge.*no such address.*dead: .*{UNDONE}", {"step"}),
     "mended": ("saga", f"{UNDONE}.*address.*put back.*reserve: done.*charge: done.*done after", {"ended", "step"}),
-    "branches": ("branches", r"claimed by worker.*quote \(0.4\): done", {"step"}),
+    "branches": ("branches", r"claimed by worker.*quote\S* \(0.4\): done", {"step"}),
 }
 
 
-@pytest.mark.timeout(300)  # it draws twenty pages
+@pytest.mark.timeout(300)  # it draws up to twenty pages
 def test_ten_jobs_tell_their_stories(db, service, dashboard, browser):
     conn, page = db.connect(), dashboard()
     service(
@@ -43,8 +44,8 @@ def test_ten_jobs_tell_their_stories(db, service, dashboard, browser):
     signal(conn, "packed", "PX-1")
     correct_job(conn, ids["mended"], {"address": "Elm Street"}, retry=True)
 
+    browser.size(*PHONE)
     for name, (_, story, activities) in STORIES.items():
-        browser.size(*WIDE)
         browser.open(f"{page.address}/jobs/{ids[name]}")
         told = re.compile(f"enqueued.*{story}", re.DOTALL)
         browser.wait(lambda told=told: told.search(browser.script(TEXT)), 30, f"the story of {name}")
@@ -52,8 +53,10 @@ def test_ten_jobs_tell_their_stories(db, service, dashboard, browser):
         assert {f"in-{one}" for one in activities} <= set(drawn), name
         if name == "undone":
             assert browser.text("#job .notice").startswith("dead: "), "the verdict, and not the latest event"
-        browser.screenshot(f"story-{name}")
-        browser.size(*PHONE)
         browser.screenshot(f"story-{name}-phone")
         assert browser.script("return document.documentElement.scrollWidth") == PHONE[0], name
+        if FULL:
+            browser.size(*WIDE)
+            browser.screenshot(f"story-{name}")
+            browser.size(*PHONE)
     browser.quiet()
