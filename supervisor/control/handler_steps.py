@@ -102,7 +102,9 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
         doubted = row["reason"] == "in_doubt" or not error
         state, text = "runs" if row["status"] == "running" else "in doubt" if doubted else "failed", error
     elif step["state"] == "failed":
-        state, text = "failed", _failed(step)
+        # A handler that may catch InDoubt gets it as the error of its step.
+        doubted = row["reason"] == "in_doubt" and error.partition(":")[0] == (row["last_error"] or "").partition(":")[0]
+        state, text = "in doubt" if doubted else "failed", _failed(step)
     else:
         state = step["state"]
         text = "" if text == "null" else "(encrypted)" if text.startswith(encryption.START) else text

@@ -5,6 +5,8 @@ Each key begins with the releases to which it applies: "12" stands for 0.1.0 and
 
 CORRECTED = {
     "2 db/test_turns.py::test_the_key_is_made_of_arguments": "braces that name no argument were dropped from a key",
+    "1 db/test_gate_races.py::test_nobody_waits_for_a_parents_end_that_is_not_committed"
+    "[pg18-swept": "a lost machine made a job dead that need not have run",
     "2 testing/test_pydantic_ai.py::TestAgents": "runs side by side shared their steps, so each now stores one more",
     "2 process/test_traces.py::test_each_step_that_runs": "a step whose error was caught ran again in each run",
     "2 e2e/test_mcp.py::test_a_reader_finds": "an unknown tool gave a result, where the protocol has an error",
@@ -18,6 +20,7 @@ ADDED = {
     "1 testing/test_drain.py::test_an_async_handler_on_a_sync_connection": "that now works",
     "1 db/test_enqueue_sql.py::test_what_is_wrong_with_a_job_is_said_in_words_that_quote_no_payload"
     "[pg18-max_crashes is 0": "`max_crashes` may be 0",
+    "2 e2e/test_cli_failures.py::test_failures_are_listed": "`jobs cancel` takes `--failure` too",
     "2 adapters/test_light.py::test_nothing_is_imported_that_was_not": "psycopg2 is accepted too",
     "2 db/test_enqueue_options.py::test_a_handlers_limits_go": "a rate may be above 50 a second",
     "2 db/test_enqueue_options.py::test_what_is_wrong_is_said_by_name_and_costs_the_transaction_nothing"
@@ -46,16 +49,25 @@ INTERNAL = {
     "123 unit/test_metrics.py": "it tests an internal module",
     "123 unit/test_rest.py": "it tests an internal module",
     "123 durable/test_programs.py": "its generator drives the engine from inside",
+    "3 django/test_releases.py": "it runs all tests of a folder, also those of internals",
+    "12 db/test_gate_races.py::test_an_ack_while_the_gatekeeper_has_looked_and_not_committed"
+    "[pg18-order": "it asks which internal statement admits a job",
     "1 unit/test_settings.py": "it imports internal names of a public module",
     "2 process/test_refused.py::test_others_go_on_beside_it[pg18-t.fail": "it has a trigger on an internal table",
 }
 """These import only public names, and yet test something that users were not offered."""
 
+_COUNTS = '    assert len(db.server_sessions("pg-supervisor dashboard")) <= 4'
 EDITS = {
+    # `find` was asked while a lost call could be under way. It now waits for 30 s, and the tests do not.
     "2 support/durable_handlers.py": ("find=find_payment", "find=find_payment, find_after=0"),
+    # The doctor has a connection of its own while it runs, and the test races with its end.
+    "12 dashboard/test_troubles.py": (
+        _COUNTS,
+        f'    page.wait_json("/health", lambda data: data["doctor"], 30)\n{_COUNTS}',
+    ),
 }
-"""What is replaced in a file, so that its tests can run. `find` was asked while a lost call could still be under way.
-It is now asked after 30 s, which is longer than the tests wait."""
+"""What is replaced in a file, so that its tests can run."""
 
 
 def of_release(release, table):

@@ -9,7 +9,7 @@ import pytest
 from pydantic import BaseModel, Field, SecretStr
 from structlog.testing import capture_logs
 
-from supervisor import InDoubt, Job, Retry, Snooze, compatibility, handler
+from supervisor import InDoubt, Job, Retry, Snooze, compatibility, get_job, handler
 from supervisor.db.schema import expected_release
 from supervisor.db.schema.migrate import migrate
 from supervisor.errors import InvalidStep, SettingsInvalid
@@ -171,6 +171,7 @@ def test_a_handler_may_catch_a_doubt(kept, caught):
         assert kept.done() == ["charge failed", "asked", "ticket"]
     else:
         kept.error("in_doubt")
+        assert [step.state for step in get_job(kept.conn, kept.id).steps] == ["in doubt"]
         kept.retry().error("in_doubt")
         kept.conn.execute("select supervisor.answer_step(%s, 'charge', '1')", [kept.id])
         assert kept.go().finish().done() == ["charge failed", "asked", "asked"]
