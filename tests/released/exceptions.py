@@ -61,6 +61,8 @@ _COUNTS = '    assert len(db.server_sessions("pg-supervisor dashboard")) <= 4'
 EDITS = {
     # `find` was asked while a lost call could be under way. It now waits for 30 s, and the tests do not.
     "2 support/durable_handlers.py": ("find=find_payment", "find=find_payment, find_after=0"),
+    # The wording of an error.
+    "1 outbox/test_brokers.py": ("is no Kafka topic", "is not a valid Kafka topic"),
     # The doctor has a connection of its own while it runs, and the test races with its end.
     "12 dashboard/test_troubles.py": (
         _COUNTS,
@@ -77,4 +79,6 @@ def of_release(release, table):
 
 
 def left_out(release: str) -> list[str]:
-    return list(of_release(release, CORRECTED | ADDED | WORDING | INTERNAL))
+    """An id with `pg18` stands for all versions of PostgreSQL."""
+    ids = of_release(release, CORRECTED | ADDED | WORDING | INTERNAL)
+    return sorted({one.replace("pg18", f"pg{version}") for one in ids for version in (15, 16, 18)})

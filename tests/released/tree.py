@@ -22,7 +22,6 @@ MOVED = {
 """Internal names that the fixtures import, and that cannot be found by their names alone."""
 OF_TODAY = (
     "pyproject.toml",
-    "constraints.txt",
     "CHANGELOG.md",
     "CONTRIBUTING.md",
     "SECURITY.md",
