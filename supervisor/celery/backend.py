@@ -72,6 +72,8 @@ class Backend(KeyValueStoreBackend):
         """Wait for an AsyncResult, and return its value."""
         _refuse_uncommitted(result)
         [(_, document)] = self.get_many([result.id], **options)
+        if document["status"] == states.FAILURE and (check_parents := options.get("on_interval")):
+            check_parents()  # so the error of an earlier task is raised, whichever state was seen first
         internals.resolve(result, document)
         return result.maybe_throw(propagate=propagate, callback=callback)
 

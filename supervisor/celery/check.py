@@ -15,6 +15,7 @@ from celery import Task, signals
 from kombu.common import Broadcast
 
 from supervisor.celery import beat, internals
+from supervisor.celery.message import PICKLE
 from supervisor.celery.transport import larger_runs_first, moved_queues
 
 _NO_EVENTS: Final = "no events are sent, so Flower sees nothing; use `supervisor dashboard`"
@@ -70,7 +71,7 @@ def _of_sending(app: Any) -> Iterator[tuple[str, str]]:
         yield "refused", "task_protocol must be 2"
     if str(app.backend_cls or conf.result_backend).startswith("rpc"):
         yield "refused", 'the backend rpc needs a broker: set result_backend = "supervisor.celery:Backend"'
-    if any("pickle" in one or "python-serialize" in one for one in conf.accept_content):
+    if _has_pickle(conf.accept_content):
         yield "ignored", "accept_content has pickle, but no task is sent or read with it"
     if conf.task_always_eager:
         yield "differs", "task_always_eager is on, so tasks run in their callers and become no jobs"
@@ -88,12 +89,18 @@ def _of_sending(app: Any) -> Iterator[tuple[str, str]]:
     yield "differs", f"the priority that runs first is the {first}"
 
 
+def _has_pickle(serializers: list[str]) -> bool:
+    return "pickle" in serializers or PICKLE in serializers
+
+
 def _of_tasks(app: Any) -> Iterator[tuple[str, str]]:
     found: dict[tuple[str, str], list[str]] = {}
+    # Libraries bring such tasks along. Unless the application allows pickle, they have not run on Celery either.
+    of_pickle = "refused" if _has_pickle([app.conf.task_serializer, *app.conf.accept_content]) else "differs"
     for name, task in sorted(app.tasks.items()):
         has_own = (task.Request, task.Strategy) != (Task.Request, Task.Strategy)
         for rule, text, applies in (
-            ("refused", "pickle would let jobs hold code; use json", task.serializer == "pickle"),
+            (of_pickle, "it cannot be sent with pickle; use json", task.serializer == "pickle"),
             ("ignored", "its own Request or Strategy is not used", has_own),
             ("ignored", f"acks_on_failure_or_timeout is off, but {_DEAD}", task.acks_on_failure_or_timeout is False),
             ("differs", "rate_limit holds for all workers together, and not for each", task.rate_limit),

@@ -169,7 +169,7 @@ class Transport(virtual.Transport):
 
     def close_connection(self, connection: Any) -> None:
         """Close the connection to the old broker too."""
-        if (old := vars(self).pop("_old", None)) is not None:
+        if (old := self.__dict__.pop("_old", None)) is not None:
             old.release()
         super().close_connection(connection)
 

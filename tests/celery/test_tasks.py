@@ -72,9 +72,10 @@ def test_retries_are_the_attempts_of_one_job(db):
 
 def test_a_task_that_has_failed_for_good_is_dead_and_its_retry_completes_the_chord(db):
     result = chord([shop.add.s(5, 5), shop.flaky.s("for good", 4)])(shop.total.s().on_error(shop.record.si("errback")))
-    with pytest.raises((ChordError, KeyError), match="for good"):
+    with pytest.raises(KeyError, match="for good"):
         get(result)
     wait_until(lambda: noted(db, "errback"), PATIENCE_S)
+    assert isinstance(result.result, ChordError)
     failed = result.parent.results[1]
     _, attempts, error = job_of(db, failed, "dead")
     assert (attempts, error.splitlines()[0]) == (3, "KeyError: 'for good'")

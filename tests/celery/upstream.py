@@ -23,7 +23,16 @@ from bench.tools.redis_server import redis_server
 from tests.support.service import ROOT
 
 HOME = ROOT / "build" / "celery"
-DIFFERENT = {}
+DIFFERENT = {
+    "test_chord::test_chord_on_error": "it reads the chord from Redis itself",
+    "test_task_redis_result_backend::test_asyncresult_forget_cancels_subscription": "it counts channels of Redis",
+    "test_task_redis_result_backend::test_asyncresult_get_cancels_subscription": "it counts channels of Redis",
+    "test_tasks::test_revoke_by_stamped_headers_no_match": "it compares the wording of a worker's reply",
+    "test_tasks::test_revoked_by_headers_complex_canvas": "it needs purge and inspect",
+    "test_tasks::test_revoked_by_headers_simple_canvas": "it takes a revoke back in the memory of Celery's worker",
+    "test_trace_log_arguments::test_task_failed": "it reads the log of a worker in its own process",
+    "test_trace_log_arguments::test_task_success": "it reads the log of a worker in its own process",
+}
 """The tests that pass only on Redis, with the reason."""
 
 APPLICATION = """
