@@ -34,7 +34,7 @@ def test_the_page_has_each_name_of_a_module_as_it_is_imported(path: str) -> None
     for name in getattr(module, "__all__", own):
         one = getattr(module, name)
         assert inspect.ismodule(one) or f"[`{name}`](#" in text
-        if inspect.isclass(one) and name != "Settings":
+        if inspect.isclass(one) and name != "Settings" and path != "supervisor.celery":  # only Celery calls those
             entry = re.search(rf"^### class `(\w+\.)?{name}`\n.*?(?=^###? )", text, re.MULTILINE | re.DOTALL)
             assert entry
             members = [member for member in vars(one) if not member.startswith(("_", "model_"))]
