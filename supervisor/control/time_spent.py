@@ -81,11 +81,13 @@ def between_runs(
 ) -> Iterator[Period]:
     """The periods before and between the runs of the job in *row*, as far as they are known."""
     created, last = row["created_at"], row["claims"]
-    starts = {run.number: run.began for run in runs}
+    starts = {run.number: run.began for run in runs if run.began}
     if row["status"] not in ("running", "done"):
         starts[last + 1] = until
     for run in runs:
-        if following := starts.get(run.number + 1):
+        if run.number == last and row["status"] == "dead" and row["reason"] != "deadline":  # no attempt was to follow
+            yield Period("failed", run.ended, until)
+        elif following := starts.get(run.number + 1):
             yield Period("provider" if run.end == "unavailable" else "retry", run.ended, following)
     latest = max(starts, default=0)
     if start := starts.get(latest):  # run_at belongs to the latest start only

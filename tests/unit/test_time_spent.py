@@ -42,6 +42,7 @@ FIRST_RUN = [("held", 2), ("failed", 3)]
         (row(**DONE, claims=2, errors=[entry(5, "failed", claims=1)]), [("unknown", 5), ("retry", 4), ("run", 1)]),
         (row(claims=1, errors=[FAILED, entry(15, "retried")]), [*FIRST_RUN, ("ended", 10), ("retry", 5)]),
         (row(claims=1, errors=[FAILED | {"event": "unavailable"}]), [*FIRST_RUN, ("provider", 15)]),
+        (row(status="dead", finished_at=at(6), claims=1, errors=[FAILED]), [("held", 2), ("failed", 4)]),
         (row(created_at=at(21)), []),
     ],
 )
