@@ -7,6 +7,9 @@ CORRECTED = {
     "2 db/test_turns.py::test_the_key_is_made_of_arguments": "braces that name no argument were dropped from a key",
     "1 db/test_gate_races.py::test_nobody_waits_for_a_parents_end_that_is_not_committed"
     "[pg18-swept": "a lost machine made a job dead that need not have run",
+    "1 dashboard/test_browser.py::test_every_page_fits": "a job with a newer handler's argument was dead",
+    "1 outbox/test_relay.py::test_what_the_broker_refuses_is_that": "events were sent to subjects that NATS reserves",
+    "1 process/test_cron.py::test_keys_and_limits_of_a_handler": "a tick that added no job counted as fired",
     "2 testing/test_pydantic_ai.py::TestAgents": "runs side by side shared their steps, so each now stores one more",
     "2 process/test_traces.py::test_each_step_that_runs": "a step whose error was caught ran again in each run",
     "2 e2e/test_mcp.py::test_a_reader_finds": "an unknown tool gave a result, where the protocol has an error",
@@ -21,7 +24,7 @@ ADDED = {
     "1 db/test_enqueue_sql.py::test_what_is_wrong_with_a_job_is_said_in_words_that_quote_no_payload"
     "[pg18-max_crashes is 0": "`max_crashes` may be 0",
     "2 e2e/test_cli_failures.py::test_failures_are_listed": "`jobs cancel` takes `--failure` too",
-    "2 adapters/test_light.py::test_nothing_is_imported_that_was_not": "psycopg2 is accepted too",
+    "12 adapters/test_light.py::test_nothing_is_imported_that_was_not": "psycopg2 is accepted too",
     "2 db/test_enqueue_options.py::test_a_handlers_limits_go": "a rate may be above 50 a second",
     "2 db/test_enqueue_options.py::test_what_is_wrong_is_said_by_name_and_costs_the_transaction_nothing"
     "[pg18-rate_limit is 51": "a rate may be above 50 a second",
@@ -32,6 +35,13 @@ ADDED = {
 
 WORDING = {
     "1 unit/test_story.py::test_a_job_with_a_past": "a sentence of the story",
+    "1 dashboard/test_browser.py::test_a_running_job_is_watched": "'told to stop'",
+    "1 dashboard/test_browser.py::test_a_queue_is_paused": "'gives jobs again'",
+    "1 dashboard/test_gates.py::test_each_job_says_what_it_waits_for": "'jobs that it comes after'",
+    "1 dashboard/test_results.py::test_a_result_is_shown_until": "'past its time'",
+    "1 dashboard/test_results.py::test_cancel_by_force": "'told to stop'",
+    "1 dashboard/test_troubles.py::test_a_database_that_is_away_is_told": "'What is shown is old'",
+    "1 outbox/test_commands.py::test_status_and_doctor_say": "'led by no relay'",
     "2 dashboard/test_needs.py::test_an_outage_is_shown": "'is away' is now 'unavailable'",
     "2 e2e/test_cli_needs.py::test_an_outage_is_seen": "'is away' is now 'unavailable'",
     "23 process/test_imports.py::test_jobs_get_their_own_answers": "a warning names what is open, but not its variable",
@@ -52,6 +62,7 @@ INTERNAL = {
     "3 django/test_releases.py": "it runs all tests of a folder, also those of internals",
     "12 db/test_gate_races.py::test_an_ack_while_the_gatekeeper_has_looked_and_not_committed"
     "[pg18-order": "it asks which internal statement admits a job",
+    "1 dashboard/test_schedules.py": "its fixtures build an internal class",
     "1 unit/test_settings.py": "it imports internal names of a public module",
     "2 process/test_refused.py::test_others_go_on_beside_it[pg18-t.fail": "it has a trigger on an internal table",
 }
@@ -63,6 +74,11 @@ EDITS = {
     "2 support/durable_handlers.py": ("find=find_payment", "find=find_payment, find_after=0"),
     # The wording of an error.
     "1 outbox/test_brokers.py": ("is no Kafka topic", "is not a valid Kafka topic"),
+    # On a slow machine it kills each worker before that is ready, and starts are then paused.
+    "3 process/test_logs.py": (
+        '"a worker is back")',
+        """"a worker is back"); wait_until(lambda: json.loads(one.get("/readyz")[1])["workers"]["ready"], 30)""",
+    ),
     # The doctor has a connection of its own while it runs, and the test races with its end.
     "12 dashboard/test_troubles.py": (
         _COUNTS,
