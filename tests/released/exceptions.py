@@ -43,6 +43,7 @@ WORDING = {
     "1 dashboard/test_troubles.py::test_a_database_that_is_away_is_told": "'What is shown is old'",
     "1 outbox/test_commands.py::test_status_and_doctor_say": "'led by no relay'",
     "2 dashboard/test_needs.py::test_an_outage_is_shown": "'is away' is now 'unavailable'",
+    "2 e2e/test_cli_steps.py::test_a_person_answers": "'in doubt' is now 'that can be answered'",
     "2 e2e/test_cli_needs.py::test_an_outage_is_seen": "'is away' is now 'unavailable'",
     "23 process/test_imports.py::test_jobs_get_their_own_answers": "a warning names what is open, but not its variable",
     "23 process/test_imports.py::test_each_thing_that_a_fork": "a warning names what is open, but not its variable",
