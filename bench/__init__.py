@@ -13,7 +13,8 @@ history    beside a long history            lab       500 jobs, one of them slow
 steps      of durable jobs                  mixed     handlers that wait, large payloads
 paused     a backlog added under a pause    sync      plain handlers
 options    transactions, keys, steps, logs  features  keys and tasks, beside other queues
-upkeep     bursts of signals, old rows
+upkeep     bursts of signals, old rows     startup   to the first enqueue and the first job
+arrivals   jobs that come steadily          workflows orders, fan-outs, conversations
 crash, shutdown, outbox, sustained, check   suite.py  all of them; suite.toml, benchmarks.md.in: its texts
 
 versus.py  this tree against a commit       peers/    bare loops and other queues

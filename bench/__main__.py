@@ -8,6 +8,7 @@ from pathlib import Path
 
 from bench import (
     aged,
+    arrivals,
     backlog,
     blocked,
     celery,
@@ -29,12 +30,14 @@ from bench import (
     pinned,
     scale,
     shutdown,
+    startup,
     steps,
     suite,
     sustained,
     sync,
     tags,
     upkeep,
+    workflows,
 )
 from bench.tools.chart import draw
 from bench.tools.report import Bench, as_dict, targets
@@ -44,6 +47,8 @@ BENCHES: dict[str, Bench] = {
     "options": options,
     "features": features,
     "latency": latency,
+    "arrivals": arrivals,
+    "workflows": workflows,
     "enqueue": enqueue,
     "mixed": mixed,
     "pinned": pinned,
@@ -61,6 +66,7 @@ BENCHES: dict[str, Bench] = {
     "memory": memory,
     "lab": lab,
     "crash": crash,
+    "startup": startup,
     "shutdown": shutdown,
     "sustained": sustained,
     "outbox": outbox,

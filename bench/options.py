@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from dataclasses import asdict
 from typing import Final
 
-from bench.tools.distance import Distance
+from bench.tools.distance import Distance, delay_option
 from bench.tools.ground import Ground, opened, server_options
 from bench.tools.option_rows import ROWS
 from bench.tools.report import Report, Say, Shown, Table
@@ -43,9 +43,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     )  # fmt: skip
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds per row (default: %(default)s)")
     parser.add_argument("--processes", type=int, default=4, metavar="N", help="workers (default: %(default)s)")
-    parser.add_argument(
-        "--delay-ms", default="0", metavar="MS,...", help="added to each round trip; a table for each (default: 0)"
-    )
+    delay_option(parser)
     parser.add_argument("--no-trips", action="store_true", help="leave out the round that only counts round trips")
     server_options(parser)
 
@@ -54,8 +52,9 @@ def run(options: argparse.Namespace, say: Say) -> Report:
     """Measure the rows in turns."""
     sizes = _sizes(options)
     with opened(options, say) as ground:
-        delays = map(float, options.delay_ms.split(","))
-        return _report(ground, {delay: _rounds(ground, delay, sizes, options, say) for delay in delays}, options, say)
+        return _report(
+            ground, {delay: _rounds(ground, delay, sizes, options, say) for delay in options.delay_ms}, options, say
+        )
 
 
 def _rounds(ground: Ground, delay_ms: float, sizes: dict[str, int], options: argparse.Namespace, say: Say) -> Rounds:

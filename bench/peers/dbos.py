@@ -15,7 +15,8 @@ from dbos import DBOS, DBOSClient, DBOSConfig
 
 from bench.peers.shell import NOTE, Clock, Producer, main
 
-_QUEUE = "bench"
+QUEUE = "bench"
+POLL_S = 0.1
 _clock = Clock("drain")
 
 
@@ -33,7 +34,8 @@ def steps(n: int, note: str) -> None:
         step(n, number)
 
 
-def _config(url: str) -> DBOSConfig:
+def config(url: str) -> DBOSConfig:
+    """The settings of one process."""
     return {
         "name": "bench",
         "system_database_url": url,
@@ -48,7 +50,7 @@ class _Producer:
         self._client = client
 
     async def one(self, n: int) -> None:
-        options: Any = {"queue_name": _QUEUE, "workflow_name": "steps", "app_version": "1"}
+        options: Any = {"queue_name": QUEUE, "workflow_name": "steps", "app_version": "1"}
         await self._client.enqueue_async(options, n, NOTE)
 
     async def many(self, count: int) -> None:
@@ -73,21 +75,21 @@ class Dbos:
     async def work(self, url: str, concurrency: int, clock: Clock) -> None:
         global _clock
         _clock = clock
-        DBOS(config=_config(url))
+        DBOS(config=config(url))
         await clock.go()
         await asyncio.to_thread(_launch, concurrency)
         await asyncio.Event().wait()
 
 
 def _set_up(url: str) -> None:
-    DBOS(config=_config(url))
+    DBOS(config=config(url))
     DBOS.launch()
     DBOS.destroy()
 
 
 def _launch(concurrency: int) -> None:
     DBOS.launch()
-    DBOS.register_queue(_QUEUE, worker_concurrency=concurrency, polling_interval_sec=0.1)
+    DBOS.register_queue(QUEUE, worker_concurrency=concurrency, polling_interval_sec=POLL_S)
 
 
 if __name__ == "__main__":

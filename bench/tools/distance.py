@@ -8,16 +8,20 @@ pipeline count once. The whole delay is put on the way to the server. The proxy 
 share of the processors.
 """
 
+import argparse
 import select
 import socket
 import subprocess
 import sys
 import time
 from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Final, Self
 
+from bench.tools.ground import Ground
 from bench.tools.service import ROOT
 
 _CHUNK: Final = 256 * 1024
@@ -57,6 +61,27 @@ class Distance:
         if not (line := self._process.stdout.readline()):
             raise RuntimeError(f"the proxy exited with {self._process.wait(10)}")
         return int(line)
+
+
+def delay_option(parser: argparse.ArgumentParser) -> None:
+    """Add the option that lists the distances to measure at."""
+    parser.add_argument(
+        "--delay-ms",
+        type=lambda text: [float(word) for word in text.split(",")],
+        default=[0.0],
+        metavar="MS,...",
+        help="make each round trip to the server so much longer (default: 0)",
+    )
+
+
+@contextmanager
+def away(ground: Ground, direct: str, delay_ms: float) -> Iterator[str]:
+    """Yield a URI by which the database *direct* is so far away. Without a delay there is no proxy."""
+    if not delay_ms:
+        yield direct
+        return
+    with Distance(ground.server.port, delay_ms) as proxy:
+        yield proxy.url(direct)
 
 
 @dataclass(slots=True, eq=False)

@@ -30,6 +30,9 @@ SMALL: dict[str, tuple[str, set[str] | None]] = {
     ),
     "features": ("--rows order-one,django --jobs 20 --rounds 1 --processes 1", set()),
     "latency": ("--jobs 20 --rounds 1 --processes 1", {"latency-bare"}),
+    "arrivals": ("--rates 50 --seconds 0.4 --rounds 1 --processes 1 --delay-ms 1", set()),
+    "workflows": ("--orders 10 --rounds 1 --processes 1", set()),
+    "startup": ("--rounds 1", set()),
     "enqueue": (
         "--singles 20 --bulk 500 --rounds 1 --writers 1 --seconds 1",
         {"enqueue-writers", "enqueue-copy"},
