@@ -28,6 +28,7 @@ help: ## Show this list
 	@echo "make citus   crash the Citus servers that TEST_CITUS_URLS names, and check the promises (docs/shards.md)"
 	@echo "make released   the public tests of each earlier release, against this code; ARGS=--quick for a minute of them"
 	@echo "make upgrades   rolling upgrades with kills, and 20 migrations from each release under load; TEST_ROUNDS=2 for less"
+	@echo "make kubernetes CLUSTER=kubeconfig IMAGE=name:tag FROM_IMAGE=name:tag   upgrade the published chart under load, and roll back"
 	@echo "make chaos   half an hour of faults under load, then the mixer; ARGS='--seconds 60 --seed 7' for less"
 	@echo "make mixer   half an hour of random jobs, options, commands, kills and deploys; the same ARGS"
 	@echo "make bench   all benches against peers on this machine (an hour), docs/benchmarks.md and README's figures made of them"
@@ -138,6 +139,10 @@ bench:
 # Tools that check the Dockerfile and the manifests, apart from the project's environment: tests/deploy uses them.
 deploy-tools: .venv-deploy/.installed
 	@[ -x .venv-deploy/bin/helm ] || sh tests/deploy/install-helm.sh .venv-deploy
+
+.PHONY: kubernetes
+kubernetes: deploy-tools
+	@.venv/bin/python -m tests.deploy.k8s_rollout --kubeconfig "$(CLUSTER)" --image "$(IMAGE)" --from-image "$(FROM_IMAGE)" $(ARGS)
 
 .PHONY: manifests
 manifests: deploy-tools

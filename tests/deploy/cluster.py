@@ -17,6 +17,7 @@ from typing import Final
 import yaml
 
 from tests.deploy.shipped import CHART, tool
+from tests.upgrade.releases import PUBLISHED
 
 FILES: Final = Path(__file__).with_name("kubernetes")
 PATIENCE: Final = "--timeout=600s"
@@ -85,10 +86,23 @@ class Cluster:
     def _secret(self, name: str, literal: str) -> None:
         self.kubectl("create", "secret", "generic", name, f"--from-literal={literal}")
 
-    def apply_chart(self, *words: str) -> None:
+    def apply_chart(self, *words: str, chart: Path = CHART, image: str = "") -> None:
         """Install or upgrade."""
-        image = f"--set-string=image.repository={self._repository},image.tag={self._tag}"
-        self.helm("upgrade", "--install", "supervisor", str(CHART), f"--values={FILES}/values.yaml", image, *words)
+        repository, tag = image.rsplit(":", 1) if image else (self._repository, self._tag)
+        chosen = f"--set-string=image.repository={repository},image.tag={tag}"
+        self.helm("upgrade", "--install", "supervisor", str(chart), f"--values={FILES}/values.yaml", chosen, *words)
+
+    def install_published(self, image: str) -> None:
+        """Install the chart of the published release, with its *image*."""
+        with tempfile.TemporaryDirectory() as scratch:
+            chart = Path(scratch, "chart.tgz")
+            subprocess.run(
+                ["git", "archive", f"--output={chart}", PUBLISHED, CHART.name],
+                cwd=CHART.parent,
+                check=True,
+            )
+            subprocess.run(["tar", "-xf", chart], cwd=scratch, check=True)
+            self.apply_chart(chart=Path(scratch, CHART.name), image=image)
 
     def take_over(self) -> None:
         """Let the chart own what kustomize has applied, as docs/helm.md describes."""

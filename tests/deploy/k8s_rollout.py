@@ -4,6 +4,8 @@
     --install kustomize   kubectl apply -k -> rollout restart --> the chart takes over --> verdict
                                             '------- jobs at a steady rate -------'
 
+With `--from-image`, Helm first installs the published release, so the upgrade migrates and the rollback goes back.
+
 It needs `make deploy-tools`, and a test cluster that has or can pull the image and postgres:18. It works in a new
 namespace and deletes that at the end.
 
@@ -28,6 +30,7 @@ from typing import Any, Final
 
 import psycopg
 
+from supervisor.runtime.version import VERSION
 from tests.deploy.cluster import PATIENCE, Cluster
 from tests.deploy.shipped import tool
 from tests.support.waiting import wait_until
@@ -75,13 +78,17 @@ def roll(cluster: Cluster, conn: Connection, step: Step) -> dict[str, Any]:
         for line in text.splitlines():
             if '"level": "info"' not in line:
                 print(pod, line, flush=True)
-    return {"took_s": round(took, 1), "drains_s": [drain_s(text) for text in texts]}
+    releases = [release for [release] in conn.execute("select distinct version from supervisor.parent")]
+    return {"took_s": round(took, 1), "drains_s": [drain_s(text) for text in texts], "releases": releases}
 
 
-def install(cluster: Cluster, how: str) -> dict[str, Step]:
+def install(cluster: Cluster, how: str, from_image: str | None) -> dict[str, Step]:
     """Install the service; returns the steps to take under load."""
     if how == "helm":
-        cluster.apply_chart()
+        if from_image:
+            cluster.install_published(from_image)
+        else:
+            cluster.apply_chart()
         return {
             "upgrade": partial(cluster.apply_chart, "--set=settings.SUPERVISOR_PREFETCH=30"),
             "rollback": partial(cluster.helm, "rollback", "supervisor"),
@@ -99,6 +106,7 @@ def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--kubeconfig", type=Path, required=True, help="its current context is the test cluster")
     parser.add_argument("--image", required=True, help="the service's image, as NAME:TAG")
+    parser.add_argument("--from-image", help="the image of the published release, as NAME:TAG")
     parser.add_argument("--install", choices=("helm", "kustomize"), default="helm")
     parser.add_argument("--helm", help="another helm than that of `make deploy-tools`")
     parser.add_argument("--rate", type=float, default=50, help="jobs a second")
@@ -107,8 +115,11 @@ def arguments() -> argparse.Namespace:
     words = parser.parse_args()
     if not words.kubeconfig.is_file():
         parser.error(f"--kubeconfig: {words.kubeconfig} is not a file")
-    if ":" not in words.image.rpartition("/")[2]:
-        parser.error(f"--image: {words.image} has no tag")
+    for image in (words.image, words.from_image):
+        if image is not None and ":" not in image.rpartition("/")[2]:
+            parser.error(f"the image {image!r} has no tag")
+    if words.from_image and words.install != "helm":
+        parser.error("--from-image needs --install helm")
     return words
 
 
@@ -119,7 +130,7 @@ def main() -> int:
     print(f"namespace {cluster.namespace}", flush=True)
     with cluster.prepared(keep=words.keep) as address, psycopg.connect(address, autocommit=True) as conn:
         conn.execute(EFFECTS)
-        steps = install(cluster, words.install)
+        steps = install(cluster, words.install, words.from_image)
         ended = threading.Event()
         with ThreadPoolExecutor(1) as producer:
             sent = producer.submit(load, conn, words.rate, words.job, ended)
@@ -130,6 +141,8 @@ def main() -> int:
         wait_until(lambda: not conn.execute("select 1 from supervisor.job limit 1").fetchall(), 120, "no job is left")
         verdict = judge(conn, sent.result())
     verdict["right"] &= all(None not in step["drains_s"] for step in rolled.values())
+    if words.from_image:
+        verdict["right"] &= rolled["upgrade"]["releases"] == [VERSION] and VERSION not in rolled["rollback"]["releases"]
     print(json.dumps(verdict | rolled))
     return 0 if verdict["right"] else 1
 

@@ -1,7 +1,5 @@
-# The base for k8s_rollout.py, on a test cluster as old as Kubernetes 1.20.
-#
-# What differs from what is shipped: no PodDisruptionBudget (1.20 has no policy/v1), sizes, and handlers that are
-# mounted (the ConfigMap test-handlers, made by the script).
+# The base for k8s_rollout.py. It differs from what is shipped by its sizes, and by handlers that are mounted (the
+# ConfigMap test-handlers, made by the script).
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:
@@ -13,11 +11,6 @@ configMapGenerator:
       - SUPERVISOR_CONCURRENCY=200
       - SUPERVISOR_PREFETCH=20
 patches:
-  - patch: |-
-      $patch: delete
-      apiVersion: policy/v1
-      kind: PodDisruptionBudget
-      metadata: {name: supervisor}
   - target: {kind: Deployment, name: supervisor}
     patch: |-
       - op: add

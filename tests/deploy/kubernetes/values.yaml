@@ -1,5 +1,4 @@
-# The chart for k8s_rollout.py, on a test cluster as old as Kubernetes 1.20, which has no policy/v1.
-podDisruptionBudget: {enabled: false}
+# The chart for k8s_rollout.py.
 dashboard: {enabled: true}
 settings:
   SUPERVISOR_CONCURRENCY: 200
