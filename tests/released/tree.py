@@ -18,6 +18,7 @@ MOVED = {
     "supervisor.db.roles:names": "supervisor.db.schema.roles:names",
     "supervisor.db:queues": "supervisor.db.queries:queues",
     "supervisor:exit_codes": "supervisor.runtime:exit_codes",
+    "supervisor:exits": "supervisor.runtime:exit_codes",
 }
 """Internal names that the fixtures import, and that cannot be found by their names alone."""
 OF_TODAY = (
