@@ -22,6 +22,7 @@ def correct(
     queue: Annotated[str | None, typer.Option(help="Move the job to this queue.")] = None,
     priority: Annotated[int | None, typer.Option(help="-100 to 100; a smaller number runs sooner.")] = None,
     retry: Annotated[bool, typer.Option("--retry", help="Put a dead or cancelled job back, or end a backoff.")] = False,
+    from_: Annotated[str | None, typer.Option("--from", metavar="STEP", help="Retry it from this step on.")] = None,
     by: By = None,
     dry_run: DryRun = False,
     database_url: DatabaseUrl = None,
@@ -40,14 +41,23 @@ def correct(
     from supervisor.cli.common import connection, load
     from supervisor.cli.enqueue import payload_text
     from supervisor.control.correction import Corrected, Correction
+    from supervisor.db.queries.correction import queue_names_sync
     from supervisor.model.payload import parse_json
 
     given = parse_json(payload_text(arguments), "arguments")
     wanted = Correction(
-        job_id, given, remove=remove or (), queue=queue, priority=priority, retry=retry, by=user_name(by)
+        job_id,
+        given,
+        remove=remove or (),
+        queue=queue,
+        priority=priority,
+        retry=retry,
+        from_step=from_,
+        by=user_name(by),
     )
     settings = load(database_url=database_url, schema=schema)
     with connection(settings, dry_run=dry_run) as conn:
+        is_new = queue is not None and queue not in queue_names_sync(conn, settings.schema_)
         done = adapters.of(conn).run(wanted.carry_out(settings.schema_, partial(kinds.check, settings.handlers)))
     assert isinstance(done, Corrected)
     if as_json:
@@ -57,5 +67,13 @@ def correct(
     if done.status != "queued":
         text += f": `supervisor jobs retry {job_id}` puts it back"
     output.console().print(text, style="green" if done.changed else "yellow")
+    if done.kept_steps:
+        say(
+            f"these steps keep what they made of the old arguments, and a wait keeps its signal: "
+            f"{', '.join(done.kept_steps)}. To repeat one, {'cancel the job, and ' * (done.status == 'queued')}"
+            f"run `supervisor jobs retry {job_id} --from STEP`"
+        )
+    if is_new:
+        say(f"the queue {queue!r} is not in use yet: check its name, and that a supervisor runs it")
     if not done.checked:
-        say("its arguments were not checked: set SUPERVISOR_HANDLERS, so that its handler can be imported here")
+        say("its arguments were not fully checked: set SUPERVISOR_HANDLERS, so that its handler can be imported here")

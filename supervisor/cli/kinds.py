@@ -12,7 +12,7 @@ import json
 import os
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 PATIENCE_S = 30.0
@@ -31,14 +31,14 @@ def import_problem(modules: Sequence[str], *, patience_s: float = PATIENCE_S) ->
     return "" if "kinds" in found else str(found.get("traceback") or found["reason"])
 
 
-def check(modules: Sequence[str], kind: str, payload: str) -> bool:
-    """Do what `check_with_handler` does, with the handlers of *modules*. False if they cannot be imported."""
+def check(modules: Sequence[str], kind: str, kept: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any] | None:
+    """Do what `check_with_handler` does, with the handlers of *modules*. None if they cannot be imported."""
     from supervisor.errors import InvalidJob
 
-    found = _ask(modules, PATIENCE_S, json.dumps([kind, payload]))
+    found = _ask(modules, PATIENCE_S, json.dumps([kind, kept, new]))
     if "misfit" in found:
         raise InvalidJob("arguments", found["misfit"])
-    return bool(found.get("checked"))
+    return found.get("written")
 
 
 def _ask(modules: Sequence[str], patience_s: float, job: str = "") -> dict[str, Any]:
@@ -75,7 +75,7 @@ def _answer(modules: Sequence[str]) -> None:
         import_handlers(modules)
         document: dict[str, object] = {"kinds": sorted(registry())}
         if job:
-            document["checked"] = check_with_handler(*json.loads(job))
+            document["written"] = check_with_handler(*json.loads(job))
     except InvalidJob as error:
         document = {"misfit": error.reason}
     except HandlersFailed as error:

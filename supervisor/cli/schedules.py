@@ -6,6 +6,7 @@ Always true: a bad cron expression, time zone or policy is refused before any st
 from __future__ import annotations
 
 import json
+import warnings
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -119,6 +120,8 @@ def add(
         raise wrong_use("--cron", "or --every must be given")
     cron, tz = read_timing(cron, _seconds("--every", every), tz)
     jitter_s = _seconds("--jitter", jitter)
+    with warnings.catch_warnings(action="ignore"):  # add_schedule says what is wrong with a step
+        ticks = next_ticks(cron, tz=tz, count=_TICKS_SHOWN)
     arguments = check_json(payload)
     most = read_missed(missed)
     policy = "skip" if most == 0 else most
@@ -128,7 +131,7 @@ def add(
             conn, name, kind, json.loads(arguments), cron=cron, tz=tz, missed=policy, queue=queue, jitter=jitter_s,
             schema=where,
         ),
-        "added", "changed", next_ticks(cron, tz=tz, count=_TICKS_SHOWN),
+        "added", "changed", ticks,
     )  # fmt: skip
 
 

@@ -22,6 +22,7 @@ from supervisor.control.schedules import MAX_BY_BYTES
 from supervisor.db.queries.correction import command
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, PayloadInvalid
+from supervisor.model.batch import BatchSignature
 from supervisor.model.finders import find
 from supervisor.model.handler import registry
 from supervisor.model.job_options import Enqueued
@@ -34,6 +35,8 @@ if TYPE_CHECKING:
     from supervisor.model.connections import AsyncUserConn, UserConn
     from supervisor.model.keys import Arguments
 
+HandlerCheck = Callable[[str, Mapping[str, Any], Mapping[str, Any]], dict[str, Any] | None]
+
 
 class Corrected(NamedTuple):
     """The answer of `correct_job`.
@@ -41,12 +44,14 @@ class Corrected(NamedTuple):
     Attributes:
         status: That of the job now: queued, dead or cancelled.
         changed: False if the job had these values already.
-        checked: False if arguments were changed, but neither this process nor the database knows the handler.
+        checked: False if this process lacks the handler, and the database could not check all of a new value.
+        kept_steps: The first 20 finished or waiting steps, which go on with what they made of the old arguments.
     """
 
     status: str
     changed: bool
     checked: bool
+    kept_steps: tuple[str, ...]
 
 
 @overload
@@ -59,6 +64,7 @@ def correct_job(
     queue: str | None = None,
     priority: int | None = None,
     retry: bool = False,
+    from_step: str | None = None,
     by: str | None = None,
     schema: str | None = None,
 ) -> Corrected: ...
@@ -72,6 +78,7 @@ def correct_job(
     queue: str | None = None,
     priority: int | None = None,
     retry: bool = False,
+    from_step: str | None = None,
     by: str | None = None,
     schema: str | None = None,
 ) -> Coroutine[Any, Any, Corrected]: ...
@@ -84,6 +91,7 @@ def correct_job(
     queue: str | None = None,
     priority: int | None = None,
     retry: bool = False,
+    from_step: str | None = None,
     by: str | None = None,
     schema: str | None = None,
 ) -> Corrected | Coroutine[Any, Any, Corrected]:
@@ -93,15 +101,19 @@ def correct_job(
     plain types too, as the last supervisor has stored them, except for a batch handler.
 
     Keys and tags that the handler declares follow the arguments. Those that were given for this job stay. To change a
-    key of order, concurrency or rate in this way, cancel the job first. Finished steps keep their results; `retry_jobs`
-    can repeat them. A due job goes to the end of its new queue or priority.
+    key of order, concurrency or rate in this way, cancel the job first. Finished steps keep their results, and a
+    wait keeps its signal, unless *from_step* repeats them. A due job goes to the end of its new queue or
+    priority.
 
     Args:
         job: The answer of `enqueue`, or the id.
         arguments: New values, by name. The others stay. A task of Django has the two arguments `args` and `kwargs`.
-            Import `supervisor.django.handlers` to have them checked against its function.
+            Import `supervisor.django.handlers` to have them checked, and to use its function's own names.
+            Names that `kwargs` leaves out stay too.
         remove: The names of arguments to take out.
         retry: Put a dead or cancelled job back, or end the backoff of a queued one.
+        from_step: Retry a dead or cancelled job from this step on. Name the first step that has used an old argument.
+            A strict handler fails at such a step otherwise.
         by: A name for the story, which also keeps the database role and the names of the arguments, but no values.
 
     Raises:
@@ -109,14 +121,25 @@ def correct_job(
             holds its unique key. Nothing was changed, and the caller's transaction goes on.
         CannotDecrypt: The arguments are encrypted, and this process lacks the key.
     """
-    wanted = Correction(job, arguments, remove=remove, queue=queue, priority=priority, retry=retry, by=by)
+    wanted = Correction(
+        job, arguments, remove=remove, queue=queue, priority=priority, retry=retry, from_step=from_step, by=by
+    )
     return adapters.of(conn).run(wanted.carry_out(queue_schema(schema)))
 
 
-def check_with_handler(kind: str, payload: str) -> bool:
-    """Return whether this process has the handler of *kind*. Raise InvalidJob if that refuses *payload*."""
+def check_with_handler(kind: str, kept: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any] | None:
+    """Return the *new* arguments as the handler of *kind* would enqueue them; None if this process lacks it.
+
+    Raises InvalidJob if it refuses them, together with the *kept* ones.
+    """
     if (handler := registry().get(kind) or find(kind)) is None:
-        return False
+        return None
+    new = _placed(handler.arguments, kept, new)
+    try:
+        payload = encode({**kept, **new})
+    except InvalidJob:  # only the handler's types can write such a value as a model
+        written = json.loads(handler.signature.encode({**kept, **new}))
+        payload = encode({**written, **kept})
     try:
         values = handler.bind(payload)
     except PayloadInvalid as error:
@@ -132,7 +155,22 @@ def check_with_handler(kind: str, payload: str) -> bool:
             task.replace(parameters=own).bind(*values["args"], **values["kwargs"])
         except TypeError as error:
             raise InvalidJob("arguments", f"do not fit {kind}: {error}") from None
-    return True
+    signature, given = handler.signature, json.loads(payload)
+    read = signature.item(payload) if isinstance(signature, BatchSignature) else {name: values[name] for name in given}
+    written = given | json.loads(signature.encode(read))
+    return {name: written[name] for name in new}
+
+
+def _placed(arguments: Arguments, kept: Mapping[str, Any], new: Mapping[str, Any]) -> Mapping[str, Any]:
+    """*new*, with the named *arguments* of a task in their places in `args` and `kwargs`."""
+    placed = {name: value for name, value in new.items() if "position" not in arguments.get(name, ())}
+    for name in new.keys() - placed.keys():
+        payload, at = {"args": [], "kwargs": {}, **kept, **placed}, arguments[name]["position"]
+        if isinstance(args := payload["args"], list | tuple) and at is not None and at < len(args):
+            placed["args"] = [*args[:at], new[name], *args[at + 1 :]]
+        elif isinstance(payload["kwargs"], Mapping):  # else the handler refuses it
+            placed["kwargs"] = {**payload["kwargs"], name: new[name]}
+    return placed
 
 
 class Correction:
@@ -147,6 +185,7 @@ class Correction:
         queue: str | None,
         priority: int | None,
         retry: bool,
+        from_step: str | None,
         by: str | None,
     ) -> None:
         [self._id] = ids_of([job])
@@ -158,7 +197,7 @@ class Correction:
             raise InvalidJob("remove", 'must be several names, as in ["to"], not one text')
         if not (arguments or remove) and queue is None and priority is None:
             raise InvalidJob("arguments", "or a queue or a priority must be given: there is nothing to correct")
-        self._arguments = str(encode(arguments or {}))
+        self._arguments = dict(arguments or {})
         self._remove = [check_key("remove", name) for name in remove]
         self._edits_payload = bool(arguments or remove)
         self._rest = {
@@ -166,33 +205,41 @@ class Correction:
             "queue": None if queue is None else OPTIONS["queue"].type.check("queue", queue),
             "priority": None if priority is None else OPTIONS["priority"].type.check("priority", priority),
             "retry": bool(retry),
+            "from_step": None if from_step is None else check_key("from_step", from_step),
             "by": None if by is None else check_text("by", by, max_bytes=MAX_BY_BYTES),
         }
 
-    def carry_out(self, schema: str, check: Callable[[str, str], bool] = check_with_handler) -> Operation[Corrected]:
+    def carry_out(self, schema: str, check: HandlerCheck = check_with_handler) -> Operation[Corrected]:
         """Correct the job, all or nothing. *check* stands for `check_with_handler`."""
         answer: Corrected = yield Block(self._apply(schema, check))
         return answer
 
-    def _apply(self, schema: str, check: Callable[[str, str], bool]) -> Operation[Corrected]:
-        statement, given = "correct_job", {"arguments": self._arguments, "remove": json.dumps(self._remove)}
+    def _apply(self, schema: str, check: HandlerCheck) -> Operation[Corrected]:
+        statement, given = "correct_job", {"arguments": "{}", "remove": json.dumps(self._remove)}
         checked_here = False
         if self._edits_payload:
             kind, stored, named = yield from command(schema, "job_to_correct", id=self._id)
             before = json.loads(opened := encryption.open_(stored))
             after = {name: value for name, value in before.items() if name not in self._remove}
-            after |= json.loads(self._arguments)
-            checked_here = check(kind, payload := encode(after))
+            new = dict(self._arguments)
+            if "args" in before and isinstance(kwargs := after.get("kwargs"), dict):  # of a task: the others stay
+                after["kwargs"] = {name: value for name, value in kwargs.items() if name not in self._remove}
+                if isinstance(new.get("kwargs"), Mapping):
+                    new["kwargs"] = {**after["kwargs"], **new["kwargs"]}
+            written = check(kind, {name: after[name] for name in after.keys() - new}, new)
+            checked_here = written is not None
+            given["arguments"] = str(encode(new if written is None else written))
+            after |= json.loads(given["arguments"])
             if opened != stored and (ring := encryption.keyring()) is not None:
                 statement = "store_correction"
                 given = {
-                    "payload": ring.seal(payload, encryption.key_of(json.loads(stored))),
+                    "payload": ring.seal(encode(after), encryption.key_of(json.loads(stored))),
                     "changed": json.dumps(sorted({name for name, _ in _texts(before) ^ _texts(after)})),
                     "before": json.dumps(_disclosed(before, json.loads(named))),
                     "after": json.dumps(_disclosed(after, json.loads(named))),
                 }
-        status, changed, checked = yield from command(schema, statement, **given, **self._rest)
-        return Corrected(status, changed, checked or checked_here)
+        status, changed, checked, steps = yield from command(schema, statement, **given, **self._rest)
+        return Corrected(status, changed, checked or checked_here, tuple(steps))
 
 
 def _texts(values: Mapping[str, Any]) -> set[tuple[str, str]]:

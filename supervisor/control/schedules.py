@@ -140,6 +140,8 @@ def next_ticks(
     """
     cron, tz = read_timing(cron, every, tz)
     ticks = Timetable(cron, tz or "UTC").upcoming(after.astimezone(UTC) if after else datetime.now(UTC), count)
+    if (reason := misleading_step(cron)) is not None:
+        warnings.warn(f"cron {reason}", RuntimeWarning, stacklevel=2)
     return [tick.astimezone(check_zone(tz or "UTC")) for tick in ticks]
 
 

@@ -109,8 +109,9 @@ class Done:
         if FAILURE_COMMANDS.get(self.command):
             return FAILURE_COMMANDS[self.command]
         if self.command == "correct":
-            unchecked = " Its arguments were not checked: no supervisor has described its handler." * bool(self.missing)
-            return f"The job was corrected.{unchecked}" if self.done else "The job had these values already."
+            unchecked = " Its arguments were not fully checked: its next run does that." * bool(self.missing)
+            kept = " Its finished and waiting steps keep what they made of the old arguments." * bool(self.waiting)
+            return f"The job was corrected.{unchecked}{kept}" if self.done else "The job had these values already."
         if self.command == "send":
             return "The message was sent."
         if self.command == "signal":
@@ -174,7 +175,9 @@ async def carry_out(answers: SharedAnswers, command: str, ids: list[int], fields
         done = await _signal(answers, ids, fields)
     elif command == "correct":
         corrected = await correct(answers, ids, fields)
-        done = Done(command, done=int(corrected.changed), missing=int(not corrected.checked))
+        done = Done(
+            command, done=int(corrected.changed), missing=int(not corrected.checked), waiting=len(corrected.kept_steps)
+        )
     elif command == "send":
         done = await _send(answers, ids, fields)
     else:

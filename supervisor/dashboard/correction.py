@@ -28,6 +28,7 @@ async def correct(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[st
             queue=queue or None,
             priority=number,
             retry=bool(fields.get("retry")),
+            from_step=fields.get("from_step") or None,
             by=by or "the dashboard",
         )
         return await answers.send(wanted.carry_out)

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 MAX_NOTE_CHARS: Final = 200
+_AS_BEFORE: Final[Any] = ...
 _ROUNDING: Final = 1e-6
 
 
@@ -74,6 +75,7 @@ class Job:
     deadline: float | None = None
     token: int = 0
     services: RunServices | None = field(default=None, repr=False)
+    _reported: tuple[float, str | None] = field(default=(0.0, None), init=False, repr=False)
 
     @property
     def cancelled(self) -> bool:
@@ -124,18 +126,21 @@ class Job:
             raise RuntimeError(f"job {self.id} runs outside a worker: there is no transaction to finish it in")
         return self.services.transaction()
 
-    def progress(self, share: float, note: str | None = None) -> None:
+    def progress(self, share: float = _AS_BEFORE, note: str | None = None) -> None:
         """Report how far this run has come: *share* of it, from 0 to 1, with a *note* for people.
 
         This costs next to nothing and never waits. It may be called as often as you like, from threads too, because
         only the latest report is stored, at most once a second. It is shown while the job runs (`supervisor jobs show`,
         the dashboard, the view `jobs`). A note is cut at 200 characters.
 
-        Each call renews the `progress_timeout`, also with the same *share* as before.
+        Each call renews the `progress_timeout`, also with the same *share* as before. Without a *share*, the last one
+        stays, or 0.
 
         Raises:
             ValueError: *share* is not a number from 0 to 1.
         """
+        if share is _AS_BEFORE:
+            share, note = self._reported[0], self._reported[1] if note is None else note
         if isinstance(share, bool) or not isinstance(share, int | float):
             raise ValueError(f"progress must be a number from 0 to 1, not {type(share).__name__}")
         if not math.isfinite(share) or not -_ROUNDING <= share <= 1 + _ROUNDING:
@@ -143,6 +148,7 @@ class Job:
         if note is not None:
             note = str(note).replace("\0", "").encode("utf-8", "replace").decode()
             note = note if len(note) <= MAX_NOTE_CHARS else note[: MAX_NOTE_CHARS - 3] + "..."
+        self._reported = share, note
         if self.services is not None:
             self.services.progress(min(1.0, max(0.0, float(share))), note)
 

@@ -159,7 +159,7 @@ def _filled_tag(tag: str, values: Mapping[str, Any], arguments: Arguments) -> st
     try:
         [made] = check_tags("tags", [_filled("tags", tag, values, arguments)])
     except InvalidJob as error:
-        warnings.warn(f"the tag {tag!r} is stored with its braces: {error}", RuntimeWarning, stacklevel=1)
+        warnings.warn(f"the tag {tag!r} is stored with its braces: {error.reason}", RuntimeWarning, stacklevel=1)
         return tag
     return made
 

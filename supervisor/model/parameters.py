@@ -17,12 +17,16 @@ _JSON_TYPES: Final = (
 
 
 def parameters_of(signature: Signature) -> dict[str, dict[str, Any]]:
-    """Return for each parameter whether it is `required`, and its `types` in JSON; None if these are not certain."""
+    """Return for each parameter whether it is `required`, and its `types` in JSON; None if these are not certain.
+
+    It is `plain` if it takes every value of these types.
+    """
     found = {}
     for name, field in signature.fields.items():
         info = signature.model.model_fields[field]
         types = None if info.metadata else _types(info.annotation)  # a validator may take any type
         found[name] = {"required": name in signature.required and info.is_required(), "types": types}
+        found[name]["plain"] = types is not None and not {"array", "object"} & {*types}
     return found
 
 

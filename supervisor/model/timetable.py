@@ -87,6 +87,9 @@ class Timetable:
             next(parsed)
         except (CronSimError, ValueError, AssertionError, RecursionError) as error:
             problem = str(error).lower() or "cannot be read"
+            named = dict(zip((f"bad {name}" for name, _ in _FIELDS), self._six.split(), strict=True))
+            if "-" in named.get(problem, ""):
+                problem += "; a range must go upwards within its field, as in 22-23,0-2"
             raise InvalidSchedule("cron", f"is not a cron expression: {problem} ({FORM})") from None
         except StopIteration:
             raise InvalidSchedule("cron", "is never due: no such day within fifty years") from None

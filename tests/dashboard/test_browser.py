@@ -287,3 +287,12 @@ def _busy(db: Database) -> tuple[list[int], list[int]]:
     fill_month(db, [("email", "email.welcome"), ("billing", "invoice.charge"), ("report", "report.daily")])
     store_log(db, dead[0], ["looking up customer 7", "the shop answered 410 Gone"], attempt=2)
     return running, dead
+
+
+def test_a_job_is_corrected_in_its_form(db: Database, dashboard: Start, browser: Browser) -> None:
+    [job_id] = enqueue(db, "t.noop", delay=3600)
+    browser.open(f"{dashboard().address}/jobs/{job_id}")
+    browser.one("#correct summary").click()
+    browser.one("#correct input[name=arguments]").send_keys('{"to": "ann"}')
+    browser.one("#correct input[name=to_priority]").send_keys("3", Keys.ENTER)
+    browser.wait_text("the argument to; the priority from 0 to 3", "#timeline")

@@ -3,10 +3,12 @@
 import json
 from datetime import UTC, datetime
 from typing import Literal
+from uuid import UUID
 
 import psycopg
 import pytest
 from cryptography.fernet import Fernet
+from pydantic import BaseModel
 
 from supervisor import Cancel, Job, cancel_jobs, correct_job, enqueue, handler, release_order
 from supervisor.control.story import tell
@@ -46,7 +48,12 @@ def test_a_dead_job_goes_on_with_new_arguments_and_its_story_says_who_gave_them(
     conn = db.connect()
     job = mail.at(tags=["own"]).enqueue(conn, "ann.example", 2)
     drain(conn)
-    assert correct_job(conn, job, {"to": "ann@example"}, queue="fast", retry=True, by="bo") == ("queued", True, True)
+    assert correct_job(conn, job, {"to": "ann@example"}, queue="fast", retry=True, by="bo") == (
+        "queued",
+        True,
+        True,
+        ("render",),
+    )
     assert columns(db, job, "unique_key, fair_key, tags, payload ? 'encrypted'") == (
         "m:ann@example", "f:ann@example", ["mail", "own", "to:ann@example"], encryption.keyring() is not None,
     )  # fmt: skip
@@ -81,6 +88,8 @@ def test_what_does_not_fit_changes_nothing_and_the_transaction_goes_on(db, mail)
         with pytest.raises(InvalidJob, match="lang"):
             correct_job(conn, known, {"lang": "fr"})
     assert columns(db, job, "*") == before
+    with pytest.raises(InvalidJob, match="change its args or kwargs"):
+        correct_job(conn, enqueue(conn, "task", {"args": ["a"], "kwargs": {}}), {"to": "b"})
     assert not correct_job(conn, enqueue(conn, "unheard of"), {"any": 1}).checked
 
 
@@ -151,3 +160,46 @@ def test_encrypted_arguments_need_their_key_and_keep_it(db):
     correct_job(conn, job, {"a": 2})
     encryption.use(old)
     assert json.loads(encryption.open_(*columns(db, job, "payload::text"))) == {"a": 2}
+
+
+def test_steps_that_have_used_the_old_value_are_named_and_can_be_repeated(db):
+    @handler("correct.strict", replay="strict")
+    def strict(job: Job, to: str) -> None:
+        job.wait_for(job.step("name", str.upper, to))
+
+    conn = db.connect()
+    job = strict.enqueue(conn, "a")
+    drain(conn)
+    assert correct_job(conn, job, {"to": "b"}).kept_steps == ("name", "A")
+    with pytest.raises(InvalidJob, match="cancel it first"):
+        correct_job(conn, job, {"to": "c"}, from_step="name")
+    cancel_jobs(conn, job)
+    assert correct_job(conn, job, {"to": "c"}, from_step="name").kept_steps == ()
+    drain(conn)
+    assert db.rows("select name from supervisor.step where state = 'waiting'") == [("C",)]
+
+
+class Address(BaseModel):
+    city: str
+
+
+def test_values_are_written_as_an_enqueue_writes_them_and_sql_says_what_it_cannot_check(db):
+    @handler("correct.typed", tags=["u:{user}"])
+    def typed(user: UUID, count: int, address: Address, data: bytes) -> None: ...
+
+    declare(db, {typed.kind: typed.for_service(5)})
+    conn, new = db.connect(), {"user": "AB" * 16, "count": "3", "address": Address(city="Oslo")}
+    job = typed.enqueue(conn, UUID(int=1), 1, Address(city="Rome"), b"x")
+    for name, value in new.items():
+        assert correct_job(conn, job, {name: value}).checked
+    assert columns(db, job, "payload, tags") == columns(db, typed.enqueue(conn, **new, data=b"x"), "payload, tags")
+    for arguments, checked in (('{"count": 4}', True), ('{"user": 12}', False)):
+        assert db.value("select checked from supervisor.correct_job(%s, %s)", [job.id, arguments]) == checked
+
+
+@both_ways
+def test_the_other_keyword_arguments_of_a_task_stay(db):
+    conn = db.connect()
+    job = enqueue(conn, "task", {"args": [], "kwargs": {"to": "a", "subject": "s", "cc": "c"}})
+    correct_job(conn, job, {"kwargs": {"to": "b"}}, remove=["cc"])
+    assert json.loads(encryption.open_(*columns(db, job, "payload::text")))["kwargs"] == {"to": "b", "subject": "s"}

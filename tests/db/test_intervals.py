@@ -126,3 +126,9 @@ def test_a_misleading_step_is_refused_unless_a_program_has_it_already(db, cron):
         assert add_schedule(conn, "new", "k", cron=cron)
     with pytest.warns(RuntimeWarning, match=", but "):
         handler("intervals.old", cron=cron)
+
+
+def test_a_range_across_midnight_is_refused_with_its_cause(db):
+    with pytest.raises(InvalidSchedule, match="must go upwards"):
+        next_ticks("0 22-2 * * *")
+    assert "must go upwards" in db.value("select supervisor.cron_problem('0 0 * * SAT-SUN')")

@@ -16,6 +16,7 @@ def test_a_stalled_job_is_corrected_and_succeeds(db, service, tmp_path):
     cli("jobs", "correct", job, '{"second": 1}').refused(exit_codes.USAGE, "second")
     with_code = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo, SUPERVISOR_HANDLERS=HANDLERS)
     with_code("jobs", "correct", job, '{"then": "fly"}').refused(exit_codes.USAGE, "do not fit")
+    assert "not in use" in with_code("jobs", "correct", job, '{"seconds": "1"}', "--queue", "defualt", "--dry-run").err
     assert cli("jobs", "correct", job, "--priority", "3", "--dry-run", "--json").document["changed"]
     said = cli("jobs", "correct", job, "--remove", "then", "--retry", "--by", "ann")
     assert said.out == f"job {job} was corrected, and is queued\n"

@@ -12,7 +12,7 @@ LIMIT_S = 2
 def reports(job, seconds):
     until = time.monotonic() + seconds
     while time.monotonic() < until:
-        job.progress(0.5)
+        job.progress()
         yield
 
 

@@ -1,6 +1,6 @@
 """The statements that correct a stored job, as operations for any connection.
 
-Elsewhere: what they do (functions/083_correct.sql); the only caller (control/correction.py).
+Elsewhere: what they do (functions/083_correct.sql); their order (control/correction.py).
 """
 
 from __future__ import annotations
@@ -8,11 +8,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from supervisor.adapters.operation import refusal, sqlstate
+from supervisor.db.fetch import rows_sync
 from supervisor.db.sending import ask
 from supervisor.errors import InvalidJob
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Row
+    from supervisor.model.connections import SyncConn
 
 _REFUSED: Final = "22023"
 
@@ -27,3 +29,8 @@ def command(schema: str, name: str, /, **arguments: object) -> Operation[Row]:
         field, _, reason = refusal(error).partition(": ")
         raise InvalidJob(field, reason) from None
     return row
+
+
+def queue_names_sync(conn: SyncConn, schema: str) -> list[str]:
+    """The queues that are in use."""
+    return [row[0] for row in rows_sync(conn, schema, "queue_names")]

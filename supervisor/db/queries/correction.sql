@@ -9,7 +9,7 @@ select j.kind, j.payload::text, coalesce(j.declared -> 'arguments', '{}')::text 
 -- Params   remove: a JSON array.
 select * from {schema}.correct_job(
     %(id)s::bigint, %(arguments)s::jsonb, array(select jsonb_array_elements_text(%(remove)s::jsonb)), %(queue)s::text,
-    %(priority)s::integer, %(retry)s::boolean, %(by)s::text)
+    %(priority)s::integer, %(retry)s::boolean, %(by)s::text, %(from_step)s::text)
 
 
 -- store_correction: the same for a job whose payload the caller has encrypted anew.
@@ -17,4 +17,4 @@ select * from {schema}.correct_job(
 -- Params   changed: a JSON array.
 select * from {schema}.store_correction(
     %(id)s::bigint, %(payload)s::jsonb, array(select jsonb_array_elements_text(%(changed)s::jsonb)), %(before)s::jsonb,
-    %(after)s::jsonb, %(queue)s::text, %(priority)s::integer, %(retry)s::boolean, %(by)s::text)
+    %(after)s::jsonb, %(queue)s::text, %(priority)s::integer, %(retry)s::boolean, %(by)s::text, %(from_step)s::text)

@@ -215,7 +215,8 @@ class Journal:
             raise Unsure(
                 step,
                 "it now gets other arguments than in an earlier run. In a loop, give it `item=`. Take the time and "
-                "random values from `job`. If the code was changed, raise the handler's `version`",
+                "random values from `job`. If the code was changed, raise the handler's `version`. If the job was "
+                "corrected, retry it `--from` this step",
             )
         return True
 

@@ -47,7 +47,7 @@ DEFAULTS = {
     **dict.fromkeys(("foreign", "running", "found", "errors", "agains", "pauses_s", "items", "identities", "untils",
                      "fors_s", "signals", "gone", "living", "detail", "payload", "headers", "options"), "{}"),
     **dict.fromkeys(("tids", "backlog", "since", "at", "kill_s", "upto", "among", "service", "text"), None),
-    "every": None, "jitter": None,
+    "every": None, "from_step": None, "jitter": None,
 }
 
 PLAIN = """

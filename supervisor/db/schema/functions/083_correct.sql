@@ -40,7 +40,7 @@ $fn$;
 -- check_arguments: refuse a payload that does not fit the parameters which a supervisor has stored. Internal.
 --
 -- Params   p_changed: only the types of these arguments are checked.
--- Returns  whether the parameters are known.
+-- Returns  whether this check has left nothing for the handler to refuse.
 create or replace function {schema}.check_arguments(p_kind text, p_payload jsonb, p_changed text[]) returns boolean
 language plpgsql stable as $fn$
 declare
@@ -48,6 +48,9 @@ declare
     v_problem text;
 begin
     if v_known is null then
+        if p_payload ?& '{args,kwargs}' and p_payload - '{args,kwargs}'::text[] ?| p_changed then
+            raise exception 'arguments: the task % is not known here, so change its args or kwargs', p_kind using errcode = '22023';
+        end if;
         return false;
     end if;
     select min(case
@@ -63,7 +66,7 @@ begin
     if v_problem is not null then
         raise exception 'arguments: %', v_problem using errcode = '22023';
     end if;
-    return true;
+    return not exists (select from unnest(p_changed) c where p_payload ? c and v_known -> c -> 'plain' = 'false');
 end
 $fn$;
 
@@ -132,7 +135,7 @@ $fn$;
 -- Marks    A due job that changes its lane is due now, so that every worker finds it there.
 create or replace function {schema}.store_correction(
     p_id bigint, p_payload jsonb, p_changed text[], p_before jsonb, p_after jsonb, p_queue text, p_priority integer, p_retry boolean,
-    p_by text, out status text, out changed boolean, out checked boolean
+    p_by text, p_from_step text, out status text, out changed boolean, out checked boolean, out kept_steps text[]
 ) language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
     v_job     record := {schema}.job_to_correct(p_id);
@@ -186,13 +189,26 @@ begin
                unique_key = v_keys ->> 'unique_key', fair_key = v_keys ->> 'fair_key', tags = v_tags, errors = {schema}.noted(d.errors, v_entry)
          where d.id = p_id;
     end if;
-    if p_retry and status <> 'queued' then
+    if p_from_step is not null then
+        begin
+            perform {schema}.retry_job_from(p_id, p_from_step, false);
+            if not found then
+                raise exception 'job % is queued: cancel it first', p_id using errcode = '22023';
+            end if;
+        exception when invalid_parameter_value then
+            raise exception 'from_step: %', sqlerrm using errcode = '22023';
+        end;
+        status := 'queued';
+    elsif p_retry and status <> 'queued' then
         perform {schema}.retry_job(array[p_id]);
         status := 'queued';
     elsif p_retry and exists (select from {schema}.job j where j.id = p_id and j.attempts > 0 and j.run_at > clock_timestamp())
           and not exists (select from {schema}.step s where s.job_id = p_id and s.state = 'waiting') then
         perform {schema}.reschedule_job(array[p_id]);
     end if;
+    kept_steps := array(select s.name || case when s.number > 1 then '#' || s.number else '' end from {schema}.step s
+                         where s.job_id = p_id and p_changed is not null and s.kind <> 'branch' and s.state in ('done', 'waiting', 'woken')
+                         order by s.place limit 20);
 exception when unique_violation then
     raise exception 'job: another job holds the unique_key that job % would have: cancel that one first', p_id using errcode = '22023';
 end
@@ -202,17 +218,19 @@ $fn$;
 --
 --     select * from supervisor.correct_job(41, '{"to": "ann@example.com"}', retry => true);
 --
--- Params   arguments: new values, by name; the others stay. remove: names of arguments to take out. The names and plain
+-- Params   arguments: new values, by name; the others stay, also within the kwargs of a task.
+--          remove: names of arguments to take out. The names and plain
 --          types are checked against the handler. An encrypted payload needs Python or the command line.
 --          retry: put a dead or cancelled job back, or end the backoff of a queued one. by: a name for the job's story,
---          which also keeps the database role.
--- Returns  status: that of the job now. changed: whether anything differs. checked: false if arguments were changed, but
---          no supervisor has stored the parameters of the handler. Those of a batch handler are never stored.
+--          which also keeps the database role. from_step: retry a dead or cancelled job from this step on.
+-- Returns  status: that of the job now. changed: whether anything differs. checked: false if only the handler can check a new
+--          value, such as a date or a list, or if no supervisor has stored its parameters. kept_steps: the first 20
+--          finished or waiting steps, which go on with what they made of the old arguments.
 -- Rights   as retry_job.
 create or replace function {schema}.correct_job(
     id bigint, arguments jsonb default '{}', remove text[] default '{}', queue text default null, priority integer default null,
-    retry boolean default false, by text default null
-) returns table (status text, changed boolean, checked boolean)
+    retry boolean default false, by text default null, from_step text default null
+) returns table (status text, changed boolean, checked boolean, kept_steps text[])
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 declare
     v_before constant jsonb := ({schema}.job_to_correct(id)).payload;
@@ -225,8 +243,11 @@ begin
         raise exception 'arguments: those of job % are encrypted: run `supervisor jobs correct` where the keys are set', id using errcode = '22023';
     end if;
     v_after := (v_before - coalesce(remove, '{}')) || coalesce(arguments, '{}');
+    if v_before ? 'args' and jsonb_typeof(v_before -> 'kwargs') = 'object' and jsonb_typeof(v_after -> 'kwargs') = 'object' then
+        v_after := jsonb_set(v_after, '{kwargs}', ((v_before -> 'kwargs') - coalesce(remove, '{}')) || coalesce(arguments -> 'kwargs', '{}'));
+    end if;
     return query select * from {schema}.store_correction(
         id, v_after, array(select k from jsonb_object_keys(v_before || v_after) k where v_before -> k is distinct from v_after -> k order by k collate "C"),
-        v_before, v_after, queue, priority, retry, correct_job.by);
+        v_before, v_after, queue, priority, retry, correct_job.by, from_step);
 end
 $fn$;

@@ -63,7 +63,8 @@ begin
                            when v_match[3] is not null then v_match[3]::integer
                            when v_match[4] is not null then c_highs[i] else v_low end;
             if v_low < c_lows[i] or v_high > c_highs[i] or v_low > v_high or v_step = 0 then
-                return format('cron is not a cron expression: bad %s', c_names[i]);
+                return format('cron is not a cron expression: bad %s%s', c_names[i],
+                              case when v_fields[i] like '%-%' then '; a range must go upwards within its field, as in 22-23,0-2' end);
             end if;
             if i = 4 then
                 v_first := least(v_first, v_low);
@@ -113,7 +114,9 @@ language plpgsql as $fn$
 declare
     v_problem text := case when p_cron is not null then {schema}.cron_problem(p_cron) end;
 begin
-    if v_problem is not null then
+    if p_cron ~* '^@?every ' then
+        raise exception 'cron is an interval: give it as every => ''90 minutes''' using errcode = '22023';
+    elsif v_problem is not null then
         raise exception '%', v_problem using errcode = '22023';
     end if;
     -- The view reads a file for each zone, which takes milliseconds. A zone that an entry has was checked before.
