@@ -4,8 +4,8 @@
 
 The keys are those of SUPERVISOR_PAYLOAD_KEYS: the first one encrypts, and all of them decrypt. A service takes them
 from its settings. Any other program reads the variable at its first use of a queue. Without keys, texts are stored as
-they are, and texts that are not encrypted can always be read. A variable or a file that is there but empty stops a
-service. Other programs warn.
+they are, and texts that are not encrypted can always be read. An empty file of keys is an error. An empty variable
+stops a service; other programs warn.
 
 The format is Fernet of the package `cryptography`. Long texts are compressed first: the database cannot compress them
 afterwards.
@@ -23,7 +23,6 @@ import logging
 import os
 import re
 import zlib
-from functools import cache
 from typing import TYPE_CHECKING, Final
 
 from supervisor.errors import CannotDecrypt, SettingsInvalid
@@ -34,7 +33,6 @@ if TYPE_CHECKING:
     from cryptography.fernet import Fernet
 
 VARIABLE: Final = "SUPERVISOR_PAYLOAD_KEYS"
-_REMEDY: Final = "give the keys, or unset the variable to store data without encryption"
 START: Final = '{"key_id": "'
 """Every encrypted text begins with this. Few others do, so most texts need no closer look."""
 
@@ -131,16 +129,14 @@ def keyring() -> Keyring | None:
     """The keys of this process, or None. The first call reads the variable, unless `use` was called before."""
     if not _is_read:
         try:
-            if (keys := _of_environment()) == "":
-                return None  # a file may be filled later, so the next call looks again
-            use(keys)
+            use(_of_environment())
         except (ValueError, OSError) as error:
             raise SettingsInvalid([f"{VARIABLE}: {error}"]) from None
     return _keyring
 
 
 def _of_environment() -> str | None:
-    """The keys that a service would find in this environment; "" for an empty file. Raises ValueError or OSError."""
+    """The keys that a service would find in this environment. Raises ValueError or OSError."""
     found = {name.upper(): value for name, value in os.environ.items()}
     keys, path = found.get(VARIABLE), found.get(f"{VARIABLE}_FILE")
     if keys and path:
@@ -149,17 +145,11 @@ def _of_environment() -> str | None:
         keys = file_text(path)
     if keys is None or keys.strip():
         return keys
-    if path and keys:
-        raise ValueError(f"the file {path} is empty: {_REMEDY}")
-    _warn_of_empty_keys()
-    return "" if path else None
-
-
-@cache
-def _warn_of_empty_keys() -> None:
-    logging.getLogger("supervisor.encryption").warning(
-        "%s or its file is empty, so nothing is encrypted: %s", VARIABLE, _REMEDY
-    )
+    remedy = "give the keys, or unset the variable to store data without encryption"
+    if path:
+        raise ValueError(f"the file {path} is empty: {remedy}")
+    logging.getLogger("supervisor.encryption").warning("%s is empty, so nothing is encrypted: %s", VARIABLE, remedy)
+    return None
 
 
 def seal(text: str) -> str:

@@ -71,7 +71,7 @@ def test_payloads_that_only_look_like_it_are_the_users() -> None:
 
 @pytest.mark.parametrize(
     ("variable", "in_file", "why"),
-    [(None, " \n", "is empty"), (OLD, NEW, "keep one")],
+    [(None, "", "is empty"), (None, " \n", "is empty"), (OLD, NEW, "keep one")],
 )
 def test_a_producer_refuses_the_keys_that_a_service_refuses(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, variable: str | None, in_file: str | None, why: str
@@ -90,24 +90,11 @@ def test_a_producer_refuses_the_keys_that_a_service_refuses(
 
 def test_with_an_empty_variable_a_producer_warns_once_and_a_service_refuses(monkeypatch, caplog):
     """A template of an environment often sets variables that are not used."""
-    encryption._warn_of_empty_keys.cache_clear()
     monkeypatch.setenv("SUPERVISOR_PAYLOAD_KEYS", "")
     assert [encryption.seal("{}") for _ in range(2)] == ["{}", "{}"]
     assert caplog.text.count("nothing is encrypted") == 1
     with pytest.raises(SettingsInvalid, match="set but empty"):
         Settings.load()
-
-
-def test_so_it_is_with_an_empty_file_until_that_has_keys(monkeypatch, caplog, tmp_path):
-    encryption._warn_of_empty_keys.cache_clear()
-    (file := tmp_path / "keys").touch()
-    monkeypatch.setenv("SUPERVISOR_PAYLOAD_KEYS_FILE", str(file))
-    assert [encryption.seal("{}") for _ in range(2)] == ["{}", "{}"]
-    assert caplog.text.count("nothing is encrypted") == 1
-    with pytest.raises(SettingsInvalid, match="is empty"):
-        Settings.load()
-    file.write_text(OLD)
-    assert encryption.key_of(json.loads(encryption.seal("{}"))) == encryption.Keyring(OLD).ids[0]
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", None])
