@@ -16,21 +16,21 @@ from celery import exceptions, signature, states
 from celery.backends.base import KeyValueStoreBackend
 from celery.result import GroupResult, allow_join_result
 
-from supervisor.celery import database, internals, store
-from supervisor.celery.message import label_of
+from supervisor.celery import database, internals, store, waits
 from supervisor.db.connections.link import is_outage
-from supervisor.db.sending import array
 from supervisor.errors import DatabaseUnavailable
 
 _CHORDS_FOR_S: Final = 90 * 86_400.0
 _FIRST_PAUSE_S: Final = 0.002
+_DOUBT_AFTER_S: Final = 1.0
 
 
 class Backend(KeyValueStoreBackend):
     """Celery's `result_backend`. States are kept for `result_expires`, and unfinished chords for at least 90 days.
 
     `get` asks the database, at first often and then every `interval`. It raises RuntimeError if the caller has not
-    committed the task yet. Callbacks of `then` are called only by `get` or `ready`.
+    committed the task yet, and a loop over `ready` or `state` gets a RuntimeWarning. Callbacks of `then` are called
+    only by `get` or `ready`.
     """
 
     supports_autoexpire = True
@@ -68,9 +68,14 @@ class Backend(KeyValueStoreBackend):
 
     # ---- waiting
 
+    def get_task_meta(self, task_id: str, cache: bool = True) -> Any:
+        """The state of a task, as `ready` and `state` read it."""
+        waits.count_look(task_id)
+        return super().get_task_meta(task_id, cache=cache)
+
     def wait_for_pending(self, result: Any, callback: Any = None, propagate: bool = True, **options: Any) -> Any:
         """Wait for an AsyncResult, and return its value."""
-        _refuse_uncommitted(result)
+        waits.refuse_wait(result)
         [(_, document)] = self.get_many([result.id], **options)
         if document["status"] == states.FAILURE and (check_parents := options.get("on_interval")):
             check_parents()  # so the error of an earlier task is raised, whichever state was seen first
@@ -79,7 +84,7 @@ class Backend(KeyValueStoreBackend):
 
     def iter_native(self, result: Any, *args: Any, **options: Any) -> Any:
         """Yield the members of a group as they end."""
-        _refuse_uncommitted(result)
+        waits.refuse_wait(result)
         return super().iter_native(result, *args, **options)
 
     def get_many(
@@ -95,6 +100,7 @@ class Backend(KeyValueStoreBackend):
     ) -> Iterator[tuple[str, Any]]:
         """Yield each task with its state when it is ready. *on_message* gets each new state that is seen."""
         seen, began, rounds = dict.fromkeys(task_ids), time.monotonic(), 0
+        doubted = False
         while True:
             for task_id, value in self._read(list(seen)):
                 if value is not None and value != seen[task_id]:
@@ -109,6 +115,9 @@ class Backend(KeyValueStoreBackend):
             if on_interval is not None:
                 on_interval()
             waited_s = time.monotonic() - began
+            if not doubted and waited_s >= _DOUBT_AFTER_S:
+                waits.warn_of_unknown(seen)
+                doubted = True
             if (left_s := math.inf if timeout is None else timeout - waited_s) <= 0:
                 raise exceptions.TimeoutError("The operation timed out.")
             time.sleep(min(_FIRST_PAUSE_S + waited_s / 4, interval or 0.5, left_s))
@@ -185,19 +194,3 @@ class Backend(KeyValueStoreBackend):
             self.chord_error_from_stack(body, exceptions.ChordError(f"Callback error: {error!r}"))
         else:
             store.forget(key)
-
-
-def _refuse_uncommitted(result: Any) -> None:
-    """Raise if the wait for *result* could never end."""
-    if (conn := database.of_caller()) is None:
-        return
-    found, left = {}, [result]
-    while left:
-        if (one := left.pop()) is not None and id(one) not in found:
-            found[id(one)] = label_of(getattr(one, "id", None))
-            left += [one.parent, *getattr(one, "results", ())]
-    if store.ask_on(conn, "celery_uncommitted", keys=array(found.values()))[0][0]:
-        raise RuntimeError(
-            "this task cannot run before the transaction that has sent it commits: wait for its result afterwards. "
-            "With ATOMIC_REQUESTS, give the view `transaction.non_atomic_requests`"
-        )

@@ -71,6 +71,9 @@ def _of_sending(app: Any) -> Iterator[tuple[str, str]]:
         yield "refused", "task_protocol must be 2"
     if str(app.backend_cls or conf.result_backend).startswith("rpc"):
         yield "refused", 'the backend rpc needs a broker: set result_backend = "supervisor.celery:Backend"'
+    if "supervisor.celery" in str(app.backend_cls or conf.result_backend):
+        for name in sorted((conf.result_backend_transport_options or {}).keys() - {"global_keyprefix"}):
+            yield "ignored", f"result_backend_transport_options has {name!r}, which is for the old backend"
     if _has_pickle(conf.accept_content):
         yield "ignored", "accept_content has pickle, but no task is sent or read with it"
     if conf.task_always_eager:
@@ -103,6 +106,8 @@ def _of_tasks(app: Any) -> Iterator[tuple[str, str]]:
             (of_pickle, "it cannot be sent with pickle; use json", task.serializer == "pickle"),
             ("ignored", "its own Request or Strategy is not used", has_own),
             ("ignored", f"acks_on_failure_or_timeout is off, but {_DEAD}", task.acks_on_failure_or_timeout is False),
+            ("ignored", "task_reject_on_worker_lost needs acks_late; without it, a crash leaves a dead job",
+             task.reject_on_worker_lost and not task.acks_late),
             ("differs", "rate_limit holds for all workers together, and not for each", task.rate_limit),
         ):  # fmt: skip
             if applies and not name.startswith("celery."):

@@ -1,6 +1,6 @@
 """The commands of Celery's remote control that the database can answer: revoke and ping.
 
-A revoke cancels jobs, and remembers ids and stamps for the tasks that a canvas sends later.
+A revoke cancels jobs, and remembers ids and stamps for the tasks that are sent later.
 """
 
 from __future__ import annotations
@@ -15,8 +15,8 @@ from supervisor.celery.backend import Backend
 from supervisor.celery.message import label_of
 from supervisor.db.sending import array
 
-_IDS_FOR_S: Final = 30 * 86_400.0
-_STAMPS_FOR_S: Final = 3 * 3600.0
+_STEPS_FOR_S: Final = 30 * 86_400.0
+_REVOKED_FOR_S: Final = 3 * 3600.0  # as in Celery; after that, a caller can use the id again
 
 
 def obey(method: str, arguments: Mapping[str, Any], destination: Sequence[str] | None) -> list[dict[str, Any]]:
@@ -35,7 +35,7 @@ def obey(method: str, arguments: Mapping[str, Any], destination: Sequence[str] |
         raise NotImplementedError("pg-supervisor finds no running task by its stamps: terminate it by its id")
     else:
         for key in _keys_of(arguments["headers"]):
-            store.put(key, "", _STAMPS_FOR_S)
+            store.put(key, "", _REVOKED_FOR_S)
     return [{"supervisor": {"ok": "revoked"}}]
 
 
@@ -46,14 +46,15 @@ def cancel(task_ids: Sequence[str], *, kill: bool = False) -> list[str]:
 
 
 def is_revoked(request: Mapping[str, Any]) -> bool:
-    """Whether a task was revoked although its job is not cancelled. One without parent and stamps costs nothing."""
-    keys = _keys_of(request.get("stamps") or {})
-    return bool((keys or request["parent_id"]) and store.read([f"revoked:{request['id']}", *keys]))
+    """Whether a task was revoked although its job is not cancelled."""
+    key = f"revoked step:{request['id']}" if request["parent_id"] else f"revoked:{request['id']}"
+    return bool(store.read([key, *_keys_of(request.get("stamps") or {})]))
 
 
 def _revoke(task_ids: Sequence[str], *, kill: bool) -> None:
     for one in task_ids:
-        store.put(f"revoked:{one}", "", _IDS_FOR_S)
+        store.put(f"revoked:{one}", "", _REVOKED_FOR_S)
+        store.put(f"revoked step:{one}", "", _STEPS_FOR_S)
     idle = cancel(task_ids, kill=kill)
     if isinstance(backend := internals.applications()[0].backend, Backend):  # others learn of it from the follow-up
         for one in idle:

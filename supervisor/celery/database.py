@@ -1,8 +1,8 @@
 """On which connection a statement is sent. The first of these that there is:
 
     1. the one that this package has pinned: for a transaction of its own, or because a test or a rehearsal runs the job
-    2. for a new task: the one of `commit_with`, or Django's inside of `atomic`
-    3. outside of workers and of async code: Django's
+    2. for a new task: the one of `commit_with`, or Django's inside of `atomic`, if it takes tasks (transactions.py)
+    3. outside of workers and of async code: Django's, unless its transaction has failed or `commit_with` names another
     4. one of this process's own, which commits at once
 
 Always true: the state of a running task never waits for a transaction of that task.
@@ -16,17 +16,16 @@ import os
 import sys
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager
 from contextvars import ContextVar
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from supervisor import adapters
-from supervisor.adapters.base import SyncAdapter
+from supervisor.celery.transactions import NamedConnection, adapter_of, has_failed
 from supervisor.db.configured_database import database
 from supervisor.db.connections.client_pool import ClientPool
 from supervisor.db.statements import queue_schema
-from supervisor.errors import DatabaseUnavailable, InvalidJob
+from supervisor.errors import DatabaseUnavailable
 from supervisor.runtime import this_worker
 
 if TYPE_CHECKING:
@@ -37,7 +36,7 @@ T = TypeVar("T")
 _PAUSE_S: Final = 0.25
 _URL: Final = "SUPERVISOR_DATABASE_URL"
 
-_named: Final[ContextVar[Any]] = ContextVar("celery_named", default=None)
+named: Final[ContextVar[NamedConnection | None]] = ContextVar("celery_named", default=None)
 pinned: Final[ContextVar[Any]] = ContextVar("celery_pinned", default=None)
 patience: Final[ContextVar[Callable[[], None] | None]] = ContextVar("celery_patience", default=None)
 """If it is set, `repeated` waits out an outage, until this function raises."""
@@ -53,22 +52,25 @@ def setting(variable: ContextVar[T], value: T) -> Iterator[None]:
         variable.reset(before)
 
 
-def commit_with(conn: UserConn) -> AbstractContextManager[None]:
+@contextmanager
+def commit_with(conn: UserConn | None) -> Iterator[None]:
     """Add the tasks that are sent in this block in the transaction of *conn*. Django's `atomic` needs no such block.
+
+    You must commit that transaction, even if it has nothing but tasks. A task commits at once if the transaction has
+    failed or is ending, as in a listener of `after_commit`. It also does after SQLAlchemy has committed in this block,
+    until you change data again or call the session's `begin`. The commit of a plain driver is not noticed: a task that
+    follows it needs another one.
 
     Args:
         conn: A SQLAlchemy Session or Connection, or any other sync connection that `enqueue` takes. With an
-            AsyncSession, send the tasks in a function that you give to its `run_sync`.
+            AsyncSession, send the tasks in a function that you give to its `run_sync`. With None, tasks commit at
+            once, also in `atomic`, and so survive a rollback.
     """
-    adapter_of(conn)
-    return setting(_named, conn)
-
-
-def adapter_of(conn: object) -> SyncAdapter:
-    """The adapter of *conn*. Raises InvalidJob if it is async."""
-    if not isinstance(adapter := adapters.of(conn), SyncAdapter):
-        raise InvalidJob("conn", "is async, and Celery sends tasks without await: use a sync one, as in run_sync")
-    return adapter
+    if conn is not None:
+        adapter_of(conn)
+    given = NamedConnection(conn)
+    with given.watched(), setting(named, given):
+        yield
 
 
 def schema() -> str:
@@ -80,22 +82,22 @@ def of_caller() -> Any:
     """The connection with whose transaction a new task commits; None if the caller has none."""
     if pinned.get() is not None:
         return None
-    if (named := _named.get()) is not None:
-        return named
+    if (given := named.get()) is not None:
+        return given.conn if given.takes_tasks() else None
     django = None if _is_async() else _of_django(for_task=True)
-    return django if django is not None and django.connection is not None and not django.autocommit else None
+    return django if django is not None and _is_atomic(django) and not has_failed(django) else None
 
 
 @contextmanager
 def connection(*, for_task: bool = False) -> Iterator[Any]:
-    """The connection for a statement, by the rule above."""
-    if (conn := pinned.get()) is not None or (for_task and (conn := of_caller()) is not None):
+    """The connection for a statement that is not for `of_caller`, by the rule above."""
+    if (conn := pinned.get()) is not None:
         yield conn
     elif this_worker.facts is not None or (django := _of_django(for_task=for_task)) is None:
         url = this_worker.facts.database_url if this_worker.facts else _configured(os.environ.get(_URL))
         with _pool(url).connection() as conn:
             yield conn
-    elif _is_async():
+    elif _is_async() or (_is_atomic(django) and (named.get() is not None or has_failed(django))):
         from supervisor.adapters.django import address
 
         # It is closed as Django's own are: an open one would keep a test's database from being dropped.
@@ -147,6 +149,10 @@ def _configured(_variable: str | None) -> str:
     return embedded.enter_context(database(Settings.load()))
 
 
+def _is_atomic(django: Any) -> bool:
+    return django.connection is not None and not django.autocommit
+
+
 def _is_async() -> bool:
     """Whether Django would refuse a statement in this thread."""
     return asyncio._get_running_loop() is not None
@@ -179,8 +185,8 @@ def _has_queue(alias: str) -> bool:
         return False
     if this_worker.facts is not None:
         url = this_worker.facts.database_url
-    elif names_database() and (named := Settings.load().database_url) is not None:
-        url = named.get_secret_value()
+    elif names_database() and (given := Settings.load().database_url) is not None:
+        url = given.get_secret_value()
     else:
         return True
     difference = differs(connections[alias], url)

@@ -104,6 +104,7 @@ def _prepare_workers(app: Any) -> None:
     def celery_worker() -> Iterator[None]:
         facts = this_worker.facts
         assert facts is not None
+        internals.number_process(facts.number)
         app.loader.init_worker_process()
         signals.worker_process_init.send(sender=None)
         with _as_first(worker, Path(facts.shared_dir, "celery-ready")) if facts.number == 0 else nullcontext():

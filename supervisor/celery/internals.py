@@ -10,10 +10,11 @@ from functools import cache
 from types import SimpleNamespace
 from typing import Any
 
+from billiard import current_process
 from billiard.einfo import ExceptionInfo
 from celery import _state, signals, states
 from celery.app import defaults, trace
-from celery.app.task import Context
+from celery.app.task import Context, Task
 from celery.app.utils import find_app
 from celery.result import denied_join_result
 from celery.utils.nodenames import default_nodename
@@ -35,6 +36,18 @@ def applications() -> list[Any]:
 def task_named(name: str) -> Any:
     """The task with this name, or None if this process has not imported it."""
     return next((app._tasks[name] for app in applications() if name in app._tasks), None)
+
+
+def unregistered_task(app: Any, name: str) -> Any:
+    """A task that *app* does not have. It cannot run, but its end can be announced."""
+    task = type("Unregistered", (Task,), {"name": name})()
+    task.bind(app)
+    return task
+
+
+def number_process(index: int) -> None:
+    """Give this process the `index` that Celery's pool gives each of its own."""
+    current_process().index = index
 
 
 def load(path: str) -> Any:

@@ -11,6 +11,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import json
+from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Final
@@ -98,6 +99,11 @@ class TaskMessage:
         args, kwargs, canvas = serialization.loads(self.body, self.content_type, self.encoding, accept=allowed)
         return args, kwargs, canvas or {}
 
+    def task_ids(self) -> set[str]:
+        """Its own id, and those of the tasks that follow it in its chain or chord."""
+        canvas = (json.loads(self.body) if self.content_type == _JSON else self.decoded(None))[2] or {}
+        return {str(self.headers["id"]), *_ids_in([canvas.get("chain"), canvas.get("chord")])}
+
     def time(self, header: str) -> datetime | None:
         """Its `eta` or `expires`. Without a zone it is UTC, as in Celery."""
         found = datetime.fromisoformat(text) if (text := self.headers[header]) else None
@@ -107,6 +113,19 @@ class TaskMessage:
     def is_expired(self) -> bool:
         """Whether it is too late to start it."""
         return (expires := self.time("expires")) is not None and expires <= datetime.now(UTC)
+
+
+def _ids_in(signatures: Any) -> Iterator[str]:
+    if isinstance(signatures, list | tuple):
+        for one in signatures:
+            yield from _ids_in(one)
+    elif isinstance(signatures, dict):
+        options = signatures.get("options") or {}
+        if options.get("task_id"):
+            yield str(options["task_id"])
+        yield from _ids_in([options.get("chain"), options.get("chord")])
+        if signatures.get("subtask_type"):
+            yield from _ids_in([signatures["kwargs"].get(part) for part in ("tasks", "header", "body")])
 
 
 def _is_kept(value: object, depth: int = 0) -> bool:

@@ -23,7 +23,7 @@ from datetime import UTC, datetime
 from typing import Any, Final, NoReturn
 
 from celery import states
-from celery.exceptions import SoftTimeLimitExceeded, TimeLimitExceeded, WorkerLostError
+from celery.exceptions import NotRegistered, SoftTimeLimitExceeded, TimeLimitExceeded, WorkerLostError
 
 from supervisor.celery import control, database, internals, sending, store
 from supervisor.celery.backend import Backend
@@ -107,6 +107,9 @@ class TaskRun:
         name = next((one for one in (headers["id"], headers["task"]) if one in self._next), None)
         if is_retry and self._retry is None:
             self._retry = task
+        elif database.of_caller() is not None and self._is_awaited(task.message):
+            with database.commit_with(None):  # `replace` raises Ignore, which rolls the task's transaction back
+                sending.add(task)
         elif name is None or database.pinned.get() is not None or database.of_caller() is not None:
             sending.add(task)
         else:
@@ -114,6 +117,15 @@ class TaskRun:
                 name += hashlib.sha256(ascii(task.message.body).encode()).hexdigest()
             self._sent[name] += 1
             sending.add_once(task, f"{self._job.id} {own['retries']} {name} {self._sent[name]}", _SENT_FOR_S)
+
+    def _is_awaited(self, message: TaskMessage) -> bool:
+        """Whether *message* replaces this task or joins its chord. Then a result depends on it, rollback or not."""
+        own, headers = self._request, message.headers
+        return (
+            (headers.get("replaced_task_nesting") or 0) > (own.get("replaced_task_nesting") or 0)
+            or str(own["id"]) in message.task_ids()
+            or (own["group"] is not None and headers["group"] == own["group"])
+        )
 
     def _try_again(self, retry: SentTask, raised: Exception | None) -> None:
         """Make *retry* the next attempt, or a job of its own if this one cannot stand for it."""
@@ -140,8 +152,9 @@ def hard_limit(task: Any) -> float | None:
 
 def announce(app: Any, job: Job, ended: Ended) -> None:
     """Tell Celery that a job is dead or cancelled, unless its task has done that itself."""
-    if ended.reason in (*_ANNOUNCED, "payload", "unknown_kind") or (task := app.tasks.get(ended.kind)) is None:
+    if ended.reason in (*_ANNOUNCED, "payload"):
         return
+    task = app.tasks.get(ended.kind) or internals.unregistered_task(app, ended.kind)
     message = TaskMessage.of_job(ended.id, ended.kind, **ended.payload)
     request, error = _request_of(message, job.queue), ended.error or ended.reason
     _read_body(task, message, request)
@@ -151,6 +164,8 @@ def announce(app: Any, job: Job, ended: Ended) -> None:
         if ended.status == "cancelled":
             expired = ended.reason == "expired" or message.is_expired
             internals.announce_revoked(task, request, expired=expired, killed=error.startswith("cancelled:"))
+        elif ended.reason == "unknown_kind":
+            internals.announce_failure(task, request, NotRegistered(ended.kind))
         elif error.startswith("timeout:"):
             internals.announce_failure(task, request, TimeLimitExceeded(request["timelimit"][0] or hard_limit(task)))
         else:

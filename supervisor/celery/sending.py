@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable
+from contextlib import nullcontext
 from contextvars import ContextVar
 from datetime import UTC, datetime
 from fractions import Fraction
@@ -14,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from celery.utils.time import rate
 
-from supervisor.celery import database, internals, store
+from supervisor.celery import database, internals, store, waits
 from supervisor.celery.message import TaskMessage, label_of
 from supervisor.client.enqueueing import enqueue
 from supervisor.model.job_options import MAX_DELAY_S
@@ -49,9 +50,11 @@ def add(task: SentTask) -> None:
         options["timeout"] = float(limit)
     options |= {"queue": task.queue, "priority": task.priority, "run_at": eta, "schema": database.schema()}
     label, payload = label_of(message.headers["id"]), message.payload()
-    with database.connection(for_task=True) as conn:
+    callers = database.of_caller()
+    with database.connection(for_task=True) if callers is None else nullcontext(callers) as conn:
         if not enqueue(conn, name, payload, max_attempts=1, unique_key=label, **options).created:
             enqueue(conn, name, payload, max_attempts=1, tags=[label], **options)  # Celery lets tasks share an id
+    waits.remember(message, callers)
 
 
 def add_once(task: SentTask, cause: str, within_s: float) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING, Any
 
 from supervisor.celery import database
+from supervisor.celery.transactions import adapter_of
 from supervisor.db.sending import array, ask_often
 from supervisor.runtime.encryption import open_, seal
 
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
 
 def ask_on(conn: object, name: str, **arguments: Any) -> Rows:
     """Send a statement of db/queries/celery.sql on *conn*."""
-    return database.adapter_of(conn).run(ask_often(database.schema(), name, **arguments))
+    return adapter_of(conn).run(ask_often(database.schema(), name, **arguments))
 
 
 def ask(name: str, **arguments: Any) -> Rows:

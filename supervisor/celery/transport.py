@@ -135,9 +135,9 @@ class Transport(virtual.Transport):
     it is none of Redis and the queue has a maximum priority. Otherwise a smaller one does.
 
     A task's job has the unique key `celery:` and the task's id. `revoke` cancels it. With `terminate` its worker is
-    killed, whatever signal you name. A task whose stamp was revoked is cancelled if it is to start within three hours.
-    A retry with another queue, priority or time limit is a new job. `ping` lists the supervisors that the database
-    knows as running.
+    killed, whatever signal you name. A task that is sent with a revoked id or stamp is cancelled if it is to start
+    within three hours. A retry with another queue, priority or time limit is a new job. `ping` lists the supervisors
+    that the database knows as running.
     """
 
     Channel = JobChannel

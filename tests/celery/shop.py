@@ -7,9 +7,12 @@ import threading
 import time
 
 import psycopg
+from billiard import current_process
 from celery import Celery, Task, group, signals
 from celery.exceptions import Ignore, Reject, SoftTimeLimitExceeded
 from kombu import Exchange, Queue
+
+from supervisor.celery import commit_with
 
 SETTINGS = {"broker_transport": "supervisor.celery:Transport", "result_backend": "supervisor.celery:Backend"}
 
@@ -115,6 +118,24 @@ def crash_afterwards():
 @app.task(name="spread", bind=True)
 def spread(self, count):
     return self.replace(group(add.s(one, 0) for one in range(count)))
+
+
+@app.task(name="hand_on", bind=True)
+def hand_on(self, other, to_chord=False):
+    with psycopg.connect(os.environ["EFFECTS_DATABASE_URL"]) as conn, commit_with(conn):
+        record.delay("rolled back", self.request.id)
+        (self.add_to_chord if to_chord else self.replace)(app.signature(other))
+        conn.rollback()
+    return 0
+
+
+@app.task(name="index")
+def index():
+    return current_process().index
+
+
+if os.environ.get("SHOP_IS_OLD"):
+    app.task(name="removed")(die)
 
 
 @app.task(name="refuse", bind=True, acks_late=True)

@@ -29,6 +29,11 @@ def note(text):
     connection.cursor().execute("insert into effects values (0, '', 0, 0, default, %s)", [text])
 
 @shared_task(bind=True)
+def replaced(self):
+    with transaction.atomic():
+        return self.replace(note.s("replacement"))
+
+@shared_task(bind=True)
 def undone(self):
     with transaction.atomic():
         note.delay("rolled back in a task")
@@ -37,13 +42,14 @@ def undone(self):
     note.delay(self.AsyncResult("progress").state)
 """,
     "caller.py": """
-import asyncio, datetime, django
+import asyncio, datetime, django, pytest
 django.setup()
 from django.core.management import call_command
-from django.db import transaction
+from django.db import IntegrityError, connection, transaction
 from django.utils import timezone
 from django_celery_beat.models import CrontabSchedule, PeriodicTask
-from proj.tasks import note, undone
+from proj.tasks import note, replaced, undone
+from supervisor.celery import commit_with
 
 call_command("migrate")
 for text in ("committed", "rolled back"):
@@ -58,6 +64,23 @@ async def view():
     note.delay("async")
 asyncio.run(view())
 undone.delay()
+replaced.delay()
+for fail in (
+    lambda: CrontabSchedule.objects.create(minute=None),
+    lambda: connection.cursor().execute("insert into django_migrations default values"),
+):
+    with transaction.atomic():
+        try:
+            fail()
+        except IntegrityError:
+            note.delay("alert")
+with transaction.atomic():
+    with commit_with(None):
+        note.delay("survivor")
+    result = (note.si("never") | note.si("never"))()
+    with pytest.warns(RuntimeWarning, match="before the transaction"):
+        assert not any(result.ready() for _ in range(10))
+    transaction.set_rollback(True)
 PeriodicTask.objects.create(
     name="row", task=note.name, args='["row"]', crontab=CrontabSchedule.objects.create(), one_off=True,
     last_run_at=timezone.now() - datetime.timedelta(minutes=2),
@@ -85,8 +108,18 @@ def test_tasks_commit_with_atomic_and_the_rows_of_beat_fire(db, tmp_path):
     words = ["manage.py", "supervisor", "run", "--processes", "1", "--health-port", "off", "--run-dir", "run"]
     with subprocess.Popen([sys.executable, *words], cwd=tmp_path, env=env) as service:
         try:
-            notes = ["SEEN", "after committed", "async", "committed", "row"]
+            notes = [
+                "SEEN",
+                "after committed",
+                "alert",
+                "alert",
+                "async",
+                "committed",
+                "replacement",
+                "row",
+                "survivor",
+            ]
             db.wait_for('select array_agg(note order by note collate "C") from effects', notes, 90)
         finally:
             service.terminate()
-    assert db.statuses() == {"done": 6}
+    assert db.statuses() == {"done": 11}

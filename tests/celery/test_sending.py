@@ -9,12 +9,17 @@ import sqlalchemy
 from celery import Celery, chord
 from kombu import Connection
 from kombu.exceptions import OperationalError
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from supervisor.celery import commit_with
 from supervisor.celery.message import TaskMessage
 from supervisor.errors import InvalidJob
 from tests.celery import shop
+
+
+@pytest.fixture
+def engine(db):
+    return sqlalchemy.create_engine("postgresql+psycopg://", creator=lambda: db.connect(autocommit=False))
 
 
 def application(**settings):
@@ -65,8 +70,7 @@ def test_any_arguments_come_back_exactly(db):
     ]
 
 
-def test_tasks_commit_with_the_session_that_is_named(db):
-    engine = sqlalchemy.create_engine("postgresql+psycopg://", creator=lambda: db.connect(autocommit=False))
+def test_tasks_commit_with_the_session_that_is_named(db, engine):
     with Session(engine) as session, commit_with(session):
         with session.begin_nested():
             result = chord([shop.add.s(1, 1), shop.add.s(2, 2)])(shop.total.s())
@@ -77,6 +81,49 @@ def test_tasks_commit_with_the_session_that_is_named(db):
         assert db.statuses() == {}
         session.commit()
     assert db.statuses() == {"queued": 1}
+
+
+@pytest.mark.parametrize("make", [Session, lambda one: scoped_session(sessionmaker(one)), lambda one: one.connect()])
+def test_after_a_commit_a_task_waits_only_for_new_changes(db, engine, make):
+    conn, write = make(engine), sqlalchemy.text("insert into effects values (0, '', 0, 0, default, '')")
+    with commit_with(conn):
+        conn.execute(write)
+        conn.commit()
+        shop.echo.delay("after the commit")
+        conn.execute(sqlalchemy.text("select 1"))  # as when an expired object is read
+        shop.echo.delay("after a read")
+        conn.execute(write)
+        shop.add.delay(1, 1)
+        with pytest.raises(sqlalchemy.exc.DataError):
+            conn.execute(sqlalchemy.text("select 1 / 0"))
+        shop.echo.delay("after a failure")
+    conn.close()
+    assert db.rows("select kind from supervisor.job") == [("echo",)] * 3
+
+
+def test_a_listener_of_after_commit_sends_at_once(db, engine):
+    with Session(engine) as session:
+        sqlalchemy.event.listen(session, "after_commit", lambda _: shop.echo.delay())
+        with commit_with(session):
+            shop.add.delay(1, 1)
+            session.commit()
+    assert db.statuses() == {"queued": 2}
+
+
+@pytest.mark.filterwarnings("error::RuntimeWarning")
+def test_a_wait_between_the_block_and_the_commit_is_named(engine):
+    with Session(engine) as session:
+        with commit_with(session):
+            result, other = (shop.add.s(1, 1) | shop.add.s(1))(), shop.echo.delay()
+        assert result.state == "PENDING"
+        with pytest.raises(RuntimeError, match="before the transaction"):
+            result.get(timeout=5)
+        with pytest.warns(RuntimeWarning, match="before the transaction"):
+            assert not any(result.ready() for _ in range(10))
+        session.commit()
+        assert not any(other.ready() for _ in range(10))
+        with pytest.raises(result.TimeoutError):
+            result.get(timeout=0.01)
 
 
 def test_tasks_that_share_an_id_are_all_added_and_all_revoked(db):

@@ -4,7 +4,7 @@ import itertools
 import json
 
 import pytest
-from celery.exceptions import WorkerLostError
+from celery.exceptions import NotRegistered, WorkerLostError
 from cryptography.fernet import Fernet
 
 from supervisor import enqueue
@@ -65,11 +65,14 @@ def test_the_check_names_what_has_no_meaning(db):
     clean = command(db, "check", "--celery", APP)
     assert (clean.returncode, "remote control" in clean.stdout) == (0, True), clean
     odd = {"task_serializer": "pickle", "worker_pool": "gevent", "worker_lost_wait": 1, "broker_transport": "memory"}
+    odd |= {"task_reject_on_worker_lost": True, "result_backend_transport_options": {"master_name": "old"}}
     said = command(db, "check", "--json", SHOP_SETTINGS=json.dumps(odd), SHOP_SIGNALS="worker_init heartbeat_sent")
     found = json.loads(said.stdout)["findings"]
     for word, level in {
         "pickle": "problem",
         "broker_transport": "problem",
+        "task_reject_on_worker_lost": "warning",
+        "result_backend_transport_options": "warning",
         "gevent": "warning",
         "worker_lost_wait": "warning",
         "heartbeat_sent": "warning",
@@ -77,3 +80,16 @@ def test_the_check_names_what_has_no_meaning(db):
     }.items():
         assert [one["level"] for one in found if word in one["detail"]] == [level], word
     assert (said.returncode, noted(db, "worker_init")) == (4, 0)
+
+
+def test_the_caller_of_a_removed_task_learns_that_it_is_dead(db, service):
+    options = {"celery": APP, "handlers": "", "processes": 1}
+    old = service(env={"SHOP_IS_OLD": "yes"}, **options)
+    assert shop.add.delay(1, 1).get(timeout=PATIENCE_S) == 2
+    old.stop()
+    db.rows("update supervisor.handler_version set expires_at = now() returning 1")
+    result = shop.app.send_task("removed", link_error=shop.record.si("errback"))
+    service(unknown_kind_limit_s=0.01, **options)
+    with pytest.raises(NotRegistered, match="removed"):
+        result.get(timeout=PATIENCE_S)
+    wait_until(lambda: noted(db, "errback"), PATIENCE_S)

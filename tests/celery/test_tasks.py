@@ -75,6 +75,7 @@ def test_a_task_that_has_failed_for_good_is_dead_and_its_retry_completes_the_cho
     with pytest.raises(KeyError, match="for good"):
         get(result)
     wait_until(lambda: noted(db, "errback"), PATIENCE_S)
+    wait_until(result.ready, PATIENCE_S)  # Celery calls the errback before it stores the state
     assert isinstance(result.result, ChordError)
     failed = result.parent.results[1]
     _, attempts, error = job_of(db, failed, "dead")
@@ -174,3 +175,32 @@ def test_a_rehearsal_leaves_no_state_and_no_task(db):
     assert '"done"' in said.stdout, said
     assert result.state == "FAILURE"
     assert db.value("select count(*) from supervisor.jobs where payload -> 'args' ->> 0 = 'after mended'") == 1
+
+
+def test_a_replacement_and_a_new_member_survive_the_rollback_of_their_task(db):
+    add, total = shop.add, shop.total
+    for other, value in (
+        (add.s(1, 1), 2),
+        (add.s(1, 1) | add.s(1), 3),
+        (group(add.s(1, 1), add.s(1, 1) | add.s(1)), [2, 3]),
+        (chord([add.s(1, 1), add.s(1, 2)], total.s()) | add.s(1), 6),
+    ):
+        assert get(shop.hand_on.delay(other)) == value
+    assert get(chord([shop.hand_on.s(add.s(1, 2), to_chord=True), add.s(1, 1)])(total.s())) == 5
+    assert db.value("select count(*) from supervisor.jobs where payload -> 'args' ->> 0 = 'rolled back'") == 0
+
+
+def test_an_id_can_be_revoked_before_it_is_sent(db):
+    shop.app.control.revoke("early id")
+    job_of(db, shop.record.apply_async(["revoked early"], task_id="early id"), "cancelled")
+    assert noted(db, "revoked early") == 0
+
+
+def test_a_process_has_the_index_of_a_pool():
+    assert get(shop.index.delay()) in (0, 1)
+
+
+def test_a_wait_for_an_unknown_task_is_named():
+    result = shop.app.send_task("misspelt", queue="nowhere")
+    with pytest.warns(RuntimeWarning, match="has the task misspelt"), pytest.raises(result.TimeoutError):
+        result.get(timeout=1)
