@@ -10,7 +10,7 @@ async def work(n: int) -> int:
     return n
 
 
-@handler("order")
+@handler("bench.order")
 async def order(job: Job, n: int) -> None:
     """Two steps, an approval, two steps."""
     await job.step("reserve", work, n)
@@ -20,20 +20,20 @@ async def order(job: Job, n: int) -> None:
     await job.step("mail", work, n)
 
 
-@handler("member")
+@handler("bench.member")
 async def member(n: int) -> int:
     """Return the argument."""
     return n
 
 
-@handler("fan-out")
+@handler("bench.fan-out")
 async def fan_out(job: Job, n: int) -> None:
     """Start jobs, and wait for what they return."""
     if await job.gather("all", [member.new_job(number) for number in range(MEMBERS)]) != list(range(MEMBERS)):
         raise RuntimeError("the members have returned other values")
 
 
-@handler("conversation")
+@handler("bench.conversation")
 async def conversation(job: Job, n: int) -> None:
     """Answer each message in a step."""
     for _ in range(MESSAGES):
@@ -49,7 +49,7 @@ class OwnDriver:
 
     def start(self, flow: str, count: int) -> None:
         """Add the jobs."""
-        [chosen] = [one for one in (order, fan_out, conversation) if one.kind == flow]
+        [chosen] = [one for one in (order, fan_out, conversation) if one.kind == f"bench.{flow}"]
         self._ids = [job.id for job in chosen.enqueue_many(self._conn, [{"n": n} for n in range(count)])]
 
     def tell(self, flow: str) -> None:
