@@ -17,6 +17,8 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager, asyn
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeVar
 
+from psycopg.pq import TransactionStatus
+
 from supervisor.adapters.operation import Block, Finally, Statement, drive, drive_async
 from supervisor.errors import InvalidJob
 
@@ -107,6 +109,12 @@ class SyncAdapter(Adapter):
     """A sync connection."""
 
     is_async = False
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether the open transaction can only roll back. False if the driver does not tell."""
+        info = getattr(self.driver, "info", None)
+        return info is not None and info.transaction_status == TransactionStatus.INERROR
 
     def run(self, operation: Operation[T]) -> T:
         return drive(operation, self._take)

@@ -11,8 +11,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from psycopg.pq import TransactionStatus
-
 from supervisor import adapters
 from supervisor.adapters.base import SyncAdapter
 from supervisor.adapters.operation import Statement
@@ -28,10 +26,7 @@ def adapter_of(conn: object) -> SyncAdapter:
 
 def has_failed(conn: Any) -> bool:
     """Whether the transaction of *conn* can only roll back, as Django or the driver knows."""
-    if getattr(conn, "needs_rollback", False):
-        return True
-    info = getattr(adapter_of(conn).driver, "info", None)
-    return info is not None and info.transaction_status == TransactionStatus.INERROR
+    return getattr(conn, "needs_rollback", False) or adapter_of(conn).has_failed
 
 
 def id_of(conn: object) -> str | None:
