@@ -69,6 +69,8 @@ def test_after_reencrypt_no_store_needs_the_old_key(db: Database, cli: Cli, serv
         "values (%s, 1, 1, 'main', 'chunk', %s::json)",
         [cancelled.id, encryption.seal('"word"')],
     )
+    state = "insert into supervisor.celery_state (key, value, expires_at) values ('task', %s::json, 'infinity')"
+    db.execute(state, [encryption.seal("{}")])
     db.execute("select supervisor.enqueue('t.effect', '{\"note\": \"plain\"}')")
 
     listed = cli("keys", "list", "--json").document

@@ -23,6 +23,7 @@ from tests.support.tools import missing
 ROOT: Final = Path(__file__).parents[2]
 EXAMPLES: Final = sorted(found.parent.name for found in (ROOT / "docs/examples").glob("*/requirements.txt"))
 PYTHONS: Final = ("3.11", "3.12", "3.13") if FULL else ("",)
+UNPINNED: Final = {"arq_rq_dramatiq": ("redis",)}  # arq needs an older one than Celery, so they share no environment
 
 pytestmark = pytest.mark.timeout(400)  # installing waits for downloads
 
@@ -33,11 +34,12 @@ def environment(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str, str]
     made: dict[tuple[str, ...], Path] = {}
 
     def find(example: str, version: str) -> Path:
-        examples = (example,) if FULL else tuple(EXAMPLES)
+        examples = [example] if FULL or example in UNPINNED else [one for one in EXAMPLES if one not in UNPINNED]
         if (version, *examples) not in made:
             place = tmp_path_factory.mktemp("environment")
             wanted = [f"--requirement={ROOT}/docs/examples/{name}/requirements.txt" for name in examples]
-            made[version, *examples] = installed(place, *wanted, python=interpreter(version))
+            unpinned = UNPINNED.get(example, ())
+            made[version, *examples] = installed(place, *wanted, python=interpreter(version), unpinned=unpinned)
         return made[version, *examples]
 
     return find

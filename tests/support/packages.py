@@ -86,10 +86,15 @@ def repository(place: Path) -> Path:
     return place
 
 
-def installed(place: Path, *more: str, python: str = sys.executable) -> Path:
-    """Make *place* an environment with the wheel and *more*. Returns the directory of its programs."""
+def installed(place: Path, *more: str, python: str = sys.executable, unpinned: tuple[str, ...] = ()) -> Path:
+    """Make *place* an environment with the wheel and *more*. Returns the directory of its programs.
+
+    Every package has the release of constraints.txt, except for those in *unpinned*.
+    """
     run(TOOLS / "uv", "venv", "--no-project", "--python", python, place)
-    run(TOOLS / "uv", "pip", "install", "--python", place, "--constraint", CONSTRAINTS, wheel(), *more)
+    pins = [line for line in Path(CONSTRAINTS).read_text().splitlines() if line.partition("==")[0] not in unpinned]
+    (place / "constraints.txt").write_text("\n".join(pins))
+    run(TOOLS / "uv", "pip", "install", "--python", place, "--constraint", place / "constraints.txt", wheel(), *more)
     lend_bytecode(place)
     return place / "bin"
 
