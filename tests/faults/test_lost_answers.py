@@ -9,6 +9,7 @@ import pytest
 
 from supervisor.client.enqueueing import enqueue, enqueue_many
 from supervisor.model.new_job import NewJob
+from tests.support import proc
 from tests.support.database import Database
 from tests.support.fault_handlers import MODULES
 from tests.support.proxy import Proxy, function_called
@@ -133,3 +134,32 @@ def test_a_half_open_connection_costs_no_lease(db: Database, service: Start, pro
     assert one.metric("supervisor_leases_lost_total") == 0
     assert one.events("lease.fencing") == []
     wait_until(lambda: one.metric("supervisor_listening") == 1, 20, "it listens again")
+
+
+def test_a_stored_result_of_a_dead_and_reaped_worker_is_no_lost_lease(db, service, proxy):
+    one = service(**through(proxy, processes=1, concurrency=2))
+    [worker] = one.wait_workers(1)
+    conn = db.connect()
+    unfinished = enqueue(conn, "t.sleep", {"seconds": 60}).id
+    db.wait_for("select count(*) from effects where job_id = %s", 1, 10, [unfinished])
+    db.execute(
+        "create function hold() returns trigger language plpgsql as"
+        " $$begin perform pg_advisory_xact_lock(7); return null; end$$;"
+        "create trigger hold after delete on supervisor.job for each row execute function hold()"
+    )
+    conn.execute("select pg_advisory_lock(7)")
+    stored = enqueue(conn, "t.effect").id
+    held = "select count(*) from pg_stat_activity where datname = current_database() and wait_event = 'advisory'"
+    db.wait_for(held, 1, 10)
+    proxy.freeze()
+    conn.execute("select pg_advisory_unlock(7)")
+    db.wait_for("select status from supervisor.jobs where id = %s", "done", 10, [stored])
+    db.execute("update supervisor.session set closed_at = now(), closed_as = 'reaped'")
+    proc.kill(worker)
+    service(processes=1, retry_base_s=0.05)
+    db.wait_for("select count(*) from effects where job_id = %s", 2, 20, [unfinished])
+    proxy.thaw()
+
+    one.wait_event("worker.recovered", 30, jobs=2)
+    assert one.metric("supervisor_leases_lost_total") == 1
+    assert one.metric("supervisor_jobs_total", kind="t.effect", outcome="done") == 1

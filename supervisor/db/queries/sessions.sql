@@ -23,14 +23,16 @@ select {schema}.close_session(%(session)s)
 -- Params   ids, claims: the jobs and tokens of the runs. gone: whether the stored result would have removed the job
 --          from the table.
 -- Returns  id and claims of two sorts of runs: the job should have been removed, but still exists; or the job was
---          charged a crash for this very run, because its lease had passed.
+--          charged a crash for this very run, or made a suspect, because its lease had passed.
 -- Index    job_pkey, dead_letter_pkey, history_id.
 with held as (
-    select h.id, h.claims, h.gone, jsonb_build_array(jsonb_build_object('event', 'crashed', 'claims', h.claims)) as charge
+    select h.id, h.claims, h.gone,
+           array[jsonb_build_array(jsonb_build_object('event', 'crashed', 'claims', h.claims)),
+                 jsonb_build_array(jsonb_build_object('event', 'suspect', 'claims', h.claims))] as charges
       from unnest(%(ids)s::bigint[], %(claims)s::bigint[], %(gone)s::boolean[]) as h (id, claims, gone)),
 done as materialized (select h.id, h.errors from {schema}.done_jobs(%(ids)s::bigint[]) h where h.errors is not null)
 select held.id, held.claims
   from held
- where exists (select from {schema}.job j where j.id = held.id and (held.gone or j.errors @> held.charge) offset 0)
-    or exists (select from {schema}.dead_letter d where d.id = held.id and d.errors @> held.charge offset 0)
-    or exists (select from done h where h.id = held.id and h.errors @> held.charge)
+ where exists (select from {schema}.job j where j.id = held.id and (held.gone or j.errors @> any (held.charges)) offset 0)
+    or exists (select from {schema}.dead_letter d where d.id = held.id and d.errors @> any (held.charges) offset 0)
+    or exists (select from done h where h.id = held.id and h.errors @> any (held.charges))

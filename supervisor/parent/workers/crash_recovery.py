@@ -31,6 +31,7 @@ from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import bounded_label, metrics, totals
 from supervisor.model.claims import SettledJob, Settlement
 from supervisor.model.outcome import Outcome
+from supervisor.model.transitions import JobEvent
 from supervisor.parent.workers.crash_policy import Death, culprit, judge, uncounted
 from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.runtime.log import LogThrottle, get_logger
@@ -139,7 +140,7 @@ class CrashRecovery:
 
         Returns:
             The jobs that were moved; whether the worker's session still held its leases; and the runs (id, token) that
-            a handler's own transaction had ended. For these, the worker died between the commit and its answer.
+            were stored as done, although the worker never got the answer to that commit.
         """
         settings = self._settings
         sessions = [session for session in (board.session, board.next_session) if session]
@@ -163,7 +164,7 @@ class CrashRecovery:
             unmoved = [
                 (entry.job_id, entry.token)
                 for entry in board.entries
-                if live and entry.phase is Phase.STARTED and entry.job_id not in ids
+                if entry.job_id not in ids and (entry.phase is Phase.STARTED if live else entry.event == JobEvent.DONE)
             ]
             if not unmoved:
                 return moved, bool(live), set()
