@@ -80,7 +80,10 @@ OF_APPLICATIONS = [
     *(f"select enqueue_many({_BULK % options} || {_BULK % options})" for options in (
         "{}", '{"unique_for": 60}', '{"after": [$running], "start_within": 60, "finish_within": 60}',
         '{"unique_key": null, "fair_key": "f"}', '{"on_conflict": "replace", "ordering_key": "o"}',
+        '{"on_conflict": "replace", "fair_key": "f"}',
     )),
+    "select enqueue('k', unique_key => k, on_conflict => 'replace', fair_key => 'f')"
+    " from (select random()::text offset 0) as one (k), generate_series(1, 2)",
     "select enqueue_many(jsonb_agg(jsonb_build_object('kind', 'k', 'unique_key', random()::text)))"
     " from generate_series(1, 20)",
     f"select enqueue_batch({_BULK % '{}'}, '{{\"kind\": \"k\"}}')",

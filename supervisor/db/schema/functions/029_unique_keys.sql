@@ -28,6 +28,14 @@ language sql stable as $fn$
        and (s.state in ('queued', 'running') or h.until > clock_timestamp())
 $fn$;
 
+-- key_holders: the jobs that hold a key, by their own rows or by unique_hold. Internal.
+create or replace function {schema}.key_holders(p_key text) returns bigint[]
+language plpgsql stable {pinned_scans} as $fn$
+begin
+    return array(select j.id from {schema}.job j where j.unique_key = p_key union all select h.id from {schema}.key_holder(p_key) h);
+end
+$fn$;
+
 -- key_of: the unique key of a queued job, from its row or from unique_hold. Internal. Callers that lock several jobs do
 -- it in the order of these keys, as bulks do.
 create or replace function {schema}.key_of(p_id bigint, p_key text) returns text

@@ -143,6 +143,7 @@ declare
     v_gated    constant boolean := num_nonnulls(p.ordering_key, p.concurrency_key, p.rate_key, nullif(p.after, '{}')) > 0;
     v_gate     {schema}.gated;
     v_place    timestamptz;  -- the job's place in its lane, by its fair_key
+    v_holders  bigint[] := '{}';  -- the job that it replaces does not stand before it
     v_replaced boolean;
 begin
     if v_gated then
@@ -150,8 +151,13 @@ begin
                       p.rate_key, p.rate_limit, p.rate_period, p.rate_cost, null, null, null);
     end if;
     -- A job that is moved to its place leaves an index entry, which each later enqueue of the transaction reads.
-    if p.fair_key is not null and not v_gated and p.run_at <= p.created_at and (p.unique_key is null or p.on_conflict <> 'replace') then
-        v_place := ({schema}.turn_places(array[p.queue], array[p.priority], array[p.fair_key], array[p.fair_weight], '{}'))[1];
+    if p.fair_key is not null and p.on_conflict = 'replace' then
+        v_holders := {schema}.key_holders(p.unique_key);
+    end if;
+    -- A replaced job keeps its created_at, so limit_start must see its due time before it is moved.
+    if p.fair_key is not null and not v_gated and p.run_at <= p.created_at
+       and (p.on_conflict <> 'replace' or p.unique_key is null or p.start_within is null) then
+        v_place := ({schema}.turn_places(array[p.queue], array[p.priority], array[p.fair_key], array[p.fair_weight], v_holders))[1];
         p.run_at := v_place;
     end if;
     if p.unique_key is null then
