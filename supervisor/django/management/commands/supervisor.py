@@ -163,7 +163,10 @@ def prepare() -> None:
         os.environ["SUPERVISOR_DATABASE_URL"] = address(connection)
         note_copied_from(_DATABASES)
     os.environ.setdefault("SUPERVISOR_HANDLERS", "supervisor.django.handlers")
-    place = os.path.dirname(os.path.abspath(sys.argv[0]))  # of manage.py: commands that start others import the project
+    # Commands that start others import the project. Under `python -m django`, the script's folder is Django's own.
+    place, script = os.path.split(os.path.abspath(sys.argv[0]))
+    if script == "__main__.py":
+        place = os.getcwd()
     known = os.environ.get("PYTHONPATH", "").split(os.pathsep)
     if place not in known:
         os.environ["PYTHONPATH"] = os.pathsep.join([place, *filter(None, known)])
