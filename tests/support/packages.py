@@ -58,7 +58,8 @@ def python_of(version: str) -> str:
 def beside(requirement: str) -> Path:
     """A directory for the import path, with a package that the environment of the tests must not have."""
     words = (TOOLS / "uv", "pip", "install", "--python", sys.executable, "--no-deps", requirement, "--target")
-    return once.made(requirement, lambda place: run(*words, place))
+    # Some tests run others with another Python, which cannot load the same compiled modules.
+    return once.made(f"{requirement}-{sys.implementation.cache_tag}", lambda place: run(*words, place))
 
 
 @functools.cache
