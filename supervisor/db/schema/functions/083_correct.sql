@@ -244,7 +244,7 @@ begin
     end if;
     v_after := (v_before - coalesce(remove, '{}')) || coalesce(arguments, '{}');
     if v_before ? 'args' and jsonb_typeof(v_before -> 'kwargs') = 'object' and jsonb_typeof(v_after -> 'kwargs') = 'object' then
-        v_after := jsonb_set(v_after, '{kwargs}', ((v_before -> 'kwargs') - coalesce(remove, '{}')) || coalesce(arguments -> 'kwargs', '{}'));
+        v_after := jsonb_set(v_after, array['kwargs'], ((v_before -> 'kwargs') - coalesce(remove, '{}')) || coalesce(arguments -> 'kwargs', '{}'));
     end if;
     return query select * from {schema}.store_correction(
         id, v_after, array(select k from jsonb_object_keys(v_before || v_after) k where v_before -> k is distinct from v_after -> k order by k collate "C"),
