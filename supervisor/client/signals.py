@@ -119,6 +119,7 @@ def remove_signal(
     """Erase the signal *name* with its value, and return whether there was one. The arguments are as for `signal`.
 
     Jobs that wait for it already still get it, and their copy is erased with them. The name can be sent again.
+    Commit soon: those jobs wait until then, and so do the steps of a worker that has just claimed one of them.
     """
     where = queue_schema(schema)
     check_key("name", name, MAX_STEP_NAME_BYTES)

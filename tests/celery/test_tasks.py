@@ -4,7 +4,7 @@ import pytest
 from celery import chord, group
 from celery.exceptions import ChordError, TaskRevokedError, TimeLimitExceeded, WorkerLostError
 
-from supervisor import enqueue, retry_jobs
+from supervisor import delete_jobs, enqueue, retry_jobs
 from tests.celery import shop
 from tests.celery.helpers import APP, PATIENCE_S, command, job_of, noted
 from tests.conftest import SERVICES, VERSION
@@ -204,3 +204,11 @@ def test_a_wait_for_an_unknown_task_is_named():
     result = shop.app.send_task("misspelt", queue="nowhere")
     with pytest.warns(RuntimeWarning, match="has the task misspelt"), pytest.raises(result.TimeoutError):
         result.get(timeout=1)
+
+
+def test_deleting_its_job_erases_the_result_of_a_task(db):
+    erased, kept = shop.add.delay(1, 2), shop.add.delay(3, 4)
+    for result in (erased, kept):
+        job_of(db, result, "done")
+    assert delete_jobs(db.connect(), key=f"celery:{erased.id}").deleted == 1
+    assert (erased.state, kept.state) == ("PENDING", "SUCCESS")

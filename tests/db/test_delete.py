@@ -289,3 +289,14 @@ def test_a_removed_signal_still_reaches_the_job_that_waited_for_it(db: Database)
     check_gates(db)
     assert (worker.claim().ids, marked(db)) == ([job], {"job", "step"})
     assert signal(worker.conn, "go", "anew")
+
+
+def test_no_worker_claims_a_job_while_its_signal_is_being_removed(db):
+    worker, job = Holder(db), add(db)
+    worker.wait(worker.claim().jobs[0], Wait("go", 1, 1, "signal", None, "go"))
+    signal(worker.conn, "go", MARK)
+    check_gates(db)
+    with (conn := db.connect()).transaction():
+        assert remove_signal(conn, "go")
+        assert worker.claim().ids == []
+    assert worker.claim().ids == [job]

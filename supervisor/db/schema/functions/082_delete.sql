@@ -159,6 +159,11 @@ begin
       into v_left, v_ids;
     v_gates := array(select g from {schema}.gated g where g.job_id = any (v_ids));
 
+    if exists (select from {schema}.celery_state s order by s.key) then  -- the label of a task: celery/message.py
+        delete from {schema}.celery_state s where s.key = any (array(
+            select 'celery-task-meta-' || substr(label, 8) from {schema}.jobs_of(v_ids) j, unnest(j.tags || j.unique_key) label
+             where starts_with(label, 'celery:')));
+    end if;
     perform {schema}.bequeath_tags(v_ids);
     perform {schema}.release_waiting(v_ids, v_queued || v_buried);
     perform {schema}.cancel_job(v_queued, null);
@@ -202,7 +207,8 @@ $fn$;
 -- Jobs that wait for it already still get it, and their copy is erased with them. The name can be sent again.
 --
 -- Returns  whether there was such a signal.
--- Locks    the signal, and the waits that have not read it yet.
+-- Locks    the signal, and the waits that have not read it yet. Also their queued jobs: a worker that claimed one
+--          would wait for the caller, with the steps of all its jobs.
 -- Rights   as signal.
 create or replace function {schema}.remove_signal(p_name text) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
@@ -213,6 +219,8 @@ begin
     if not found then
         return false;
     end if;
+    perform from {schema}.job j where j.id = any (array(select o.job_id from {schema}.owed_to(v_signal) o)) and j.lease is null
+        for no key update skip locked;
     perform {schema}.hand_signal(v_signal, null);
     return true;
 end
