@@ -14,6 +14,7 @@ from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, key, shared_dbs, stage, turned  # noqa: F401
 from tests.durable.test_follow_ups import declared, undoing
 from tests.durable.test_items import for_each, replay_of
+from tests.support.upkeep import remove_dead_jobs
 
 pytestmark = shares_db
 # ruff: noqa: F811 - the fixtures
@@ -143,6 +144,8 @@ def test_the_next_job_of_a_key_waits_for_the_follow_up(stage, option, others):
     other = declared(lambda: None)
     jobs = [declared(lambda: stage.do("next"), **{option: "k"}).new_job()]
     enqueue_many(stage.conn, jobs + [other.at(unique_key=str(n)).new_job() for n in range(others)])
+    assert stage.go().effects == []
+    remove_dead_jobs(stage.conn, stage.ran[0].kind)
     assert stage.go().effects == []
     assert stage.signal("refunded").effects == ["undo", "next"]
     assert not stage.conn.execute("select from supervisor.key_hold").rowcount

@@ -12,6 +12,7 @@ from supervisor.testing import drain
 from tests.db.shared import db, shared_dbs, shares_db
 from tests.durable import gather_handlers
 from tests.support.jobs import job
+from tests.support.upkeep import remove_dead_jobs
 
 __all__ = ["db", "gather_handlers", "shared_dbs"]
 pytestmark = shares_db
@@ -214,6 +215,17 @@ def test_after_a_cancel_any_order_of_retries_goes_on(db, conn, order):
     drain(conn)
     assert result(conn, parent) == [DAY_1, repr([DAY_2])]
     assert db.statuses() == {"done": 4}
+
+
+def test_retention_keeps_a_child_as_long_as_its_parent(db, conn):
+    cancelled = gather(conn, spec("g.nothing", in_=HOUR))
+    drain(conn)
+    cancel_jobs(conn, cancelled)
+    remove_dead_jobs(conn, "g.nothing")
+    assert db.statuses() == {"cancelled": 2}
+    for kind in ("g.parent", "g.nothing"):
+        remove_dead_jobs(conn, kind)
+    assert db.statuses() == {}
 
 
 def test_a_retry_does_not_put_back_a_child_that_was_cancelled_by_itself(db, conn):

@@ -1,6 +1,7 @@
 """A supervisor's upkeep inside the test's own process."""
 
 import asyncio
+import json
 import math
 from contextlib import asynccontextmanager
 
@@ -40,3 +41,10 @@ async def keeping_gates(db, timeout_s=60):
         finally:
             task.cancel()
             await asyncio.wait([task])
+
+
+def remove_dead_jobs(conn, kind):
+    """Let the time of the dead and cancelled jobs of *kind* be over, and do a piece of that chore."""
+    conn.execute("update supervisor.dead_letter set finished_at = now() - interval '1 hour'")
+    keep = {status: {"*": 86_400, f"kind:{kind}": 1} for status in ("dead", "cancelled")}
+    conn.execute("select supervisor.prune_piece('dead', %s::jsonb, 100)", [json.dumps(keep)])

@@ -93,7 +93,8 @@ $fn$;
 -- thin_history: remove done jobs that are kept for less time than their partition. Internal; called by prune_piece.
 --
 -- An index for this would slow down every acknowledgement. So a pass reads a partition from its first page to its last,
--- and notes when the rows that it has left will need the next pass.
+-- and notes when the rows that it has left will need the next pass. A job with tags stays as long as its result, logs, streams
+-- and messages do, up to the longest time: a delete by tag finds them only through it.
 -- Params   p_rules: as for kept_for. p_limit: a call reads one page for each ten of it.
 -- Returns  whether a pass was due.
 -- Locks    one partition, and the rows that it removes.
@@ -124,7 +125,14 @@ begin
     v_to := v_pass.page + greatest(1, p_limit / 10);
     execute format($pass$
         with seen as materialized (
-            select h.ctid as tid, h.finished_at, {schema}.kept_for($1, h.queue, h.kind) as keep,
+            select h.ctid as tid, h.finished_at,
+                   greatest({schema}.kept_for($1, h.queue, h.kind), case when h.tags is not null then (
+                       select least($4, max(least(e.at, now() + $4)) - h.finished_at)
+                         from (select r.expires_at from {schema}.result r where r.job_id = h.id
+                                union all select l.expires_at from {schema}.run_log l where l.job_id = h.id
+                                union all select p.expires_at from {schema}.stream_part p where p.job_id = h.id
+                                union all select 'infinity' from {schema}.message m where m.job_id = h.id) as e (at)
+                       having count(*) > 0) end) as keep,
                    200 + coalesce(pg_column_size(h.payload), 0) + coalesce(pg_column_size(h.steps), 0)
                        + coalesce(pg_column_size(h.errors), 0) + coalesce(pg_column_size(h.headers), 0) as bytes
               from {schema}.%1$I h where h.ctid >= $2 and h.ctid < $3),

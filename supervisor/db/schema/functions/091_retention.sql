@@ -2,10 +2,22 @@
 --
 -- p_keep has the rules of kept_for (090_history.sql) for each of "done", "dead" and "cancelled".
 
--- overdue_dead: dead and cancelled jobs whose time is over, without those that are set aside. Internal.
+-- is_still_needed: whether a dead or cancelled job is gathered by a job that is kept, or holds its keys for one that has not
+-- ended. Internal.
+create or replace function {schema}.is_still_needed(p_id bigint) returns boolean
+language plpgsql stable {pinned_joins} as $fn$
+begin
+    return exists (select from {schema}.job_after l where l.parent = p_id and l.failed = 'gather')
+        or exists (select from {schema}.job_after l
+                    cross join lateral (select from {schema}.key_hold h where h.job_id = l.parent and h.ended = p_id offset 0) h
+                    where l.child = p_id and exists (select from {schema}.job j where j.id = l.parent offset 0));
+end
+$fn$;
+
+-- overdue_dead: dead and cancelled jobs whose time is over, without those that are set aside or still needed. Internal.
 --
 -- Index    dead_letter_finished for those beyond the longest time. If times differ, then dead_letter_kinds, twice for each
---          queue, status and kind. So no job is read that stays.
+--          queue, status and kind. So no job is read whose time is not over.
 create or replace function {schema}.overdue_dead(p_keep jsonb, p_limit integer) returns bigint[]
 language plpgsql {pinned_joins} set enable_sort = off set enable_incremental_sort = off as $fn$
 declare
@@ -14,6 +26,7 @@ declare
     v_ids   bigint[];
 begin
     v_ids := array(select d.id from {schema}.dead_letter d where d.finished_at < now() - v_kept.longest and d.id <> all (v_aside)
+                      and not {schema}.is_still_needed(d.id)
                     order by d.finished_at limit p_limit);
     if v_kept.shortest = v_kept.longest then
         return v_ids;
@@ -32,7 +45,7 @@ begin
                select d.id from {schema}.dead_letter d
                 where d.queue = o.queue and d.status = o.status and d.kind >= o.kind and (d.kind, d.finished_at) < (o.kind, k.before)
                 order by d.kind, d.finished_at offset 0) x
-         where o.finished_at < k.before and x.id <> all (v_aside || v_ids)
+         where o.finished_at < k.before and x.id <> all (v_aside || v_ids) and not {schema}.is_still_needed(x.id)
          limit p_limit - cardinality(v_ids));
 end
 $fn$;
