@@ -129,7 +129,8 @@ begin
             -- is not due within a second and waits at no gate, because claims do not take such a job.
             select j.id, j.unique_key, j.gated into id, v_key, v_ungate from {schema}.job j
              where j.id = v_other and j.lease is null
-               and j.run_at > clock_timestamp() + interval '1 second' and j.run_at < {schema}.parked_at()
+               and j.run_at > clock_timestamp() + interval '1 second'
+               and (j.run_at < {schema}.parked_at()) is true  -- so that job_lane does not fit
                for update skip locked;  -- a weaker lock is not enough: see 046_gate.sql
             if not found then
                 begin

@@ -126,7 +126,7 @@ begin
     execute format($pass$
         with seen as materialized (
             select h.ctid as tid, h.finished_at,
-                   greatest({schema}.kept_for($1, h.queue, h.kind), case when h.tags is not null then (
+                   greatest(k.keep, case when h.tags is not null and h.finished_at + k.keep < now() and k.keep < $4 then (
                        select least($4, max(least(e.at, now() + $4)) - h.finished_at)
                          from (select r.expires_at from {schema}.result r where r.job_id = h.id
                                 union all select l.expires_at from {schema}.run_log l where l.job_id = h.id
@@ -135,7 +135,8 @@ begin
                        having count(*) > 0) end) as keep,
                    200 + coalesce(pg_column_size(h.payload), 0) + coalesce(pg_column_size(h.steps), 0)
                        + coalesce(pg_column_size(h.errors), 0) + coalesce(pg_column_size(h.headers), 0) as bytes
-              from {schema}.%1$I h where h.ctid >= $2 and h.ctid < $3),
+              from {schema}.%1$I h, lateral (select {schema}.kept_for($1, h.queue, h.kind) offset 0) as k (keep)
+             where h.ctid >= $2 and h.ctid < $3),
         gone as (
             delete from {schema}.%1$I h
              where h.ctid = any (array(select s.tid from seen s where s.finished_at + s.keep < now() and s.keep < $4)) returning 1)
