@@ -14,6 +14,7 @@ from tests.support.jobs import end_sleep, enqueue
 from tests.support.queue import Holder
 from tests.support.service import ROOT, Service
 from tests.support.sizes import FULL
+from tests.support.waiting import wait_until
 from tests.upgrade import releases
 
 BOTH_RUN_S = 120.0 if FULL else 2.0
@@ -137,8 +138,10 @@ def test_both_releases_enqueue_and_run_during_a_migration(
     db.wait_for("select count(*)::int from supervisor.history", len(wanted) + len(orders), 30)
     assert db.effects("done") == dict.fromkeys(wanted, 1), "each once"
     assert db.effects("failed") == {dead: 1, **dict.fromkeys(again, 2)}
-    left: dict[int, str] = dict(db.rows("select id, status from supervisor.jobs where status <> 'done'"))
-    assert left == {dead: "dead", cancelled: "cancelled", later: "queued", strange: "queued"}
+    left = {dead: "dead", cancelled: "cancelled", later: "queued", strange: "queued"}
+    not_done = "select id, status from supervisor.jobs where status <> 'done'"
+    # Workers claim the job of the unknown kind now and then, and give it back.
+    wait_until(lambda: dict(db.rows(not_done)) == left, 20, f"these jobs are left: {left}")
     assert db.value("select sum(crashes)::int from supervisor.jobs") == 0
     # The job of an unknown kind shows why it waits.
     assert "release.nine.only" in db.value("select last_error from supervisor.jobs where id = %s", [strange])
