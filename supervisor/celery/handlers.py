@@ -25,6 +25,7 @@ from supervisor.model.ended import Ended
 from supervisor.model.finders import advisers, finders
 from supervisor.model.handler import Handler, Job, handler, registry
 from supervisor.model.hooks import on_worker_start
+from supervisor.model.keys import arguments_of_call
 from supervisor.model.options import DEFAULT_MAX_CRASHES
 from supervisor.runtime import this_worker
 from supervisor.runtime.log import get_logger
@@ -52,7 +53,7 @@ def _declare_tasks() -> None:
         _declared.add(name)
         task = _app.tasks[name]
         queue = _queue_of(task)
-        handler(
+        made = handler(
             name,
             queue=queue,
             max_attempts=1,
@@ -65,6 +66,8 @@ def _declare_tasks() -> None:
             main_thread=True,
             **rate_options(task),
         )(run_task)
+        if (header := internals.header_of(task)) is not None:  # for corrections
+            made.written, made.arguments = header, arguments_of_call(header, 0)
 
 
 def run_task(job: Job, args: list[Any] | None = None, kwargs: dict[str, Any] | None = None, celery: str = "{}") -> None:

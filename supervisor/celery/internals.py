@@ -69,6 +69,11 @@ def usual_queue(task: Any) -> str:
     return str(task.app.amqp.router.route(dict(task._get_exec_options()), task.name, (), {}, task)["queue"].name)
 
 
+def header_of(task: Any) -> Callable[..., Any] | None:
+    """The empty function with which Celery checks the arguments of *task*. None if it checks none."""
+    return getattr(task, "__header__", None) if task.typing else None
+
+
 @cache
 def hostname() -> str:
     """The name that Celery would give a worker here."""

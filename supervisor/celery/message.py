@@ -2,8 +2,7 @@
 
     {"args": [7], "kwargs": {"lang": "en"}, "celery": "the rest of the message, as JSON text"}
 
-Always true: a task gets exactly what was sent. jsonb sorts keys, and cannot hold every text and number. If it would
-change the arguments, the rest has the whole body too, and the task gets that.
+Elsewhere: arguments that jsonb would change (arguments.py).
 """
 
 from __future__ import annotations
@@ -19,9 +18,9 @@ from typing import Any, Final
 from kombu import compression, serialization
 from kombu.utils import json as typed_json
 
+from supervisor.celery.arguments import ReadableArguments, is_kept
 from supervisor.errors import InvalidJob
 from supervisor.model.options import MAX_TAG_CHARACTERS
-from supervisor.model.payload import encode
 
 _JSON: Final = "application/json"
 PICKLE: Final = "application/x-python-serialize"
@@ -48,6 +47,7 @@ class TaskMessage:
     body: str | bytes
     content_type: str = _JSON
     encoding: str = "utf-8"
+    readable: ReadableArguments | None = None
 
     @classmethod
     def sent(cls, message: dict[str, Any]) -> TaskMessage:
@@ -66,10 +66,12 @@ class TaskMessage:
         """Read a payload. One that Celery has not sent needs only `args` or `kwargs`."""
         rest = typed_json.loads(celery)
         headers = {**_USUAL, "id": f"job-{job_id}", "task": kind, **rest.get("headers", {})}
+        readable = ReadableArguments(args or [], kwargs or {}, rest["digests"]) if "digests" in rest else None
         if "bytes" in rest:
-            return cls(headers, rest["properties"], base64.b64decode(rest["bytes"]), *rest["format"])
+            content_type, encoding = rest["format"]
+            return cls(headers, rest["properties"], base64.b64decode(rest["bytes"]), content_type, encoding, readable)
         body = rest.get("body") or f"[{json.dumps(args or ())},{json.dumps(kwargs or {})},{rest.get('canvas', '{}')}]"
-        return cls(headers, rest.get("properties", {}), body)
+        return cls(headers, rest.get("properties", {}), body, readable=readable)
 
     def payload(self) -> dict[str, Any]:
         """The payload of its job."""
@@ -78,25 +80,23 @@ class TaskMessage:
         data = self.body.encode() if isinstance(self.body, str) else self.body
         if self.content_type == _JSON:
             args, kwargs, canvas = json.loads(data)
-            if not (_is_kept(args) and _is_kept(kwargs)):
+            if not (is_kept(args) and is_kept(kwargs)):
                 rest["body"] = data.decode()
             elif canvas and any(canvas.values()):
                 rest["canvas"] = json.dumps(canvas)
         else:
             args, kwargs, _ = self.decoded(None)
             rest |= {"bytes": base64.b64encode(data).decode(), "format": [self.content_type, self.encoding]}
-        shown = {"args": args, "kwargs": kwargs}
         if "body" in rest or "bytes" in rest:
-            try:
-                encode(shown)
-            except InvalidJob:
-                shown = {"args": [ascii(one) for one in args], "kwargs": {ascii(k): ascii(kwargs[k]) for k in kwargs}}
-        return {**shown, "celery": typed_json.dumps(rest)}
+            args, kwargs, rest["digests"] = ReadableArguments.of(args, kwargs)
+        return {"args": args, "kwargs": kwargs, "celery": typed_json.dumps(rest)}
 
     def decoded(self, accept: Any) -> tuple[Any, Any, Any]:
         """The arguments, the keywords and the canvas. Raises if the serializer is not one of *accept*."""
         allowed = serialization.prepare_accept_content(accept or [self.content_type]) - {PICKLE}
         args, kwargs, canvas = serialization.loads(self.body, self.content_type, self.encoding, accept=allowed)
+        if self.readable is not None:
+            args, kwargs = self.readable.applied_to(args, kwargs)
         return args, kwargs, canvas or {}
 
     def task_ids(self) -> set[str]:
@@ -126,20 +126,3 @@ def _ids_in(signatures: Any) -> Iterator[str]:
         yield from _ids_in([options.get("chain"), options.get("chord")])
         if signatures.get("subtask_type"):
             yield from _ids_in([signatures["kwargs"].get(part) for part in ("tasks", "header", "body")])
-
-
-def _is_kept(value: object, depth: int = 0) -> bool:
-    """Whether jsonb certainly gives *value* back as it is."""
-    if isinstance(value, dict):
-        return _is_kept([*value, *value.values()], depth) and [*value] == sorted(value, key=_place_in_jsonb)
-    if isinstance(value, list):
-        return depth < 50 and all(_is_kept(one, depth + 1) for one in value)
-    if isinstance(value, str):
-        return "\0" not in value and (value.isascii() or value.encode(errors="ignore").decode() == value)
-    if isinstance(value, float):
-        return 1e-4 < abs(value) < 1e15
-    return not isinstance(value, int) or value.bit_length() < 53
-
-
-def _place_in_jsonb(key: str) -> tuple[int, bytes]:
-    return len(key.encode()), key.encode()

@@ -190,7 +190,9 @@ def _has_succeeded(task: Any, request: dict[str, Any]) -> bool:
 def _request_of(message: TaskMessage, queue: str) -> dict[str, Any]:
     """What a task sees as `self.request`, without the body."""
     properties = message.properties
-    route = properties.get("delivery_info") or {"exchange": "", "routing_key": queue}
+    route = properties.get("delivery_info")
+    if not route or not route["exchange"]:  # a retry follows it, and an operator may have moved the job
+        route = {"exchange": "", "routing_key": queue}
     return {
         **message.headers,
         "properties": properties,

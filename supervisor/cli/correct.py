@@ -58,7 +58,7 @@ def correct(
     settings = load(database_url=database_url, schema=schema)
     with connection(settings, dry_run=dry_run) as conn:
         is_new = queue is not None and queue not in queue_names_sync(conn, settings.schema_)
-        done = adapters.of(conn).run(wanted.carry_out(settings.schema_, partial(kinds.check, settings.handlers)))
+        done = adapters.of(conn).run(wanted.carry_out(settings.schema_, partial(kinds.check, settings.modules)))
     assert isinstance(done, Corrected)
     if as_json:
         output.print_json({"id": job_id, **done._asdict()})

@@ -223,6 +223,8 @@ class Correction:
             after = {name: value for name, value in before.items() if name not in self._remove}
             new = dict(self._arguments)
             if "args" in before and isinstance(kwargs := after.get("kwargs"), dict):  # of a task: the others stay
+                if before["args"] and (absent := set(self._remove) - kwargs.keys() - before.keys()):
+                    raise InvalidJob("remove", f"{min(absent)} is not in the task's kwargs: change its args instead")
                 after["kwargs"] = {name: value for name, value in kwargs.items() if name not in self._remove}
                 if isinstance(new.get("kwargs"), Mapping):
                     new["kwargs"] = {**after["kwargs"], **new["kwargs"]}

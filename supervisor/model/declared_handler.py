@@ -63,7 +63,7 @@ class Handler(BoundHandler[P]):
     Attributes:
         kind: Its name in stored jobs. Never change it without leaving the old one in *aliases*.
         fn: The function.
-        written: The same, or the function of the Django task that *fn* calls.
+        written: The same, or the function of the task that *fn* calls.
         is_async: Whether it is an `async def`; a plain one runs in a thread.
         timeout: Seconds until a run is asked to stop; None for no limit.
         progress_timeout: The same, from its last report of progress.

@@ -1,10 +1,16 @@
 """Tasks keep their meaning on a real service. The tests share it."""
 
+import json
+
+import psycopg
 import pytest
 from celery import chord, group
 from celery.exceptions import ChordError, TaskRevokedError, TimeLimitExceeded, WorkerLostError
+from kombu import serialization
 
-from supervisor import delete_jobs, enqueue, retry_jobs
+from supervisor import correct_job, delete_jobs, enqueue, retry_jobs
+from supervisor.celery.message import TaskMessage
+from supervisor.errors import InvalidJob
 from tests.celery import shop
 from tests.celery.helpers import APP, PATIENCE_S, command, job_of, noted
 from tests.conftest import SERVICES, VERSION
@@ -212,3 +218,34 @@ def test_deleting_its_job_erases_the_result_of_a_task(db):
         job_of(db, result, "done")
     assert delete_jobs(db.connect(), key=f"celery:{erased.id}").deleted == 1
     assert (erased.state, kept.state) == ("PENDING", "SUCCESS")
+
+
+@pytest.mark.parametrize("serializer", ["json", "yaml"])
+@pytest.mark.parametrize("odd", [{"zz": 1e300, "a": 2**60}, "\0"])
+def test_a_correction_changes_only_its_arguments_of_an_exact_message(db, serializer, odd):
+    content_type, encoding, body = serialization.dumps([[odd, 2**60], {"zz": odd, "to": "an"}, {}], serializer)
+    sent = TaskMessage({"id": "1"}, {}, body, content_type, encoding).payload()
+    stored = db.value("select %s::jsonb", [json.dumps(sent)])
+    before = TaskMessage({}, {}, body, content_type, encoding).decoded(None)
+    assert repr(TaskMessage.of_job(1, "k", **stored).decoded(None)) == repr(before)
+    stored["args"][1], stored["kwargs"]["to"] = 2**60 + 1, "ann"
+    before[0][1], before[1]["to"] = 2**60 + 1, "ann"
+    assert repr(TaskMessage.of_job(1, "k", **stored).decoded(None)) == repr(before)
+
+
+def test_a_task_is_corrected_by_name_and_retries_in_its_new_queue(db):
+    result = shop.flaky.apply_async(kwargs={"failures": 1, "name": "typo"}, countdown=600)
+    job = str(job_of(db, result, "queued")[0])
+    assert "missing a required argument: 'name'" in command(db, "jobs", "correct", job, "--remove", "name").stderr
+    assert command(db, "jobs", "correct", job, '{"name": "meant"}', "--queue", "moved").returncode == 0
+    db.execute("select supervisor.reschedule_job(array[%s::bigint])", [job])
+    assert (get(result), noted(db, "typo"), noted(db, "meant")) == (1, 0, 2)
+    assert job_of(db, result, "done")[:2] == (int(job), 2)
+
+
+def test_an_argument_that_was_passed_by_position_is_not_removed_in_silence(db):
+    job = job_of(db, shop.nap.apply_async([1], countdown=600), "queued")[0]
+    with pytest.raises(InvalidJob, match="change its args"):
+        correct_job(db.connect(), job, remove=["seconds"])
+    with pytest.raises(psycopg.DataError, match="change its args"):
+        db.execute("select supervisor.correct_job(%s, remove => '{seconds}')", [job])

@@ -244,6 +244,9 @@ begin
     end if;
     v_after := (v_before - coalesce(remove, '{}')) || coalesce(arguments, '{}');
     if v_before ? 'args' and jsonb_typeof(v_before -> 'kwargs') = 'object' and jsonb_typeof(v_after -> 'kwargs') = 'object' then
+        if v_before -> 'args' <> '[]' and not (v_before || (v_before -> 'kwargs')) ?& remove then
+            raise exception 'remove: not all of % are in the task''s kwargs: change its args instead', remove using errcode = '22023';
+        end if;
         v_after := jsonb_set(v_after, array['kwargs'], ((v_before -> 'kwargs') - coalesce(remove, '{}')) || coalesce(arguments -> 'kwargs', '{}'));
     end if;
     return query select * from {schema}.store_correction(

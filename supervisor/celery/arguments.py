@@ -1,0 +1,75 @@
+"""The readable arguments of a task's job, beside the exact ones of its message.
+
+jsonb sorts keys, and cannot hold every text and number. If it would change the arguments, the job keeps the whole
+message too, with a digest of each readable argument.
+
+Always true: a task gets an argument exactly as it was sent, unless an operator has corrected the readable one.
+"""
+
+import hashlib
+import json
+from fractions import Fraction
+from typing import Any, NamedTuple
+
+from kombu.utils import json as typed_json
+
+from supervisor.errors import InvalidJob
+from supervisor.model.payload import encode
+
+
+class ReadableArguments(NamedTuple):
+    """What a payload shows. *digests* are those of the args and of the kwargs as they were sent, in their order."""
+
+    args: list[Any]
+    kwargs: dict[str, Any]
+    digests: tuple[list[str], dict[str, str]]
+
+    @classmethod
+    def of(cls, args: Any, kwargs: Any) -> "ReadableArguments":
+        """Show what a task is sent. If jsonb cannot hold that, it is shown as Python writes it."""
+        try:
+            args, kwargs = json.loads(encode({"both": [args, kwargs]}))["both"]
+        except InvalidJob:
+            args, kwargs = [ascii(one) for one in args], {ascii(name): ascii(kwargs[name]) for name in kwargs}
+        return cls(args, kwargs, ([_digest(one) for one in args], {name: _digest(kwargs[name]) for name in kwargs}))
+
+    def applied_to(self, args: Any, kwargs: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
+        """The exact *args* and *kwargs*, with all that was changed, added or removed here."""
+        of_args, of_kwargs = self.digests
+        by_place = [
+            args[at] if at < len(args) and _digest(one) == of_args[at] else _typed(one)
+            for at, one in enumerate(self.args)
+        ]
+        by_name = {}
+        for name, exact in kwargs.items():
+            if (shown := name if name in of_kwargs else ascii(name)) in self.kwargs:
+                one = self.kwargs[shown]
+                by_name[name] = exact if _digest(one) == of_kwargs[shown] else _typed(one)
+        return by_place, by_name | {name: _typed(one) for name, one in self.kwargs.items() if name not in of_kwargs}
+
+
+def _digest(value: object) -> str:
+    """It depends neither on the order of keys nor on how a number is written."""
+    read = json.loads(json.dumps(value), parse_float=Fraction, parse_int=Fraction)
+    return hashlib.sha256(json.dumps(read, sort_keys=True, default=repr).encode()).hexdigest()[:16]
+
+
+def _typed(value: object) -> Any:
+    return typed_json.loads(json.dumps(value))
+
+
+def is_kept(value: object, depth: int = 0) -> bool:
+    """Whether jsonb certainly gives *value* back as it is."""
+    if isinstance(value, dict):
+        return is_kept([*value, *value.values()], depth) and [*value] == sorted(value, key=_place_in_jsonb)
+    if isinstance(value, list):
+        return depth < 50 and all(is_kept(one, depth + 1) for one in value)
+    if isinstance(value, str):
+        return "\0" not in value and (value.isascii() or value.encode(errors="ignore").decode() == value)
+    if isinstance(value, float):
+        return 1e-4 < abs(value) < 1e15
+    return not isinstance(value, int) or value.bit_length() < 53
+
+
+def _place_in_jsonb(key: str) -> tuple[int, bytes]:
+    return len(key.encode()), key.encode()
