@@ -7,7 +7,7 @@ notify commit one after the other. A supervisor or a relay that receives too man
 it wants none for a while. If no process wants them, none are sent. After the pause it wants them again, and soon knows
 whether there are still too many.
 
-Always true: while paused, and as long as queries find jobs or events, the next query follows within LOOK_EVERY_S. Each
+Always true: while paused, and as long as queries find jobs or events, the next query follows within `every_s`. Each
 query that finds none doubles that interval, up to SLOWEST_LOOK_S, so the rest of a pause costs little once the flood is
 over. Each further pause in the same flood is longer, up to MOST_PAUSE_S. So a long flood costs writers only a few
 notifications a second on average.
@@ -37,6 +37,7 @@ class NotifyThrottle:
     Args:
         look: Queries for jobs or events. It is called again and again while notifications are paused.
         on_change: Called when a pause begins and when it ends.
+        every_s: The time between two queries that find something.
         what: The word for what *look* finds, for the log.
         who: The name of the logger.
     """
@@ -46,12 +47,14 @@ class NotifyThrottle:
         *,
         look: Callable[[], None],
         on_change: Callable[[], None],
+        every_s: float = LOOK_EVERY_S,
         what: str = "jobs",
         who: str = "parent",
         now: Callable[[], float] = time.monotonic,
     ) -> None:
         self._look = look
         self._on_change = on_change
+        self._every_s = every_s
         self._what = what
         self._log = get_logger(who)
         self._now = now
@@ -60,7 +63,7 @@ class NotifyThrottle:
         self._since = 0.0
         self._heard = 0
         self._pause_s = 0.0
-        self._look_in_s = LOOK_EVERY_S
+        self._look_in_s = self._every_s
         self._resumed_at = float("-inf")
 
     @property
@@ -79,19 +82,19 @@ class NotifyThrottle:
 
     def looked(self, found: bool) -> None:
         """Note the result of a query: whether it found any jobs or events."""
-        self._look_in_s = LOOK_EVERY_S if found else min(SLOWEST_LOOK_S, 2 * self._look_in_s)
+        self._look_in_s = self._every_s if found else min(SLOWEST_LOOK_S, 2 * self._look_in_s)
 
     def _pause(self, now: float) -> None:
         same_flood = now - self._resumed_at < self._pause_s
         self._pause_s = min(MOST_PAUSE_S, 2 * self._pause_s) if same_flood else LEAST_PAUSE_S
-        self._look_in_s = LOOK_EVERY_S
+        self._look_in_s = self._every_s
         self._begun.set()
         self._on_change()
         self._repeats.tell(
             self._log.info,
             "notifications.paused",
             reason=f"more than {MOST_PER_S} notifications in a second: they delay the commits of other transactions",
-            did=f"looking for {self._what} every {LOOK_EVERY_S * 1000:g} ms instead, less often while there are none",
+            did=f"looking for {self._what} every {self._every_s * 1000:g} ms instead, less often while there are none",
             for_s=self._pause_s,
         )
 

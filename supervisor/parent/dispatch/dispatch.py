@@ -38,6 +38,7 @@ from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.notify_throttle import NotifyThrottle
 from supervisor.wire.messages import Foreign, HandBack, Hungry, NeedStates, Ready, Wake
 
+_JOBS_IN_FLOOD_S: Final = 0.002  # only a worker with room is woken, so busy ones still claim by the batch
 _GATES_IN_FLOOD_S: Final = 0.05
 
 
@@ -76,7 +77,7 @@ class Dispatch:
             own_marks=self._own_marks,
         )
         flood_changed: Callbacks[[]] = Callbacks()
-        self._throttle = NotifyThrottle(look=self._look_in_flood, on_change=flood_changed)
+        self._throttle = NotifyThrottle(look=self._look_in_flood, on_change=flood_changed, every_s=_JOBS_IN_FLOOD_S)
         self.heartbeat = Heartbeat(
             links,
             settings,
