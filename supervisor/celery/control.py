@@ -5,7 +5,9 @@ A revoke cancels jobs, and remembers ids and stamps for the tasks that are sent 
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping, Sequence
+from datetime import datetime
 from typing import Any, Final
 
 from celery import states
@@ -14,9 +16,12 @@ from supervisor.celery import internals, store
 from supervisor.celery.backend import Backend
 from supervisor.celery.message import label_of
 from supervisor.db.sending import array
+from supervisor.runtime import this_worker
 
 _STEPS_FOR_S: Final = 30 * 86_400.0
 _REVOKED_FOR_S: Final = 3 * 3600.0  # as in Celery; after that, a caller can use the id again
+_ANSWER_FOR_S: Final = 0.02
+_answers: Final[dict[str, tuple[bool, float, float]]] = {}
 
 
 def obey(method: str, arguments: Mapping[str, Any], destination: Sequence[str] | None) -> list[dict[str, Any]]:
@@ -45,10 +50,22 @@ def cancel(task_ids: Sequence[str], *, kill: bool = False) -> list[str]:
     return [one for one in task_ids if label_of(one) not in held]
 
 
-def is_revoked(request: Mapping[str, Any]) -> bool:
+def is_revoked(request: Mapping[str, Any], sent_at: datetime | None) -> bool:
     """Whether a task was revoked although its job is not cancelled."""
-    key = f"revoked step:{request['id']}" if request["parent_id"] else f"revoked:{request['id']}"
-    return bool(store.read([key, *_keys_of(request.get("stamps") or {})]))
+    prefix = "revoked step" if request["parent_id"] else "revoked"
+    stamps = _keys_of(request.get("stamps") or {})
+    return bool((stamps or _has_revokes(prefix, sent_at)) and store.read([f"{prefix}:{request['id']}", *stamps]))
+
+
+def _has_revokes(prefix: str, sent_at: datetime | None) -> bool:
+    """Whether any id may be revoked. For a moment, one answer serves all tasks that were sent before it."""
+    if sent_at is None or this_worker.facts is None:
+        return True
+    found, asked_at, until = _answers.get(prefix, (True, 0.0, 0.0))
+    if (now := time.monotonic()) >= until or sent_at.timestamp() >= asked_at:
+        [(found, asked_at)] = store.ask("celery_has", key=prefix)
+        _answers[prefix] = found, asked_at, now + _ANSWER_FOR_S
+    return found
 
 
 def _revoke(task_ids: Sequence[str], *, kill: bool) -> None:

@@ -90,7 +90,7 @@ class TaskRun:
                 if _has_succeeded(self._task, request):
                     raise Cancel(f"its run was cut short just after the task had succeeded: {error}")
                 self._fail(WorkerLostError(f"it has no acks_late, and its last run was cut short: {error}"))
-        if not by_operator and (self._message.is_expired or control.is_revoked(request)):
+        if not by_operator and (self._message.is_expired or control.is_revoked(request, job.created_at)):
             if control.cancel([request["id"]]):  # its job has lost its key
                 internals.announce_revoked(self._task, request, expired=self._message.is_expired, killed=False)
                 raise Cancel("the task was revoked, or has expired")

@@ -1,9 +1,13 @@
--- celery_put: store a value. This and the next seven call functions/130_celery.sql.
+-- celery_put: store a value. This and the next eight call functions/130_celery.sql.
 select {schema}.celery_put(%(key)s, %(value)s::json, %(final)s, %(keep_s)s::float8)
 
 
 -- celery_get: the values of keys.
 select g.key, g.value from {schema}.celery_get(%(keys)s::text[]) g
+
+
+-- celery_has: whether any key has a prefix, and the time of this answer.
+select {schema}.celery_has(%(key)s), extract(epoch from now())::float8
 
 
 -- celery_forget: erase a key.

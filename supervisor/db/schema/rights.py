@@ -330,6 +330,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "held_keys": _WORKER,
     "celery_put": ("producer", "worker"),
     "celery_get": ("producer", "worker"),
+    "celery_has": ("worker",),
     "celery_forget": ("producer", "worker"),
     "celery_size_chord": ("producer", "worker"),
     "celery_end_member": ("producer", "worker"),

@@ -114,6 +114,7 @@ _STATUSES = '"status": ["queued", "running", "dead", "cancelled", "done"]'
 CASES = [
     case("celery_put", "celery_get", "celery_size_chord", "celery_end_member", "celery_end_member", "celery_forget",
          key="k", keys="{k}", part="p", final=True, size=1, more=0),
+    case("celery_has", key="revoked"),
     case("select enqueue('k', unique_key => 'celery:1')", "celery_uncommitted", "celery_cancel", keys="{celery:1}",
          kill=False),
     *each("celery_resume celery_retry celery_supervisors", token=1),

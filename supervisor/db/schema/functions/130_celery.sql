@@ -23,6 +23,14 @@ begin
 end
 $fn$;
 
+-- celery_has: whether any key begins with a text and a colon. Also those count that have expired and are not removed yet.
+create or replace function {schema}.celery_has(p_prefix text) returns boolean
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+begin
+    return exists (select from {schema}.celery_state s where s.key >= p_prefix || ':' and s.key < p_prefix || ';');
+end
+$fn$;
+
 -- celery_forget: erase a key.
 create or replace function {schema}.celery_forget(p_key text) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
