@@ -59,7 +59,7 @@ def no_collector() -> Iterator[None]:
     gc.enable()
 
 
-async def run_one(db: Database, kind: str, event="done") -> None:
+async def run_one(db: Database, kind: str, event="done", claims=0) -> None:
     """Run one job in the slots of a worker."""
     holder, board, sink = Holder(db), Scoreboard.create(8), Returned()
     link = Link(db.conninfo, name="test", statement_timeout_s=30, connect_timeout_s=30)
@@ -75,6 +75,7 @@ async def run_one(db: Database, kind: str, event="done") -> None:
         needs=KnownNeeds(link, db.schema),
     )
     [job_id] = enqueue(db, kind)
+    db.execute("update supervisor.job set claims = %s", [claims])
     [held] = holder.claim().jobs
     try:
         slots.take([claimed(job_id, kind, token=held.token)])
@@ -95,6 +96,11 @@ async def test_a_run_with_a_wait_is_freed_too(db, event):
     if event == "done":
         signal(db.connect(), "approval")
     await run_one(db, "freed.waiting", event)
+    await wait_until_async(lambda: seen[0]() is None)
+
+
+async def test_a_later_run_is_freed_too(db):
+    await run_one(db, "freed.watched", claims=1)
     await wait_until_async(lambda: seen[0]() is None)
 
 

@@ -3,6 +3,7 @@
 import asyncio
 import random
 import re
+import uuid
 from datetime import date
 from uuid import UUID
 
@@ -10,6 +11,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from supervisor import Cancel, Job, get_job, retry_jobs
+from supervisor.durable.journal.keys import key_of_text
 from supervisor.errors import InvalidJob
 from supervisor.testing import survives
 from tests.db.shared import shares_db
@@ -255,3 +257,9 @@ def test_an_item_that_comes_with_other_arguments_keeps_its_value_and_is_named_in
     with capture_logs() as lines:
         assert stage.play(order, replay="strict").result == "1"
     assert "step.other_arguments" in [line["event"] for line in lines]
+
+
+def test_keys_are_the_uuids_of_earlier_releases():
+    space = uuid.UUID("5f0d5a3e-6a55-4c0e-9a43-6d1d1f0a8b7e")
+    for text in (f"{number} 1700000000.000001 chargé 1" for number in range(500)):
+        assert key_of_text(text) == str(uuid.uuid5(space, text))

@@ -36,7 +36,7 @@ from supervisor.durable.branches.waits import Waits
 from supervisor.durable.host import Store, finish_on
 from supervisor.durable.journal.call import CANCELLED, Call, Hold, OrderedEvent, Timer, Unsure
 from supervisor.durable.journal.journal import Journal
-from supervisor.durable.journal.keys import Keys
+from supervisor.durable.journal.keys import Keys, Use
 from supervisor.durable.journal.notes import Notes
 from supervisor.durable.journal.versions import code_of_version, version_of
 from supervisor.durable.sites import StepCalls
@@ -525,7 +525,10 @@ class Conductor:
                 log.warning("job.many_steps", steps=size, limit=MAX_STEPS, reason="each run reads all", remedy=remedy)
         identity = self.journal.begin(call)
         if not call.waits:
-            identity["key"] = key = self.keys.take(call.stored)
+            step = call.stored
+            number = step.number if call.item is None else call.use
+            use = Use(step.name, number, call.item, call.lineage.name, call.turn, call.digest, step.place)
+            identity["key"] = key = self.keys.take(use)
             if call.kind == "transaction" and key in self.keys.superseded:
                 remedy = "undo it too, or let it write job.step_key() into a unique column"
                 log.warning("step.writes_again", step=call.name, reason="it followed an undone step", remedy=remedy)

@@ -137,8 +137,9 @@ class StepCaller:
 
     def _count(self, name: object, item: int | str | None) -> int:
         """Count a use of *name* for *item* in any branch, and return which one it is."""
+        counted = name, item_text(item)
         with _COUNTING:
-            use = self._uses[name, item_text(item)] = self._uses.get((name, item_text(item)), 0) + 1
+            use = self._uses[counted] = self._uses.get(counted, 0) + 1
         return use
 
     # ---- outcomes

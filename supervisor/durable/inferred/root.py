@@ -51,5 +51,5 @@ class InferredRoot(Root):
     def let_go(self) -> bool:
         """Cut the cycles of references among the objects of the run, if it has no branch left."""
         if is_cut := super().let_go():
-            self._tree.conductor = None
+            self._tree.conductor = self._tree.earlier = None
         return is_cut

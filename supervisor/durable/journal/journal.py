@@ -297,7 +297,7 @@ class Journal:
 
     def now(self) -> float:
         """The time, in seconds since 1970. It never goes back, whichever machine has run the job before."""
-        self._time = max(self._time, round(time.time(), 6))
+        self._time = max(self._time, round(time.time() * 1e6) / 1e6)
         return self._time
 
     # ---- whose turn it is

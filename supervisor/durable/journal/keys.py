@@ -13,17 +13,24 @@ Elsewhere: what becomes of keys after an undo (db/schema/functions/062_follow_up
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Sequence
 from functools import cached_property
-from typing import Any, Final, NamedTuple
-from uuid import UUID, uuid5
+from typing import Final, NamedTuple
+from uuid import UUID
 
 from supervisor.db.queries.steps import StoredStep
 from supervisor.durable.journal.origin import FORGOTTEN, NO_DIGEST, Origin, is_blank
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.steps import BEGUN_BY_HEADER, round_of, undone_by, undone_steps
 
-_KEYS: Final = UUID("5f0d5a3e-6a55-4c0e-9a43-6d1d1f0a8b7e")
+_KEYS: Final = UUID("5f0d5a3e-6a55-4c0e-9a43-6d1d1f0a8b7e").bytes
+
+
+def key_of_text(text: str) -> str:
+    """The UUID of version 5 for *text*. `uuid.uuid5` gives the same, but would take a tenth of a step's time."""
+    made = hashlib.sha1(_KEYS + text.encode(), usedforsecurity=False).hexdigest()
+    return f"{made[:8]}-{made[8:12]}-5{made[13:16]}-{'89ab'[int(made[16], 16) & 3]}{made[17:20]}-{made[20:32]}"
 
 
 class Use(NamedTuple):
@@ -57,7 +64,8 @@ class Keys:
     _past: Sequence[StoredStep] = ()
 
     def __init__(self, job: ClaimedJob) -> None:
-        self._job = job
+        self._of_job = f"{job.id} {job.created_at:.6f}"
+        self._round, self._undone = round_of(job.headers), undone_steps(job.headers)
         self.formers: dict[str, list[str]] = {}
         """The earlier names of renamed steps."""
         self.by_number = BEGUN_BY_HEADER in job.headers
@@ -80,9 +88,9 @@ class Keys:
         """The key of *step*, which is now called *name*. Earlier releases have stored none."""
         return (step.identity or {}).get("key") or self._by_turn(Use.of(step)._replace(name=name))
 
-    def take(self, step: StoredStep) -> str:
-        """Choose the key of a new *step*."""
-        self._used.add(key := self._choose(Use.of(step)))
+    def take(self, use: Use) -> str:
+        """Choose the key of a new step."""
+        self._used.add(key := self._choose(use))
         return key
 
     def ahead(self, use: Use) -> str:
@@ -110,13 +118,12 @@ class Keys:
         else:
             key = self._made(use.name, "", use.number) if self.by_number else self._by_turn(use)
         while key in self._used or key in spent:
-            key = str(uuid5(_KEYS, f"after {key}"))
+            key = key_of_text(f"after {key}")
         return key
 
     def derived(self, text: str) -> str:
         """A key that is unique to *text* and to the job, until that starts afresh."""
-        job = self._job
-        return str(uuid5(_KEYS, f"for {text} {round_of(job.headers)} {job.id} {job.created_at:.6f}"))
+        return key_of_text(f"for {text} {self._round} {self._of_job}")
 
     def _repeated(self, use: Use) -> StoredStep | None:
         """The past step that *use* repeats. One from before its code named items is known by its arguments."""
@@ -148,14 +155,9 @@ class Keys:
         return self._made(use.name, use.branch, use.turn)
 
     def _made(self, name: str, branch: str, turn: int, apart: str = "") -> str:
-        job, names = self._job, self.names_of(name)  # a call that was lost may have used the key of the oldest one
-        round_ = round_of(job.headers)
-        where = f"round {round_}{branch} " if round_ or branch else ""
+        names = self.names_of(name)  # a call that was lost may have used the key of the oldest one
+        where = f"round {self._round}{branch} " if self._round or branch else ""
         if undone := self._undone:
             follow_ups = [str(by) for one in names if (by := undone_by(undone, one, branch, turn)) is not None]
             where += f"undone by {' '.join(follow_ups)} " if follow_ups else ""
-        return str(uuid5(_KEYS, f"{where}{apart}{job.id} {job.created_at:.6f} {names[0]} {turn}"))
-
-    @cached_property
-    def _undone(self) -> dict[str, Any]:
-        return undone_steps(self._job.headers)
+        return key_of_text(f"{where}{apart}{self._of_job} {names[0]} {turn}")
