@@ -14,6 +14,8 @@ CORRECTED = {
     "2 process/test_traces.py::test_each_step_that_runs": "a step whose error was caught ran again in each run",
     "2 e2e/test_mcp.py::test_a_reader_finds": "an unknown tool gave a result, where the protocol has an error",
     "2 e2e/test_rehearsal.py::test_the_command_says_it": "it said that nothing was changed, although files can be",
+    "1 outbox/test_alone.py::test_a_database_that_is_away_makes_it_unready_and_restarts_nothing"
+    "[pg18-consume": "a missing topic was reported as a broker that cannot be reached",
 }
 """These expect a wrong result."""
 
@@ -30,6 +32,9 @@ ADDED = {
     "[pg18-rate_limit is 51": "a rate may be above 50 a second",
     "3 durable/test_unseen_changes.py::test_gathered_jobs_in_other_places_stop_the_job[pg18-ba]": "it now goes on",
     "3 process/test_stacks.py::test_an_application_keeps_its_own": "with a handler for SIGURG, there are stacks too",
+    "1 process/test_cancel.py::test_a_filter_names_by_age": "`--dry-run` takes ids too",
+    "1 process/test_drain.py::test_an_orphan_that_could": "a neighbour that sees all processes gone awaits no lease",
+    "1 process/test_drain.py::test_an_orphan_whose": "a neighbour that sees all processes gone awaits no lease",
 }
 """These expect that something is missing or refused."""
 
@@ -41,6 +46,8 @@ WORDING = {
     "1 dashboard/test_results.py::test_a_result_is_shown_until": "'past its time'",
     "1 dashboard/test_results.py::test_cancel_by_force": "'told to stop'",
     "1 dashboard/test_troubles.py::test_a_database_that_is_away_is_told": "'What is shown is old'",
+    "1 outbox/test_brokers.py::test_what_makes_the_server_close": "'over it' is now 'because of it'",
+    "1 process/test_results.py::test_every_end_has": "'is not known' is now 'there is no job'",
     "1 outbox/test_commands.py::test_status_and_doctor_say": "'led by no relay'",
     "2 dashboard/test_needs.py::test_an_outage_is_shown": "'is away' is now 'unavailable'",
     "2 e2e/test_cli_steps.py::test_a_person_answers": "'in doubt' is now 'that can be answered'",
@@ -64,6 +71,8 @@ INTERNAL = {
     "12 db/test_gate_races.py::test_an_ack_while_the_gatekeeper_has_looked_and_not_committed"
     "[pg18-order": "it asks which internal statement admits a job",
     "1 dashboard/test_schedules.py": "its fixtures build an internal class",
+    "1 e2e/test_cli_schedules.py": "its fixtures build an internal class",
+    "1 e2e/test_cli.py::test_without_an_address_commands": "it tidies up through an internal class",
     "1 unit/test_settings.py": "it imports internal names of a public module",
     "2 process/test_refused.py::test_others_go_on_beside_it[pg18-t.fail": "it has a trigger on an internal table",
 }
@@ -75,6 +84,16 @@ EDITS = {
     "2 support/durable_handlers.py": ("find=find_payment", "find=find_payment, find_after=0"),
     # The wording of an error.
     "1 outbox/test_brokers.py": ("is no Kafka topic", "is not a valid Kafka topic"),
+    "1 process/test_drain.py": ("kills after 30 s", "kills the service after 30 s"),
+    "1 process/test_cancel.py": ("cancelled: did not stop when told to", "cancelled: did not stop in time"),
+    "1 e2e/test_cli_queues.py": ("max_running or rate", "max_running, max_per_worker or rate"),
+    "1 e2e/test_cli_results.py": ('"past its time"', '"expired (result_for)"'),
+    # On a slow machine its jobs end before its four other supervisors have started.
+    "1 process/test_leases.py": ("(20, 14.0, 2)", "(20, 35.0, 2)"),
+    # A newer form answers with a redirect.
+    "1 dashboard/test_beside.py": ("client.get(link)", "client.get(link, follow_redirects=True)"),
+    # It reads the headers of a job that may be done already.
+    "1 process/test_traces.py": ('"o.async", queue="post")', '"o.async", queue="post", in_=2)'),
     # On a slow machine it kills each worker before that is ready, and starts are then paused.
     "3 process/test_logs.py": (
         '"a worker is back")',
