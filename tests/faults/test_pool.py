@@ -53,6 +53,9 @@ def test_a_pool_is_whole_after_jobs_were_cancelled_while_they_used_it(db: Databa
     print(f">>> jobs/s before: {shown(before)}; after: {shown(after)}; {len(db.server_sessions(HANDLERS))} sessions")
     if FULL:
         assert max(after) > 0.75 * max(before), "with one connection less they come half as fast"
+    # If both connections had begun a transaction for the last job, one was closed. Two jobs at once need both.
+    enqueue_many(conn, [NewJob("f.transaction", {"inside_s": 0.5})] * 2)
+    db.wait_for("select count(*) from supervisor.job", 0, 30)
     wait_until(
         lambda: len(db.server_sessions(HANDLERS)) == one.metric("supervisor_pool_connections", state="open") == 2,
         10,
