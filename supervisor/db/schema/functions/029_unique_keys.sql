@@ -28,8 +28,8 @@ language sql stable as $fn$
        and (s.state in ('queued', 'running') or h.until > clock_timestamp())
 $fn$;
 
--- key_holders: the jobs that hold a key, by their own rows or by unique_hold. Internal.
-create or replace function {schema}.key_holders(p_key text) returns bigint[]
+-- unique_holders: the jobs that hold a key, by their own rows or by unique_hold. Internal.
+create or replace function {schema}.unique_holders(p_key text) returns bigint[]
 language plpgsql stable {pinned_scans} as $fn$
 begin
     return array(select j.id from {schema}.job j where j.unique_key = p_key union all select h.id from {schema}.key_holder(p_key) h);

@@ -152,7 +152,7 @@ begin
     end if;
     -- A job that is moved to its place leaves an index entry, which each later enqueue of the transaction reads.
     if p.fair_key is not null and p.on_conflict = 'replace' then
-        v_holders := {schema}.key_holders(p.unique_key);
+        v_holders := {schema}.unique_holders(p.unique_key);
     end if;
     -- A replaced job keeps its created_at, so limit_start must see its due time before it is moved.
     if p.fair_key is not null and not v_gated and p.run_at <= p.created_at
