@@ -88,3 +88,10 @@ def test_all_show_what_one_supervisor_has_counted_until_counting_is_cheap(db, se
     wait_slowly(lambda: second.metric("supervisor_queue_jobs", status="due") == jobs, 30, "it shows the same")
     service(**settings, watch_every_s=0.2)
     wait_slowly(lambda: bulk() == (5, False), 30, "the figure is gone")
+
+
+@pytest.mark.parametrize(("own", "hasty"), [("0", "2s"), ("1501ms", "751ms"), ("1s", "500ms"), ("5min", "2s")])
+def test_a_count_gives_up_before_the_time_limit_of_its_session(db, own, hasty):
+    with (conn := db.connect()).transaction():
+        conn.execute("select set_config('statement_timeout', %s, true)", [own])
+        assert conn.execute(depths_sql.HASTY_PLANS).fetchone()[-1] == hasty
