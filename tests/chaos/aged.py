@@ -11,7 +11,12 @@ def take_out(db: Database, size: Size) -> None:
         "select count(*), count(*) filter (where status = 'queued' and claims = 0) from supervisor.jobs where id <= %s",
         [size.last_id],
     )
-    assert found == (size.last_id, size.waiting), f"of the aged jobs, {found[0]} are left and {found[1]} still wait"
+    changed = db.rows(
+        "select kind, status::text, count(*), min(last_error) from supervisor.jobs"
+        " where id > %s and id <= %s and (status <> 'queued' or claims > 0) group by 1, 2",
+        [size.last_id - size.waiting, size.last_id],
+    )
+    assert found == (size.last_id, size.waiting), f"{found[0]} aged jobs are left, and these have changed: {changed}"
     for table, column in _IDS.items():
         db.execute(f"delete from supervisor.{table} where {column} <= %s", [size.last_id])
         db.execute(f"vacuum (analyze, truncate off) supervisor.{table}")

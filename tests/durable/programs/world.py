@@ -104,7 +104,7 @@ class Sender:
     ASKED = """
         select distinct s.job_id, s.name, j.payload ->> 'source' ~ '# ways:.* keyed'
           from supervisor.step s left join supervisor.job j on j.id = s.job_id
-         where s.kind = 'message' and s.state = 'waiting'
+         where s.kind = 'message' and s.state = 'waiting' and j.kind is distinct from 'aged.message'
            and (s.job_id, s.name) not in (select job_id, topic from supervisor.message where not taken)"""
     BY_ID = "select 1 where supervisor.try_send(%s, %s, %s) is null"
     BY_KEY = """
