@@ -33,6 +33,7 @@ ADDED = {
     "3 durable/test_unseen_changes.py::test_gathered_jobs_in_other_places_stop_the_job[pg18-ba]": "it now goes on",
     "3 process/test_stacks.py::test_an_application_keeps_its_own": "with a handler for SIGURG, there are stacks too",
     "1 process/test_cancel.py::test_a_filter_names_by_age": "`--dry-run` takes ids too",
+    "3 e2e/test_cli_schedules.py::test_a_producer_adds_changes": "`schedules add --json` has the next ticks too",
     "1 process/test_drain.py::test_an_orphan_that_could": "a neighbour that sees all processes gone awaits no lease",
     "1 process/test_drain.py::test_an_orphan_whose": "a neighbour that sees all processes gone awaits no lease",
 }
