@@ -12,6 +12,7 @@ def demo(database_url: DatabaseUrl = None, as_json: Json = False) -> None:
     from supervisor.cli import output
     from supervisor.cli.common import load
     from supervisor.db.configured_database import database
+    from supervisor.db.queries.demo import without_disk_waits
     from supervisor.demo.main import run_lab
     from supervisor.runtime import exit_codes
 
@@ -20,7 +21,7 @@ def demo(database_url: DatabaseUrl = None, as_json: Json = False) -> None:
     where = "a fresh schema of your database" if settings.database_url else "the embedded PostgreSQL"
     screen.print(f"The life of 500 jobs through the real service, on {where}", style="bold")
     with database(settings, migrated=False) as url:
-        report = run_lab(url, screen)
+        report = run_lab(url if settings.database_url else without_disk_waits(url), screen)
     if as_json:
         output.print_json(report.document())
     if not report.ok:

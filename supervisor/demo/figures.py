@@ -39,6 +39,10 @@ class DemoReport:
     seconds: float = 0.0
     failure: str | None = None
     """Why the demo stopped before it had measured all figures."""
+    stalled: bool = False
+    """Whether a lease was not renewed in time. Jobs then rightly run again, and the counts differ."""
+    run: int = 1
+    """The number of this run. The runs before it have stalled."""
 
     @property
     def ok(self) -> bool:
@@ -67,6 +71,8 @@ class DemoReport:
             "ok": self.ok,
             "seconds": round(self.seconds, 2),
             "failure": self.failure,
+            "stalled": self.stalled,
+            "run": self.run,
             "figures": [
                 {
                     "step": figure.stage,

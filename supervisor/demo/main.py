@@ -1,6 +1,10 @@
-"""Runs the demo: creates a fresh schema, starts the service, runs the stages and shows the report."""
+"""Runs the demo: creates a fresh schema, starts the service, runs the stages and shows the report.
+
+Always true: a run is repeated only if the service has said that a lease was not renewed in time, and never silently.
+"""
 
 import time
+from typing import Final
 
 from rich.console import Console
 
@@ -8,8 +12,10 @@ from supervisor.db.queries.demo import lab_database
 from supervisor.demo.figures import DemoReport
 from supervisor.demo.screen import Screen, show_report
 from supervisor.demo.service_process import DemoFailed, LabService
-from supervisor.demo.setup import SETTINGS, Setup
+from supervisor.demo.setup import LEASE_S, SETTINGS, Setup
 from supervisor.demo.stages import Stages
+
+_RUNS: Final = 3
 
 
 def run_lab(database_url: str, console: Console) -> DemoReport:
@@ -18,7 +24,19 @@ def run_lab(database_url: str, console: Console) -> DemoReport:
     Raises:
         SupervisorError: The demo could not start. Later errors are in the report's `failure`.
     """
-    report = DemoReport()
+    stall = f"The machine or the database stalled: a lease of {LEASE_S * 1000:.0f} ms was not renewed in time."
+    report = _run_once(database_url, console, 1)
+    while report.stalled and not report.ok and report.run < _RUNS:
+        console.print(f"{stall} Starting run {report.run + 1} of at most {_RUNS}.", style="yellow")
+        report = _run_once(database_url, console, report.run + 1)
+    show_report(console, report)
+    if report.stalled and not report.ok:
+        console.print(f"{stall} Try again when they are less busy.", style="yellow")
+    return report
+
+
+def _run_once(database_url: str, console: Console, run: int) -> DemoReport:
+    report = DemoReport(run=run)
     began = time.monotonic()
     with lab_database(database_url) as db:
         service = LabService(
@@ -36,5 +54,5 @@ def run_lab(database_url: str, console: Console) -> DemoReport:
         finally:
             service.close()
         report.seconds = time.monotonic() - began
-    show_report(console, report)
+        report.stalled = service.stalled
     return report

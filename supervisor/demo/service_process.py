@@ -20,6 +20,7 @@ from supervisor.errors import SupervisorError
 from supervisor.runtime.package import shipped_files
 
 _LAST_LINES = 15
+_LATE_RENEWAL = ("lease.fencing", "session.closed")
 
 
 class DemoFailed(SupervisorError):
@@ -35,6 +36,8 @@ class LabService:
         self._workers: dict[int, int] = {}
         self._started: dict[int, list[float]] = {}
         self._ready = threading.Event()
+        self.stalled = False
+        """Whether a lease was not renewed in time, so that the service rightly gave up running jobs."""
         kept = {key: value for key, value in os.environ.items() if not key.startswith("SUPERVISOR_")}
         given = {f"SUPERVISOR_{key.upper()}": str(value) for key, value in settings.items()}
         given["SUPERVISOR_RUN_DIR"] = self._run_dir.name
@@ -128,3 +131,5 @@ class LabService:
                 self._started.setdefault(number, []).append(time.monotonic())
             elif event.get("event") == "supervisor.ready":
                 self._ready.set()
+            elif event.get("event") in _LATE_RENEWAL:
+                self.stalled = True

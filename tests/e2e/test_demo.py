@@ -97,6 +97,20 @@ def test_every_figure_is_as_the_article_says(db: Database, demo: Start, tmp_path
     nothing_left(db)
 
 
+def test_a_run_that_stalls_is_named_and_repeated(db: Database, demo: Start) -> None:
+    process = demo("--json")
+    wait_until(lambda: services_of(db), DEADLINE_S, "the service runs")
+    slow_calls = "select count(*) from supervisor_demo.lab_call where kind = 'slow'"
+    wait_until(lambda: db.value(slow_calls), DEADLINE_S, "the slow job runs")
+    with db.connect() as other, other.transaction():
+        other.execute("lock table supervisor_demo.session in share mode")  # no lease can be renewed
+        db.wait_for("select count(*) from supervisor_demo.session where expires_at > now() - interval '2 s'", 0)
+    out, err = process.communicate(timeout=DEADLINE_S)
+    assert json.loads(out)["run"] > 1, err
+    assert "a lease of 400 ms was not renewed in time. Starting run 2 of at most 3." in " ".join(err.split())
+    nothing_left(db)
+
+
 def test_a_service_that_ends_is_a_failure_with_its_reason(db: Database, demo: Start) -> None:
     process = demo("--json")
     [pid] = wait_until(lambda: services_of(db), DEADLINE_S, "the service runs")

@@ -65,9 +65,7 @@ class LabDatabase:
     def __init__(self, conn: Connection, conninfo: str) -> None:
         self._conn = conn
         self.conninfo = conninfo
-        self.calls_conninfo = make_conninfo(
-            conninfo, options=f"{conninfo_to_dict(conninfo).get('options') or ''} -csearch_path={SCHEMA}".strip()
-        )
+        self.calls_conninfo = _with_setting(conninfo, f"search_path={SCHEMA}")
         """The conninfo for handlers. Its search_path finds the table `lab_call` without the schema's name."""
 
     @property
@@ -172,6 +170,18 @@ def lab_database(conninfo: str) -> Iterator[LabDatabase]:
         finally:
             if not conn.closed:
                 _drop(conn)
+
+
+def without_disk_waits(conninfo: str) -> str:
+    """Make *conninfo* commit without waiting for the disk. The demo's schema is dropped anyway.
+
+    Right after an installation the disk is busy, and one flush can take longer than the demo's whole lease.
+    """
+    return _with_setting(conninfo, "synchronous_commit=off")
+
+
+def _with_setting(conninfo: str, setting: str) -> str:
+    return make_conninfo(conninfo, options=f"{conninfo_to_dict(conninfo).get('options') or ''} -c{setting}".strip())
 
 
 def _claim(conn: Connection) -> None:
