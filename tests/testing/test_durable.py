@@ -1,6 +1,6 @@
 """supervisor.testing with durable handlers: steps, waits and other jobs, with and without a database."""
 
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime, timedelta, timezone
 from typing import Any
 
 import psycopg
@@ -363,3 +363,14 @@ def test_a_sleep_that_ends_while_the_drain_looks_for_the_next_one_is_not_missed(
     enqueue(conn, "s.order", {"order_id": 7})
     signal(conn, "rating:7", "good")
     assert ends(drain(conn, ahead=timedelta(days=11))) == [("waiting", "queued"), ("done", "done")]
+
+
+@pytest.mark.parametrize("hours", [20, -23.5, 5.75])
+def test_a_sleep_takes_any_offset_that_python_has(conn, hours):
+    @handler("s.offset")
+    def sleeps(job: Job) -> None:
+        job.sleep_until("later", datetime.now(timezone(timedelta(hours=hours))) + timedelta(hours=1))
+
+    sleeps.enqueue(conn)
+    first = drain(conn)[0]
+    assert (first.event, first.due_in_s) == ("waiting", pytest.approx(3600, abs=60))

@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Callable, Mapping, Sequence
-from datetime import UTC, datetime, timedelta
+from datetime import MAXYEAR, MINYEAR, UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from supervisor.client.inheriting import with_inherited
@@ -112,7 +112,8 @@ class WorkerSteps(Branching, Chance):
         if offset is None or offset() is None:
             self.reject(name, "the time must be a datetime with a time zone, such as datetime.now(UTC)")
         call = self.new_call(name, "sleep", item=item)
-        call.until = when
+        # PostgreSQL refuses an offset of 16 hours or more. In the first and the last year, UTC may be out of range.
+        call.until = when.astimezone(UTC) if MINYEAR < when.year < MAXYEAR else when
         return self.carry_out(call, self._wait(call))
 
     def wait_for(self, signal: str, timeout: Seconds | None, item: Item | None = None) -> Any:
