@@ -94,4 +94,4 @@ def test_all_show_what_one_supervisor_has_counted_until_counting_is_cheap(db, se
 def test_a_count_gives_up_before_the_time_limit_of_its_session(db, own, hasty):
     with (conn := db.connect()).transaction():
         conn.execute("select set_config('statement_timeout', %s, true)", [own])
-        assert conn.execute(depths_sql.HASTY_PLANS).fetchone()[-1] == hasty
+        assert conn.execute(depths_sql.hasty_plans()).fetchone()[-1] == hasty

@@ -28,11 +28,12 @@ PLANS: Final = (
     "set_config('enable_sort', 'off', true), set_config('jit', 'off', true)"
 )
 """Makes the server use the indexes for the rest of a transaction."""
-HASTY_PLANS: Final = (
-    f"{PLANS}, set_config('statement_timeout', ceil(least(2000, "
-    "500 * nullif(extract(epoch from current_setting('statement_timeout')::interval), 0)))::text, true)"
-)
-"""The same, for at most 2 s and half of the session's time limit. A longer wait would be taken for an outage."""
+
+
+def hasty_plans(patience_s: float = 2.0) -> bytes:
+    """PLANS, with a time limit of at most half the session's. A longer wait would be taken for an outage."""
+    half = "500 * nullif(extract(epoch from current_setting('statement_timeout')::interval), 0)"
+    return f"{PLANS}, set_config('statement_timeout', ceil(least({patience_s * 1000}, {half}))::text, true)".encode()
 
 
 @dataclass(slots=True)
@@ -97,7 +98,7 @@ async def depths(conn: AsyncConnection, schema: str) -> Depths:
     while isinstance(asked := _next(counting, answer), _Question):
         try:
             async with conn.transaction():
-                await conn.execute(HASTY_PLANS if asked.hasty else PLANS)
+                await conn.execute(hasty_plans() if asked.hasty else PLANS)
                 answer = await rows(conn, schema, asked.name, limit=asked.limit)
         except errors.QueryCanceled:
             if not asked.hasty:
@@ -112,7 +113,7 @@ def depths_sync(conn: Connection, schema: str, *, most: int, in_all: int, runnin
     while isinstance(asked := _next(counting, answer), _Question):
         try:
             with conn.transaction():
-                conn.execute(HASTY_PLANS if asked.hasty else PLANS)
+                conn.execute(hasty_plans() if asked.hasty else PLANS)
                 answer = rows_sync(conn, schema, asked.name, limit=asked.limit)
         except errors.QueryCanceled:
             if not asked.hasty:

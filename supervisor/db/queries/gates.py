@@ -16,7 +16,7 @@ from psycopg import AsyncConnection, Connection, errors
 from psycopg.rows import class_row
 
 from supervisor.db.fetch import FetchedRow, rows, rows_sync
-from supervisor.db.queries.depths import PLANS
+from supervisor.db.queries.depths import hasty_plans
 from supervisor.db.schema.constants import GATES
 from supervisor.db.statements import statement
 from supervisor.model.steps import WAITS
@@ -105,7 +105,7 @@ def waiting(conn: Connection, schema: str, *, patience_s: float = PATIENCE_S) ->
     """Count the jobs at each gate and in steps. None if it took too long."""
     try:
         with conn.transaction():
-            conn.execute(_PLANS, (_milliseconds(patience_s),))
+            conn.execute(hasty_plans(patience_s))
             return _gates(rows_sync(conn, schema, "gates", limit=MOST_COUNTED))
     except errors.QueryCanceled:
         return None
@@ -115,7 +115,7 @@ async def waiting_async(conn: AsyncConnection, schema: str, *, patience_s: float
     """Do what `waiting` does, on an async connection."""
     try:
         async with conn.transaction():
-            await conn.execute(_PLANS, (_milliseconds(patience_s),))
+            await conn.execute(hasty_plans(patience_s))
             return _gates(await rows(conn, schema, "gates", limit=MOST_COUNTED))
     except errors.QueryCanceled:
         return None
@@ -126,13 +126,6 @@ def of_job(conn: Connection, schema: str, job_id: int) -> JobGate | None:
     with conn.cursor(row_factory=class_row(JobGate)) as cur:
         parameters = {"id": job_id, "most": _MOST_AHEAD, "some": _SOME}
         return cur.execute(statement("job_gate", schema), parameters).fetchone()
-
-
-_PLANS: Final = PLANS + ", set_config('statement_timeout', %s, true)"
-
-
-def _milliseconds(seconds: float) -> str:
-    return f"{max(1, int(seconds * 1000))}ms"
 
 
 def _gates(answer: list[FetchedRow]) -> Gates:
