@@ -447,6 +447,7 @@ class QueueAdmin(QueueAdminBase):
             return self._changed(request)
         conn = adapters.of(queue_connection()).driver
         found = status.depths(conn, queue_schema(None), most=MOST_COUNTED)
+        ages = [one.counted_s_ago for one in found if one.counted_s_ago is not None]
         return TemplateResponse(
             request,
             "admin/supervisor/queue/change_list.html",
@@ -456,6 +457,7 @@ class QueueAdmin(QueueAdminBase):
                 "title": "Queues",
                 "opts": self.opts,
                 "may_change": self.has_change_permission(request),
+                "counted_ago": length(max(ages)) if ages else "",
                 "queues": [
                     {
                         "name": one.queue,

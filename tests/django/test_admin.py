@@ -79,6 +79,17 @@ def test_jobs(browser: Any, db: Database) -> None:
         assert admin.get(f"/admin/supervisor/job/{forbidden}").status_code == 403
 
 
+def test_counts_of_a_supervisor_are_shown_with_their_age(browser: Any, db: Database) -> None:
+    reader = browser("view_queue")
+    assert b"counted these jobs" not in reader.get("/admin/supervisor/queue/").content
+    db.execute(
+        "insert into supervisor.figure (name, value, counted_at, good_until, turn_at) "
+        "values ('depths', %s, now() - interval '5 days', now() + interval '1 day', now())",
+        ['{"queues": [{"queue": "mail", "due": 7000}]}'],
+    )
+    assert b"A supervisor counted these jobs 5 d" in reader.get("/admin/supervisor/queue/").content
+
+
 def test_queues_and_schedules(browser: Any, db: Database) -> None:
     enqueue(connection, "mail", queue=EVIL)
     db.execute(
