@@ -1,6 +1,5 @@
 """A Django project with Celery, as Celery's guide lays it out."""
 
-import importlib.util
 import os
 import subprocess
 import sys
@@ -96,7 +95,7 @@ CELERY_RESULT_BACKEND = "supervisor.celery:Backend"
 """
 
 
-@pytest.mark.skipif(not importlib.util.find_spec("django_celery_beat"), reason="it is installed only with Django 5")
+@pytest.mark.skipif(sys.version_info >= (3, 12), reason="django-celery-beat is installed only with Python 3.11")
 @pytest.mark.timeout(240)
 def test_tasks_commit_with_atomic_and_the_rows_of_beat_fire(db, tmp_path):
     (tmp_path / "proj").mkdir()

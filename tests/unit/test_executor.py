@@ -695,7 +695,7 @@ async def test_a_call_for_which_there_is_no_thread_gives_back_all_its_jobs(
 
 
 @pytest.mark.parametrize("own", [700, 3000, 0])
-async def test_large_claims_start_no_garbage_collection_and_the_applications_threshold_comes_back(board, own):
+async def test_large_claims_leave_garbage_collection_to_the_applications_threshold(board, own):
     """Only the application's threshold decides: 700 objects are too few for this claim."""
     sink, before = Returned(), gc.get_threshold()
     slots = executor(board, sink)
