@@ -29,16 +29,46 @@ class Cut:
         return time.time() if len(self.calls) % 2 else None  # a beat, and then the clock
 
 
-async def test_a_beat_that_failed_is_soon_made_again() -> None:
-    """Otherwise a service that restarts with its database would get no wake-ups for a whole period."""
-    link, health = Cut(3), HealthState()
-    heartbeat = Heartbeat(
+def heartbeat_on(link: Any) -> Heartbeat:
+    health = HealthState()
+    return Heartbeat(
         link, Settings(lease_s=3600, renew_every_s=1000), 7,
         periodic=Periodic(health), fleet=cast("Fleet", SimpleNamespace(living=list)), health=health, clock=DbClock(),
         throttle=cast("Any", SimpleNamespace(paused=False)), on_wanted=lambda: None,
         slots=cast("Any", SimpleNamespace(count=10, set=lambda _: None)),
     )  # fmt: skip
+
+
+async def test_a_beat_that_failed_is_soon_made_again() -> None:
+    """Otherwise a service that restarts with its database would get no wake-ups for a whole period."""
+    link = Cut(3)
+    heartbeat = heartbeat_on(link)
     running = asyncio.create_task(heartbeat.run())
     await wait_until_async(lambda: heartbeat.written, 10, "the row is written")
     await wait_until_async(lambda: len(link.calls) == 5, 10, "and the clock was asked for")
     running.cancel()
+
+
+async def test_the_row_is_deleted_only_after_a_write_that_is_under_way() -> None:
+    """The server would finish a write that was cancelled, and so bring the row back."""
+    events, answers = [], asyncio.Semaphore(2)
+
+    async def call(work):
+        events.append("sent")
+        await answers.acquire()
+        events.append("answered")
+        return None if events.count("sent") % 2 else time.time()
+
+    heartbeat = heartbeat_on(SimpleNamespace(call=call))
+    running = asyncio.create_task(heartbeat.run())
+    await wait_until_async(lambda: len(events) == 4, 10, "the first beat is over")
+    heartbeat.beat_now()
+    await wait_until_async(lambda: len(events) == 5, 10, "the next one is sent")
+    running.cancel()
+    await asyncio.wait([running])
+    leaving = asyncio.create_task(heartbeat.gone())
+    for _ in range(3):
+        await asyncio.sleep(0)
+        answers.release()
+    await leaving
+    assert events == ["sent", "answered"] * 5

@@ -71,6 +71,7 @@ class Heartbeat:
         self._now = asyncio.Event()
         self._idle_at = 0.0
         self._wanted = False
+        self._beating: asyncio.Task[bool] | None = None
         self.written = False
         """Whether the row was written at least once."""
 
@@ -90,10 +91,15 @@ class Heartbeat:
         self._idle_at = time.monotonic()  # workers begin idle, and the first job must find them
         pause = _AGAIN_S
         while True:
-            done = await self._periodic.run(self._beat, "beat")
+            done = await self._beat_to_its_end()
             pause = _AGAIN_S if done else min(2 * pause, self._settings.renew_every_s)
             await wait_at_most(self._now, self._settings.renew_every_s if done else pause)
             self._now.clear()
+
+    async def _beat_to_its_end(self) -> bool:
+        """A statement that is cancelled may still run on the server, and bring the row back after `gone`."""
+        self._beating = asyncio.create_task(self._periodic.run(self._beat, "beat"))
+        return await (asyncio.shield(self._beating) if self.written else self._beating)
 
     async def _beat(self) -> None:
         settings = self._settings
@@ -141,5 +147,7 @@ class Heartbeat:
             self._on_wanted()
 
     async def gone(self) -> None:
-        """Delete the row."""
+        """Delete the row, after a write that is under way."""
+        if self._beating is not None and not self._beating.done():
+            await self._beating
         await self._link.call(lambda conn: parent_sql.gone(conn, self._settings.schema_, parent=self._parent))
