@@ -46,6 +46,7 @@ class HostedRun(Protocol):
     # It sets these:
     leaves: Outcome | None
     handled: str | None
+    result: str | None
     calls: StepCalls | None
 
     def stop(self, why: str) -> bool:

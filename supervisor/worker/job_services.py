@@ -131,6 +131,8 @@ class WorkerRunServices:
     def set_result(self, value: object) -> None:
         """Set *value* as the result of the job."""
         self._run.set_result(value)
+        if (writes := writes_of_caller(self._run)) is not None:
+            writes.keep_result()
 
     def spent(self, cost: int) -> None:
         """Note what the run has cost; it is stored before the end of the run."""

@@ -74,6 +74,128 @@ def test_a_later_step_of_another_branch_is_not_repeated(stage):
     assert stage.play(trip, when_dead=undoing(stage, "hotel")).retry().done() == ["hotel", "mail", "undo", "hotel"]
 
 
+def reserve_box(stage):
+    return stage.do("box", str(1 + stage.effects.count("undo")))
+
+
+@pytest.mark.parametrize("replay", ["inferred", "strict"])
+@pytest.mark.parametrize("item", [None, 7])
+@pytest.mark.parametrize("ends", ["after", "during", "by its failure"])
+def test_a_gather_that_gets_other_jobs_after_an_undo_runs_them_once(stage, replay, item, ends):
+    async def label(job: Job, box: str) -> str:
+        if box == "box 1" and ends == "by its failure":
+            raise Cancel("no")
+        if box == "box 1" and ends == "during":
+            await job.wait_for("never")
+        return stage.do("label of", box)
+
+    async def order(job: Job):
+        box = await job.step("reserve", lambda: reserve_box(stage), item=item)
+        labels = await job.gather("labels", [child.new_job(box)], item=item)
+        await job.wait_for("packed")
+        await job.sleep("rest", DAY)
+        await job.step("ship", stage.do, "ship", box, *labels)
+
+    child = declared(label)
+    stage.start(order, when_dead=undoing(stage, "reserve"), replay=replay, max_attempts=1)
+    cancel_jobs(stage.conn, stage.id)
+    effects = stage.signal("packed").retry().done()
+    assert effects[effects.index("undo") :] == ["undo", "box 2", "label of box 2", "ship box 2 label of box 2"]
+
+
+def test_a_gather_of_another_item_is_not_repeated_whatever_its_jobs_are(stage):
+    def pay(who: str, token: int) -> str:
+        return stage.do("pay", who)
+
+    async def order(job: Job):
+        await job.step("reserve", stage.do, "reserve", item="ann")
+        await job.gather("pay", [child.new_job("bob", job.token)], item="bob")
+        if "undo" not in stage.effects:
+            raise Cancel("no")
+
+    child = declared(pay)
+    assert stage.play(order, when_dead=undoing(stage, "reserve")).retry().done().count("pay bob") == 1
+
+
+@pytest.mark.parametrize("replay", ["inferred", "strict"])
+def test_a_step_that_got_the_undone_value_from_another_branch_is_repeated_with_its_key(stage, replay):
+    keys, listed = [], []
+
+    async def undo(job: Job, ended: Ended):
+        listed.append([step.value for step in ended.steps if step.name == "label"])
+        await job.undo(next(step for step in ended.steps if step.name == "reserve"), stage.do, "undo")
+
+    async def order(job: Job):
+        def write(box):
+            keys.append(job.step_key())
+            return stage.do("label of", box)
+
+        async def reserve():
+            await job.sleep("stock", DAY)
+            return await job.step("reserve", lambda: reserve_box(stage))
+
+        async def label():
+            await job.step("address", stage.do, "address")
+            return await job.step("label", write, await box)
+
+        start = (
+            (lambda one: job.spawn(one.__name__, one)) if replay == "strict" else lambda one: asyncio.create_task(one())
+        )
+        box = start(reserve)
+        text = await start(label)
+        if stage.effects.count("undo") < 2:
+            raise Cancel("no")
+        await job.sleep("rest", DAY)
+        await job.step("ship", stage.do, "ship", text)
+
+    assert stage.play(order, when_dead=declared(undo), replay=replay).retry().retry().done() == [
+        "address", "box 1", "label of box 1", "undo", "box 2", "label of box 2", "undo", "box 3", "label of box 3",
+        "ship label of box 3",
+    ]  # fmt: skip
+    assert len(set(keys)) == 1
+    assert (listed[0], listed[-1]) == (["label of box 1"], ["label of box 2"])
+
+
+def test_a_step_in_a_task_keeps_its_key_when_an_undo_has_changed_its_arguments(stage):
+    keys = []
+
+    async def order(job: Job):
+        box = await job.step("reserve", lambda: reserve_box(stage))
+
+        async def pay():
+            await job.step("charge", lambda box: keys.append(job.step_key()), box)
+
+        await asyncio.gather(pay(), job.step("note", int))
+        if "undo" not in stage.effects:
+            raise Cancel("no")
+
+    stage.play(order, when_dead=undoing(stage, "reserve")).retry().done()
+    assert (len(keys), len(set(keys))) == (2, 1)
+
+
+@pytest.mark.parametrize("replay", ["inferred", "strict"])
+def test_no_branch_is_tried_again_after_the_handler_has_made_up_for_their_errors(stage, replay):
+    async def book(item):
+        stage.do("book", item)
+        raise ConnectionError(item)
+
+    async def trip(job: Job):
+        async def one(item):
+            await job.sleep("offer", DAY, item=item)
+            await job.step("book", book, item, item=item)
+
+        try:
+            await job.wait_all([job.spawn("one", one, item, item=item, limit=2) for item in "abcd"])
+        except ConnectionError:
+            await job.sleep("patience", 60)
+            await job.step("refund", stage.do, "refund")
+            raise
+
+    effects = stage.play(trip, replay=replay, max_attempts=6).effects
+    assert (effects.count("refund"), len(set(effects))) == (1, len(effects))
+    assert set(stage.events) == {"waiting", "dead"}
+
+
 def test_the_story_keeps_undone_steps_also_when_the_job_is_done(stage):
     async def order(job: Job):
         for name in ("charge", "mail"):

@@ -1,7 +1,7 @@
 """What the function of a step writes commits together with that step, and nothing in a step ends the job."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from datetime import date
 
 import psycopg
@@ -244,3 +244,16 @@ def test_a_skipped_block_is_watched_without_its_source(stage, monkeypatch, name,
     exec(compile(WITHOUT_SOURCE.format(name=name), "gone.py", "exec"), module)
     assert stage.play(module["order"]).status == status
     assert status == "done" or "has changed 'amount'" in stage.ran[-1].error
+
+
+@pytest.mark.parametrize("writes", [True, False])
+def test_a_result_that_a_step_has_set_is_that_of_a_later_run_too(stage, writes):
+    def order(job: Job):
+        def book():
+            with job.transaction() if writes else nullcontext():
+                job.set_result(5)
+
+        job.step("book", book)
+        job.sleep("delivery", 60)
+
+    assert stage.play(order).result == 5

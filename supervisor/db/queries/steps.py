@@ -37,6 +37,7 @@ class Identity(TypedDict, total=False):
         due: In a test, the time to which the end of its wait moves the clock.
         retried: Its time limit had passed, and has begun anew.
         jobs: For a gather, a digest of each of its jobs.
+        result: What its function has made the result of the job, as JSON text.
         hidden: The digest and the branch of its origin, if the row has asterisks for what is made from arguments.
         in_clear: Nothing is hidden, because release 0.3.0 has stored steps of the job, and may have to go on with it.
     """
@@ -49,6 +50,7 @@ class Identity(TypedDict, total=False):
     due: float
     retried: bool
     jobs: list[str]
+    result: str
     hidden: list[str]
     in_clear: bool
 

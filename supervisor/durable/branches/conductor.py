@@ -116,6 +116,7 @@ class Conductor:
             journal.begun_by_0_2 = self.keys.by_number = bool(past.pop())
         if rows:
             self.keys.learn(steps, past)
+            journal.undone = [one for one in past if one.state == "undone"]
             journal.count = max([journal.count, *(one.place for one in past)])
         self.loaded = True
         self.calls.replayed = bool(steps)
@@ -472,6 +473,8 @@ class Conductor:
             self._clock = step.seen or self._clock
             if step.state == "failed":
                 self.failed.append(call)
+            elif not call.taken_up and step.identity and "result" in step.identity:
+                self.run.result = step.identity["result"]
         if isinstance(call, OrderedEvent):
             call.fire()
             return
@@ -524,7 +527,12 @@ class Conductor:
                 self._warned_at = size
                 log.warning("job.many_steps", steps=size, limit=MAX_STEPS, reason="each run reads all", remedy=remedy)
         identity = self.journal.begin(call)
-        if not call.waits:
+        if call.replaces is not None:
+            log.warning("step.repeated", step=call.name, reason="since an undo, it gets other arguments or jobs")
+            self.notes.forget_replaced(call)
+            if not call.waits:
+                identity["key"] = self.keys.of(call.replaces, call.name)
+        elif not call.waits:
             step = call.stored
             number = step.number if call.item is None else call.use
             use = Use(step.name, number, call.item, call.lineage.name, call.turn, call.digest, step.place)

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final
 
 from supervisor.durable.branches.conductor import Conductor
 from supervisor.durable.branches.progress import Closed
-from supervisor.durable.branches.tree import upwards
+from supervisor.durable.branches.tree import Branch, upwards
 from supervisor.durable.journal.call import CANCELLED, Call, Timer
 from supervisor.durable.journal.origin import FORGOTTEN
 from supervisor.model.outcome import Outcome
@@ -217,7 +217,14 @@ def acted_on(call: Call, *, by_parents: bool) -> bool:
         if branch.last_place > seen:
             return True
         branch = branch.parent if by_parents and branch.ended else None
-    return call.handled
+    return call.handled or _was_answered(call.receiver, call.error)
+
+
+def _was_answered(branch: Branch | None, error: BaseException | None) -> bool:
+    """Whether *error* has ended the spawned *branch*, and one that has waited for it has asked for a step since."""
+    if branch is None or branch.error is None or not follows_from(branch.error, error):
+        return False
+    return any(waiter.last_place > before or _was_answered(waiter, error) for waiter, before in branch.told)
 
 
 def _has_waited(conductor: Conductor, call: Call) -> bool:

@@ -11,6 +11,7 @@ Elsewhere: how branches are noticed (calls/spawn.py, inferred/watch.py); whether
 from __future__ import annotations
 
 import asyncio
+import re
 import threading
 from collections.abc import Callable, Coroutine, Generator, Iterator
 from concurrent.futures import Executor, Future
@@ -48,6 +49,11 @@ def lineages_of(name: str) -> Iterator[str]:
     while name:
         name = name.rpartition("/")[0]
         yield name
+
+
+def functions_of(name: str) -> str:
+    """The *name* of a branch without items and ordinals. The branches of one loop or pool share it."""
+    return re.sub(r"(~[^/#]*)?#\d+", "", name)
 
 
 class Lineage:
@@ -88,6 +94,8 @@ class Branch:
     """What its function has raised."""
     joins: frozenset[object] = frozenset()
     """By what others have waited for that error. The branches of one `wait_all` or task group share this."""
+    told: tuple[tuple[Branch, int], ...] = ()
+    """The branches that have got that error through `job`, each with its `last_place` at that time."""
     background = False
     """Whether it has been busy for so long that the run no longer waits for it to rest."""
     serves = False

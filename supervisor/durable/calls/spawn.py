@@ -183,6 +183,7 @@ class _Join(Hold):
             one.branch.joins |= {self}
         for one in sorted(self.members, key=lambda one: one.ended_at):
             if one.branch.error is not None and self._raises(one.branch.error):
+                one.branch.told += ((self.branch, self.branch.last_place),)
                 raise one.branch.error
         return [one.value if one.branch.error is None else one.branch.error for one in self.members]
 

@@ -72,6 +72,11 @@ class Writes:
         self.began = time.monotonic()
         self._steps = steps
 
+    def keep_result(self) -> None:
+        """The function has set the result of the job. Store that with the step: later runs do not call it."""
+        if (step := self.call.stored).identity is not None and self.run.result is not None:
+            self.call.step = step._replace(identity=step.identity | {"result": self.run.result})
+
     # ---- the start
 
     def wait(self) -> bool:

@@ -10,7 +10,8 @@ from __future__ import annotations
 from collections import Counter
 from functools import cached_property
 
-from supervisor.db.queries.steps import StoredStep
+from supervisor.db.queries.steps import PAST, StoredStep
+from supervisor.durable.branches.tree import functions_of
 from supervisor.durable.inferred.digests import item_of
 from supervisor.durable.journal.keys import Keys, Use
 from supervisor.model.steps import forgotten_uses
@@ -52,6 +53,16 @@ class PoolKeys(Keys):
         alike = Counter((use.name, item_of(use.digest)) for use in uses.values())
         found: dict[str, dict[str, str]] = {}
         for use in (Use.of(one) for one in past if one.state == "superseded"):
-            if use.branch and (item := item_of(use.digest)).isalnum() and alike[use.name, item] == 1:
+            if use.branch in self._workers and (item := item_of(use.digest)).isalnum() and alike[use.name, item] == 1:
                 found.setdefault(use.name, {}).setdefault(item, f"{use.turn} {use.branch}")
         return found
+
+    @cached_property
+    def _workers(self) -> set[str]:
+        """The branches that may take each other's items: they have one function, and begin with the same step."""
+        sorts: dict[str, tuple[str, str]] = {}
+        for one in sorted([*self._past, *self._steps], key=lambda one: one.place):
+            if one.kind in ("step", "transaction", PAST):
+                sorts.setdefault(branch := Use.of(one).branch, (functions_of(branch), one.name))
+        sizes = Counter(sorts.values())
+        return {branch for branch, sort in sorts.items() if sizes[sort] > 1}

@@ -42,6 +42,8 @@ class Call:
     step: StoredStep | None = None
     """What is stored about it, or is about to be."""
     has_row = False
+    replaces: StoredStep | None = None
+    """The stored step that it repeats, because that is outdated (outdated.py)."""
     receiver: Branch | None = None
     """The branch that awaits it. That may be a task which `branch` has started for it."""
     future: asyncio.Future[Call] | None = None

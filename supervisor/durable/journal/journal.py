@@ -32,6 +32,7 @@ from supervisor.durable.journal.origin import (
     is_blank,
     places_in,
 )
+from supervisor.durable.journal.outdated import has_other_arguments, may_depend_on
 from supervisor.durable.journal.versions import is_version
 from supervisor.durable.values.stored_errors import ONLY_TEXT
 from supervisor.model.items import wholes_of
@@ -92,6 +93,8 @@ class Journal:
     """Whether the job goes on as in that release, also where a later one would stop it."""
     kind: str | None = None
     """That of the job."""
+    undone: Sequence[StoredStep] = ()
+    """The steps that follow-ups have taken back."""
     _without_entry: tuple[str | None, ...] = (FORGOTTEN,)
 
     def __init__(self, tree: Tree, steps: Sequence[StoredStep], code: str) -> None:
@@ -144,6 +147,8 @@ class Journal:
         if self._tree.renames is not None and len(self._tree.renames) > self._renamed:
             self._rename(dict(self._tree.renames))
         entry = self.entry_of(call)
+        if self.undone and (call.replaces or (entry is not None and self._drop_outdated(call, entry))):
+            return False
         taken = (
             None if call.item is None else self._with_other_arguments.get((call.family, str(call.item), call.digest))
         )
@@ -161,6 +166,21 @@ class Journal:
             return False
         same_jobs = call.kind == "jobs" and are_same_jobs(call.digest, entry.origin.digest)
         return (same_jobs or self._fits(call, entry)) and self._take(call, entry)
+
+    def _drop_outdated(self, call: Call, entry: Entry) -> bool:
+        """Let *call* take the place of *entry* as a new step, if an undo has changed its arguments."""
+        step, branch = entry.step, entry.origin.branch
+        if not (entry.open and has_other_arguments(call, step) and may_depend_on(step, self.undone)):
+            return False
+        for one in (entry, *self.to_come()):
+            if one.origin.branch == branch and not one.is_out_of_turn:  # a run since the undo has gone on from it
+                return False
+            if call.item is None and (one.name, one.origin.digest) == (call.family, call.digest):  # only reordered
+                return False
+        entry.open, call.replaces, call.announced = False, step, True
+        del self._by_origin[branch, entry.name, entry.origin.turn]
+        self._item_uses.discard((entry.name, str(entry.item), entry.use))
+        return True
 
     def _note_other_arguments(self, entry: Entry) -> None:
         """Name and item decide. Whether the data of the item has changed, or it stands for two things, shows later."""

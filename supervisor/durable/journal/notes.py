@@ -7,10 +7,13 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from copy import copy
 from typing import TYPE_CHECKING, Final
 
 from supervisor.db.queries.steps import StepNote
 from supervisor.durable.calls.stream import Streams
+from supervisor.durable.journal.call import CANCELLED
+from supervisor.durable.journal.origin import FORGOTTEN
 
 if TYPE_CHECKING:
     from supervisor.durable.host import HostedRun, Store
@@ -50,6 +53,17 @@ class Notes:
         call.has_row = True
         self._calls[call] = None
         self._urgent = self._urgent or call.is_action or call.cancelled_at is not None
+
+    def forget_replaced(self, call: Call) -> None:
+        """Store that no call takes the step any more which *call* replaces."""
+        old, step = copy(call), call.replaces
+        assert step is not None
+        old.step = step._replace(origin=FORGOTTEN, again=None)
+        if step.state not in ("done", "failed"):
+            old.step = old.step._replace(state="woken", seen=CANCELLED)
+        if step.kind == "step":
+            self.opened_streams().withdraw(step.name, step.number)
+        self.add(old)
 
     def of(self, call: Call) -> StepNote:
         """The note about *call*. The end of a try is in one note only."""

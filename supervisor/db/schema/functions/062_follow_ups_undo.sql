@@ -19,7 +19,8 @@ $fn$;
 -- Items    If both steps name their items, these decide instead: they must be the same, or one a part of the other.
 --          Without them, the workers of a pool may take each
 --          other's items next time, so their later turns all follow.
--- Gathers  never follow: their new jobs would have new keys, and repeat what nobody has undone.
+-- Gathers  never follow: their new jobs would have new keys, and repeat what nobody has undone. The retry repeats one
+--          that gets other jobs (durable/journal/outdated.py).
 -- Params   p_branch, p_item, p_name: of the undone step. p_seen: when the handler had its outcome.
 create or replace function {schema}.followers(p_id bigint, p_name text, p_branch text, p_item text, p_seen integer) returns integer[]
 language plpgsql stable as $fn$
