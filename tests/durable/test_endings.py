@@ -196,6 +196,28 @@ def test_no_branch_is_tried_again_after_the_handler_has_made_up_for_their_errors
     assert set(stage.events) == {"waiting", "dead"}
 
 
+@pytest.mark.parametrize("undone", "abc")
+def test_an_undone_step_does_not_take_that_of_a_later_branch_whose_arguments_look_alike(stage, undone):
+    class Customer:
+        def __init__(self, name):
+            self._name = name
+
+    async def undo(job: Job, ended: Ended):
+        await job.undo(next(one for one in ended.steps if one.value == undone), stage.do, "undo")
+
+    async def order(job: Job):
+        async def one(customer):
+            return await job.step("charge", lambda who: stage.do(who._name), customer)
+
+        paid = await job.wait_all([job.spawn("one", one, Customer(name), limit=1) for name in "abc"])
+        if "undo" not in stage.effects:
+            raise Cancel("no")
+        return paid
+
+    assert stage.play(order, when_dead=declared(undo)).retry().result == [*"abc"]
+    assert stage.effects == [*"abc", "undo", undone]
+
+
 def test_the_story_keeps_undone_steps_also_when_the_job_is_done(stage):
     async def order(job: Job):
         for name in ("charge", "mail"):

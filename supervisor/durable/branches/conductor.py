@@ -116,7 +116,7 @@ class Conductor:
             journal.begun_by_0_2 = self.keys.by_number = bool(past.pop())
         if rows:
             self.keys.learn(steps, past)
-            journal.undone = [one for one in past if one.state == "undone"]
+            journal.past = past
             journal.count = max([journal.count, *(one.place for one in past)])
         self.loaded = True
         self.calls.replayed = bool(steps)

@@ -191,6 +191,8 @@ class InferredJournal(Journal):
         """Whether *call* may be the one of *entry*, in another branch or turn. Raises Unsure."""
         if not tell_apart(call.digest, entry.origin.digest):
             return False
+        if is_partial(call.digest) and (call.lineage.name, call.name, call.turn) in self._repeated:
+            return False
         states, blank = BranchStates(self._tree), is_blank(call.digest)
         siblings = call.lineage.name.rpartition("/")[0] == entry.origin.branch.rpartition("/")[0]
         if blank and not siblings and call.digest != entry.origin.digest:
@@ -234,6 +236,11 @@ class InferredJournal(Journal):
         for one in self._entries:
             found.setdefault(_arguments(one.name, one.origin.digest), []).append(one)
         return found
+
+    @cached_property
+    def _repeated(self) -> set[tuple[str, str, int]]:
+        """The branches, names and turns of past steps. A call in such a place is expected to have no stored step."""
+        return {(Origin.of(one).branch, one.name, Origin.of(one).turn) for one in self.past}
 
     @cached_property
     def _users(self) -> Counter[str]:

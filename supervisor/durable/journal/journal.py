@@ -93,8 +93,8 @@ class Journal:
     """Whether the job goes on as in that release, also where a later one would stop it."""
     kind: str | None = None
     """That of the job."""
-    undone: Sequence[StoredStep] = ()
-    """The steps that follow-ups have taken back."""
+    past: Sequence[StoredStep] = ()
+    """The steps that an undo or an operator has taken out of the journal, so that they are repeated."""
     _without_entry: tuple[str | None, ...] = (FORGOTTEN,)
 
     def __init__(self, tree: Tree, steps: Sequence[StoredStep], code: str) -> None:
@@ -147,7 +147,7 @@ class Journal:
         if self._tree.renames is not None and len(self._tree.renames) > self._renamed:
             self._rename(dict(self._tree.renames))
         entry = self.entry_of(call)
-        if self.undone and (call.replaces or (entry is not None and self._drop_outdated(call, entry))):
+        if self.past and (call.replaces or (entry is not None and self._drop_outdated(call, entry))):
             return False
         taken = (
             None if call.item is None else self._with_other_arguments.get((call.family, str(call.item), call.digest))
@@ -170,7 +170,7 @@ class Journal:
     def _drop_outdated(self, call: Call, entry: Entry) -> bool:
         """Let *call* take the place of *entry* as a new step, if an undo has changed its arguments."""
         step, branch = entry.step, entry.origin.branch
-        if not (entry.open and has_other_arguments(call, step) and may_depend_on(step, self.undone)):
+        if not (entry.open and has_other_arguments(call, step) and may_depend_on(step, self.past)):
             return False
         for one in (entry, *self.to_come()):
             if one.origin.branch == branch and not one.is_out_of_turn:  # a run since the undo has gone on from it

@@ -28,8 +28,9 @@ def has_other_arguments(call: Call, step: StoredStep) -> bool:
     return is_judged and call.digest.split(".")[:2] != digest.split(".")[:2]
 
 
-def may_depend_on(step: StoredStep, undone: Iterable[StoredStep]) -> bool:
-    """Whether one of the *undone* steps began before *step*, and was not for another item."""
+def may_depend_on(step: StoredStep, past: Iterable[StoredStep]) -> bool:
+    """Whether an undone one of the *past* steps began before *step*, and was not for another item."""
+    undone = (one for one in past if one.state == "undone")
     return any(one.place < step.place and not _are_for_other_items(one, step) for one in undone)
 
 
