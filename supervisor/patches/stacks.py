@@ -23,6 +23,7 @@ import traceback
 import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
+from contextlib import contextmanager
 from contextvars import Context
 from functools import partial
 from types import AsyncGeneratorType, FrameType, FunctionType
@@ -64,7 +65,7 @@ class Thread:
     """A thread at one moment: its positions, and what shows whom it works for."""
 
     def __init__(self, ident: int, innermost: FrameType) -> None:
-        walked = list(traceback.walk_stack(innermost))[::-1]
+        walked = stack_of(innermost)
         self.positions = [_position(frame, line) for frame, line in walked]
         self.ident = ident
         self.mark = next((mark for *_, name in self.positions if (mark := mark_of(name)) is not None), None)
@@ -75,7 +76,7 @@ class Thread:
         self.awaits = {one for frame, _ in walked[-_OUTER_FRAMES:] for one in _waited_for_in(frame)}
         for frame, _ in walked[:_OUTER_FRAMES]:
             if frame.f_globals.get("__name__") in _POOLS and frame.f_code.co_name == "run":
-                local = frame.f_locals
+                local = variables_of(frame)
                 item = local.get("self")
                 function = getattr(item, "fn", None) or getattr(item, "task", (None,))[0]  # `task` since Python 3.14
                 function = function.func if isinstance(function, partial) else function
@@ -109,7 +110,7 @@ def of_task(task: asyncio.Task[Any], driven: object) -> list[tuple[str, int, str
     frames = coroutine_frames(task.get_coro())
     if getattr(task.get_coro(), "cr_running", False):
         for innermost in current_frames().values():
-            walked = list(traceback.walk_stack(innermost))[::-1]
+            walked = stack_of(innermost)
             if (start := next((at for at, (one, _) in enumerate(walked) if one in frames[:1]), None)) is not None:
                 return [_position(*one) for one in walked[start:]]
     frames += [one for one in coroutine_frames(driven) if one not in frames]  # by hand, so nothing names it as awaited
@@ -138,28 +139,47 @@ def _waited_for_in(frame: FrameType) -> Iterator[int]:
         return
     name = frame.f_code.co_name
     if name == "join":
-        yield frame.f_locals["self"].ident
+        yield variables_of(frame)["self"].ident
     elif name in ("result", "exception"):
-        yield id(frame.f_locals.get("self") or frame)
+        yield id(variables_of(frame).get("self") or frame)
     elif name in ("wait", "as_completed", "result_iterator"):
-        futures = frame.f_locals.get("fs")
+        futures = variables_of(frame).get("fs")
         yield from map(id, list(futures)) if isinstance(futures, list | set) else ()
 
 
-def current_frames() -> dict[int, FrameType]:
-    """The innermost frame of each thread.
+@contextmanager
+def _collector_off() -> Iterator[None]:
+    """A block that may look at other threads.
 
-    Python 3.11 may collect garbage while it holds the lock of all threads for this. If a finalizer then lets another
-    thread run that starts or ends, both wait for ever.
+    Python 3.11 may collect garbage in the middle of such a look, and a finalizer may let the other thread run. If that
+    starts or ends, both wait for ever. If it returns from a function, the look reads freed memory.
     """
     with _no_collection:
         collects = gc.isenabled()
         gc.disable()
         try:
-            return sys._current_frames()
+            yield
         finally:
             if collects:
                 gc.enable()
+
+
+def current_frames() -> dict[int, FrameType]:
+    """The innermost frame of each thread. Read them by `stack_of` and `variables_of`."""
+    with _collector_off():
+        return sys._current_frames()
+
+
+def stack_of(innermost: FrameType) -> list[tuple[FrameType, int]]:
+    """The frames of a thread with their lines, the *innermost* last."""
+    with _collector_off():
+        return list(traceback.walk_stack(innermost))[::-1]
+
+
+def variables_of(frame: FrameType) -> dict[str, Any]:
+    """The variables of a *frame* of any thread."""
+    with _collector_off():
+        return frame.f_locals
 
 
 def coroutine_frames(coroutine: Any) -> list[FrameType]:
@@ -192,5 +212,5 @@ def _finds_the_caller() -> bool:
 
 def in_debugger() -> bool:
     """Whether a thread is at the prompt of a debugger."""
-    stacks = map(traceback.walk_stack, current_frames().values() if patch.on else ())
+    stacks = map(stack_of, current_frames().values() if patch.on else ())
     return any(frame.f_globals.get("__name__") == "bdb" for stack in stacks for frame, _ in stack)

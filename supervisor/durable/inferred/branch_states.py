@@ -26,7 +26,6 @@ import dis
 import gc
 import inspect
 import threading
-import traceback
 from collections import Counter
 from collections.abc import Iterator
 from functools import cached_property, lru_cache
@@ -37,7 +36,7 @@ from typing import Any, Final
 from supervisor.durable.branches.tree import Branch, Tree, lineages_of
 from supervisor.durable.inferred.libraries import is_library
 from supervisor.patches import Patch
-from supervisor.patches.stacks import awaited_chain, coroutine_frames, current_frames, frame_of
+from supervisor.patches.stacks import awaited_chain, coroutine_frames, current_frames, frame_of, stack_of, variables_of
 
 _TIME_LIMITS: Final = "supervisor.durable.inferred.time_limits"
 _LOCKS: Final = "supervisor.durable.inferred.locks"
@@ -111,7 +110,7 @@ class BranchStates:
         frame = self._frames.get(branch.thread or 0)
         if branch.task is not None or branch.call is not None or frame is None or not self._thread_rests(branch):
             return None
-        return (frame.f_locals["self"], frame.f_locals["waiter"]) if frame.f_code.co_name == "wait" else None
+        return (variables_of(frame)["self"], variables_of(frame)["waiter"]) if frame.f_code.co_name == "wait" else None
 
     def leading_to(self, name: str) -> Branch | None:
         """The branch *name*, or else the one that is to start it."""
@@ -169,7 +168,7 @@ class BranchStates:
         if branch.task is not None and self._looks:
             return coroutine_frames(branch.coroutine)
         innermost = self._frames.get(branch.thread or 0)
-        return [frame for frame, _ in traceback.walk_stack(innermost)][::-1] if innermost else []
+        return [frame for frame, _ in stack_of(innermost)] if innermost else []
 
     # ---- tasks
 
@@ -183,7 +182,7 @@ class BranchStates:
             return self._lent_threads <= sum(one.is_stranger for one in self._all)
         if not stack or not _is_meeting(stack[-1]):
             return False
-        name, local = stack[-1].f_code.co_qualname, stack[-1].f_locals
+        name, local = stack[-1].f_code.co_qualname, variables_of(stack[-1])
         for_tasks = name in ("_wait", "wait_for", "_cancel_and_wait")
         waited = (local["fs"] if name == "_wait" else [local["fut"]]) if for_tasks else ()
         if for_tasks and all(one.done() or self._of_the_run(one) for one in waited):
@@ -225,7 +224,7 @@ class BranchStates:
         """The ids of the objects in whose `async with` block a branch is, or that one in a call may `release`."""
         found = [one for branch in self._all for link in awaited_chain(branch.coroutine) for one in _entered(link)]
         frames = (frame for branch in self._all if branch.call is not None for frame in self._stack(branch))
-        found += [one for frame in frames if "release" in frame.f_code.co_names for one in frame.f_locals.values()]
+        found += [one for frame in frames if "release" in frame.f_code.co_names for one in variables_of(frame).values()]
         return {id(getattr(one, "_lock", None) if type(one) is asyncio.Condition else one) for one in found}
 
     # ---- threads
@@ -237,7 +236,7 @@ class BranchStates:
         frame = self._frames.get(branch.thread)
         if frame is None or frame.f_globals is not vars(threading) or branch.thread in self._tree.asking:
             return False
-        name, local = frame.f_code.co_qualname, frame.f_locals
+        name, local = frame.f_code.co_qualname, variables_of(frame)
         if local.get("timeout") not in (None, -1):
             return False
         if name == "Condition.wait":
