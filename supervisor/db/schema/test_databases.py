@@ -52,7 +52,12 @@ class Scratch:
     def drop(self, address: str) -> None:
         """Drop a database that `copy` has created, even if there are still connections to it."""
         name = str(conninfo_to_dict(address)["dbname"])
-        self._execute(sql.SQL("drop database if exists {} with (force)").format(sql.Identifier(name)))
+        try:
+            self._execute(sql.SQL("drop database if exists {} with (force)").format(sql.Identifier(name)))
+        except psycopg.errors.InsufficientPrivilege:  # the role may not end autovacuum, but a plain drop does that
+            own = "select pg_terminate_backend(pid) from pg_stat_activity where datname = {} and usename = session_user"
+            self._execute(sql.SQL(own).format(name))
+            self._execute(sql.SQL("drop database if exists {}").format(sql.Identifier(name)))
         self._names.remove(name)
 
     def close(self) -> None:
