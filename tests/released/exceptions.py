@@ -80,6 +80,8 @@ INTERNAL = {
 """These import only public names, and yet test something that users were not offered."""
 
 _COUNTS = '    assert len(db.server_sessions("pg-supervisor dashboard")) <= 4'
+_ROWS = 'bank.count, sync.execute("select id from business'
+_KILL = "os.kill(random.choice(pids), signal.SIGKILL)"
 EDITS = {
     # `find` was asked while a lost call could be under way. It now waits for 30 s, and the tests do not.
     "2 support/durable_handlers.py": ("find=find_payment", "find=find_payment, find_after=0"),
@@ -91,6 +93,10 @@ EDITS = {
     "1 e2e/test_cli_results.py": ('"past its time"', '"expired (result_for)"'),
     # On a slow machine its jobs end before its four other supervisors have started.
     "1 process/test_leases.py": ("(20, 14.0, 2)", "(20, 35.0, 2)"),
+    # It compares rows in the order of their pages.
+    "2 testing/test_survives.py": (_ROWS, _ROWS.replace("business", "business order by id")),
+    # It may kill a worker twice, and fails if that is gone by then.
+    "1 process/test_results.py": (_KILL, f"with __import__('contextlib').suppress(ProcessLookupError): {_KILL}"),
     # A newer form answers with a redirect.
     "1 dashboard/test_beside.py": ("client.get(link)", "client.get(link, follow_redirects=True)"),
     # It reads the headers of a job that may be done already.
