@@ -218,6 +218,29 @@ def test_an_undone_step_does_not_take_that_of_a_later_branch_whose_arguments_loo
     assert stage.effects == [*"abc", "undo", undone]
 
 
+def test_an_error_stays_caught_if_the_attempt_ends_while_its_branch_answers_it(stage):
+    charge, book = stage.failing(1), stage.failing(1)
+
+    async def trip(job: Job):
+        caught = asyncio.Event()
+
+        async def pay():
+            try:
+                await job.step("charge", charge, "charge")
+            except ValueError:
+                caught.set()
+                await asyncio.sleep(turned(job, 60, 0))
+                await job.step("invoice", stage.do, "invoice")
+
+        async def later():
+            await turned(job, caught.wait, lambda: asyncio.sleep(0))()
+            return await book("book")
+
+        await job.wait_all([job.spawn("pay", pay), job.spawn("book", job.step, "book", later)])
+
+    assert sorted(stage.play(trip, replay="strict").done()) == ["book", "book failed", "charge failed", "invoice"]
+
+
 def test_the_story_keeps_undone_steps_also_when_the_job_is_done(stage):
     async def order(job: Job):
         for name in ("charge", "mail"):

@@ -192,7 +192,7 @@ def _is_caught(call: Call, joins: set[object]) -> bool:
     if call.in_series:
         return False
     for branch in upwards(call.receiver):
-        if branch.error is None:
+        if not isinstance(branch.error, Exception):  # it has returned, or went on until the run was halted
             return True
         if not isinstance(call, Timer) and not follows_from(branch.error, call.error):
             return True

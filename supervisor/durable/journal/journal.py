@@ -32,7 +32,7 @@ from supervisor.durable.journal.origin import (
     is_blank,
     places_in,
 )
-from supervisor.durable.journal.outdated import has_other_arguments, may_depend_on
+from supervisor.durable.journal.outdated import has_other_arguments, is_shared, may_depend_on
 from supervisor.durable.journal.versions import is_version
 from supervisor.durable.values.stored_errors import ONLY_TEXT
 from supervisor.model.items import wholes_of
@@ -171,6 +171,8 @@ class Journal:
         """Let *call* take the place of *entry* as a new step, if an undo has changed its arguments."""
         step, branch = entry.step, entry.origin.branch
         if not (entry.open and has_other_arguments(call, step) and may_depend_on(step, self.past)):
+            return False
+        if not call.waits and is_shared(step, [*self.past, *(one.step for one in self._entries)]):
             return False
         for one in (entry, *self.to_come()):
             if one.origin.branch == branch and not one.is_out_of_turn:  # a run since the undo has gone on from it

@@ -34,6 +34,12 @@ def may_depend_on(step: StoredStep, past: Iterable[StoredStep]) -> bool:
     return any(one.place < step.place and not _are_for_other_items(one, step) for one in undone)
 
 
+def is_shared(step: StoredStep, steps: Iterable[StoredStep]) -> bool:
+    """Whether another branch has used the name of *step*. Other arguments may then mean another item of a pool."""
+    branch = Origin.of(step).branch
+    return any(one.name == step.name and Origin.of(one).branch != branch for one in steps)
+
+
 def _are_for_other_items(*steps: StoredStep) -> bool:
     one, other = ((step.identity or {}).get("item_path") for step in steps)
     if one and other:
