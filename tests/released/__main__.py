@@ -41,9 +41,10 @@ def _run(release: str, patterns: list[str], rest: list[str]) -> int | None:
         exceptions += [test for file in files for test in tree.patching(root, file)]
         # The databases of the tests are new, and stand for ones that were upgraded from the release.
         upgraded = {"tests/support/database.py": (_MIGRATES, f"{_MIGRATES}, as_release={release!r}")}
-        for name, (old, new) in (upgraded | of_release(release, EDITS)).items():
-            before, after = (root / name).read_text().split(old)
-            (root / name).write_text(before + new + after)
+        for name, texts in (upgraded | of_release(release, EDITS)).items():
+            for old, new in zip(texts[::2], texts[1::2], strict=True):
+                before, after = (root / name).read_text().split(old)
+                (root / name).write_text(before + new + after)
         print(f"release {release}: {len(files)} files", flush=True)
         command = [sys.executable, "-m", "pytest", "-q", *rest, *(f"--deselect={one}" for one in exceptions), *files]
         return subprocess.run(command, cwd=root).returncode

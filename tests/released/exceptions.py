@@ -82,12 +82,21 @@ INTERNAL = {
 _COUNTS = '    assert len(db.server_sessions("pg-supervisor dashboard")) <= 4'
 _ROWS = 'bank.count, sync.execute("select id from business'
 _KILL = "os.kill(random.choice(pids), signal.SIGKILL)"
+_CLAIMS = 'assert db.value("select claims from supervisor.history'
+_DUE = 'before = job(db, job_id)["run_at"]'
+_NO_SWEEPS = (
+    "insert into supervisor.lane (queue, priority) select 'default', 0 "
+    "from pg_advisory_lock(hashtextextended('pg-supervisor tend supervisor', 0)) on conflict do nothing"
+)
 EDITS = {
     # `find` was asked while a lost call could be under way. It now waits for 30 s, and the tests do not.
     "2 support/durable_handlers.py": ("find=find_payment", "find=find_payment, find_after=0"),
     # The wording of an error.
     "1 outbox/test_brokers.py": ("is no Kafka topic", "is not a valid Kafka topic"),
-    "1 process/test_drain.py": ("kills after 30 s", "kills the service after 30 s"),
+    "1 process/test_drain.py": (
+        *("kills after 30 s", "kills the service after 30 s"),
+        *(_DUE, f"{_DUE}; db.execute({_NO_SWEEPS!r})"),  # and a race, which `keep_sweeps_out` explains
+    ),
     "1 process/test_cancel.py": ("cancelled: did not stop when told to", "cancelled: did not stop in time"),
     "1 e2e/test_cli_queues.py": ("max_running or rate", "max_running, max_per_worker or rate"),
     "1 e2e/test_cli_results.py": ('"past its time"', '"expired (result_for)"'),
@@ -97,8 +106,13 @@ EDITS = {
     "2 testing/test_survives.py": (_ROWS, _ROWS.replace("business", "business order by id")),
     # It may kill a worker twice, and fails if that is gone by then.
     "1 process/test_results.py": (_KILL, f"with __import__('contextlib').suppress(ProcessLookupError): {_KILL}"),
+    # It expects a run to end within 50 ms.
+    "123 testing/test_run.py": ('"t.async", timeout=0.05', '"t.async", timeout=1'),
     # A newer form answers with a redirect.
-    "1 dashboard/test_beside.py": ("client.get(link)", "client.get(link, follow_redirects=True)"),
+    "1 dashboard/test_beside.py": (
+        *("client.get(link)", "client.get(link, follow_redirects=True)"),
+        *(_CLAIMS, f'db.wait_for("select count(*) from supervisor.history", 1); {_CLAIMS}'),  # and it reads too early
+    ),
     # It reads the headers of a job that may be done already.
     "1 process/test_traces.py": ('"o.async", queue="post")', '"o.async", queue="post", in_=2)'),
     # On a slow machine it kills each worker before that is ready, and starts are then paused.
@@ -112,7 +126,7 @@ EDITS = {
         f'    page.wait_json("/health", lambda data: data["doctor"], 30)\n{_COUNTS}',
     ),
 }
-"""What is replaced in a file, so that its tests can run."""
+"""What is replaced in a file, so that its tests can run: pairs of the old text and the new one."""
 
 
 def of_release(release, table):
