@@ -80,6 +80,7 @@ def test_every_figure_is_as_the_article_says(db: Database, demo: Start, tmp_path
         out, err = process.communicate(timeout=DEADLINE_S)
     document = json.loads(out)
     assert (process.returncode, document["ok"], document["failure"]) == (exit_codes.OK, True, None), err
+    assert document["run"] == 1, err
 
     measured = {figure["key"]: figure["measured"] for figure in document["figures"]}
 

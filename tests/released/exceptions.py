@@ -106,8 +106,6 @@ EDITS = {
     "2 testing/test_survives.py": (_ROWS, _ROWS.replace("business", "business order by id")),
     # It may kill a worker twice, and fails if that is gone by then.
     "1 process/test_results.py": (_KILL, f"with __import__('contextlib').suppress(ProcessLookupError): {_KILL}"),
-    # It expects a run to end within 50 ms.
-    "123 testing/test_run.py": ('"t.async", timeout=0.05', '"t.async", timeout=1'),
     # A newer form answers with a redirect.
     "1 dashboard/test_beside.py": (
         *("client.get(link)", "client.get(link, follow_redirects=True)"),

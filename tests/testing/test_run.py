@@ -93,7 +93,7 @@ def test_the_job_a_handler_sees() -> None:
 
 
 def test_async_handlers_run_from_both_worlds_and_time_out() -> None:
-    @handler("t.async", timeout=1)
+    @handler("t.async", timeout=0.05)
     async def waits(long: bool) -> None:
         await asyncio.sleep(60 if long else 0)
 
