@@ -135,6 +135,27 @@ def test_with_a_foreign_task_factory_no_later_run_picks_another_task(stage, chai
     assert stage.done() if chains else "job.wait_first" in stage.error("step")
 
 
+@pytest.mark.parametrize(("tasks", "until"), [(2, "FIRST_COMPLETED"), (3, "FIRST_COMPLETED"), (2, "ALL_COMPLETED")])
+def test_with_a_foreign_task_factory_arguments_may_change_after_sets_of_one_task(stage, tasks, until):
+    @middleware
+    async def set_factory(job: Job):
+        asyncio.get_running_loop().set_task_factory(lambda on, coro, **more: asyncio.Task(coro, loop=on, **more))
+        yield
+
+    async def work(job: Job):
+        answers = [asyncio.create_task(job.wait_for(f"answer {one}")) for one in range(tasks)]
+        for late in (await asyncio.wait(answers, return_when=until))[1]:
+            late.cancel()
+        await job.step("note", int, job.token)
+        await job.sleep("later", DAY)
+
+    try:
+        stage.start(work).signal("answer 0").signal("answer 1").finish()
+    finally:
+        hooks().around.pop()
+    assert stage.status == ("done" if (tasks, until) == (2, "FIRST_COMPLETED") else "dead")
+
+
 def test_after_an_undo_all_steps_of_a_pool_keep_the_keys_of_their_items(stage):
     keys = []
 

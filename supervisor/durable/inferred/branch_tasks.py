@@ -15,7 +15,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine, Generator
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from supervisor.adapters.operation import drive_async
 from supervisor.durable.branches.tree import follow, running
@@ -169,8 +169,8 @@ async def _as_branch(branch: WatchedBranch, coro: Coroutine[Any, Any, T]) -> T:
 async def _in_turn(branch: WatchedBranch) -> None:
     """Let the task of *branch* end at the same point of the journal in each run."""
     tree = branch.tree
-    if branch.lacks_hash:
-        tree.blind.sets |= any(name_of(one, "__qualname__").startswith("_wait.") for one in branch.callbacks)
+    if branch.lacks_hash and not tree.blind.sets:
+        _note_sets(branch)
     if not branch.has_ordered_end or getattr(branch.coroutine, "cr_code", None) is drive_async.__code__:
         return  # a task that is only a step ends when that is delivered
     if tree.earlier is not None and tree.earlier.unknown:
@@ -179,6 +179,13 @@ async def _in_turn(branch: WatchedBranch) -> None:
         tree.so_far().ends(branch, branch.callbacks)
     elif tree.conductor.orders:
         await follow(branch, tree.conductor.in_turn(BranchEnd(branch)))
+
+
+def _note_sets(ending: WatchedBranch) -> None:
+    blind, branches = ending.tree.blind, cast("list[WatchedBranch]", list(ending.tree.others))
+    for wait in (one for one in ending.callbacks if name_of(one, "__qualname__").startswith("_wait.")):
+        blind.sets |= wait in blind.races or sum(wait in one.callbacks for one in branches) != 2
+        blind.races.add(wait)
 
 
 def _task_ended(branch: WatchedBranch, coro: Coroutine[Any, Any, Any], task: asyncio.Task[Any]) -> None:

@@ -46,11 +46,14 @@ class BlindSpots:
 
     Attributes:
         marks: Those that tasks with different arguments share, because they came from a set or a generator.
-        sets: Whether `asyncio.wait` has got tasks of a foreign factory, which have no fixed hashes.
+        sets: Whether `asyncio.wait` may have put several tasks of a foreign factory, which have no fixed hashes, into
+            one of its sets.
+        races: Its callbacks where the first of two such tasks has ended. Each set then has one task.
     """
 
     marks: set[str] = field(default_factory=set)
     sets: bool = False
+    races: set[object] = field(default_factory=set)
 
 
 class TaskMarks:
