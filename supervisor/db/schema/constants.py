@@ -52,6 +52,9 @@ NEED_HEADER: Final = "supervisor-need:"
 WANTED_HEADER: Final = "supervisor-result-wanted"
 """The header of a job that another producer has added, and that a job gathers because of its unique key."""
 
+FORGOTTEN_ORIGIN: Final = "0 - - "
+"""The origin of a step that no call takes any more. Its row stays for people to see."""
+
 TIMER_STEP: Final = "asyncio.timeout"
 """The name of the steps of kind sleep that are time limits of asyncio, and no sleeps of the handler."""
 
@@ -144,5 +147,6 @@ PLACEHOLDERS: Final = {
     "progress_header": f"'{PROGRESS_HEADER}'",
     "wanted_header": f"'{WANTED_HEADER}'",
     "branch_end_step": f"'{BRANCH_END_STEP}'",
+    "forgotten_origin": f"'{FORGOTTEN_ORIGIN}'",
     "timer_step": f"'{TIMER_STEP}'",
 }

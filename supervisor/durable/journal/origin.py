@@ -13,12 +13,12 @@ from hashlib import blake2b
 from typing import Final, NamedTuple
 
 from supervisor.db.queries.steps import StoredStep
+from supervisor.db.schema.constants import FORGOTTEN_ORIGIN
 
 NO_DIGEST: Final = "-"
 OUT_OF_TURN: Final = "+"
 """Ends the code of a step that a run need not come to in its turn: an earlier one was undone or passed over."""
-FORGOTTEN: Final = "0 - - "
-"""The origin of a step that no call takes any more. Its row stays for people to see."""
+FORGOTTEN: Final = FORGOTTEN_ORIGIN
 
 
 class Origin(NamedTuple):

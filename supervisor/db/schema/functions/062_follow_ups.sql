@@ -75,7 +75,7 @@ $fn$;
 
 -- ended_steps: what a follow-up learns of the steps of a job (`Ended` in model/ended.py). Internal.
 --
--- Origins  are for step_undone. A done step with '0 - - ' was repeated, and the new one has its key.
+-- Origins  are for step_undone. A done step whose origin is forgotten was repeated, and the new one has its key.
 create or replace function {schema}.ended_steps(p_id bigint, p_room bigint) returns jsonb
 language plpgsql stable as $fn$
 begin
@@ -87,7 +87,7 @@ begin
     return (select jsonb_build_object(
                 'steps', coalesce(jsonb_agg(n.named || jsonb_build_object('stored', {schema}.as_stored(s.value::text))
                                             order by s.ended_at, s.seen, s.place)
-                                  filter (where s.state = 'done' and s.kind <> 'jobs' and s.origin is distinct from '0 - - '), '[]'),
+                                  filter (where s.state = 'done' and s.kind <> 'jobs' and s.origin is distinct from {forgotten_origin}), '[]'),
                 'unfinished', coalesce(jsonb_agg(n.named order by s.place) filter (where s.state <> 'done' and s.kind = 'step'), '[]'),
                 'gathers', coalesce(jsonb_agg(n.named order by s.place) filter (where s.kind = 'jobs'), '[]'))
               from {schema}.step s
