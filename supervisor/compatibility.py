@@ -66,6 +66,12 @@ POINTS: Final[Mapping[str, Point]] = {
     ),
     "rehearsal_files": Point("a rehearsed job changes a file", "the change stays", "it is refused"),
     "sql_limits": Point("SQL passes a value beyond Python's limits", "it is taken with a warning", "it is refused"),
+    "transaction_in_step": Point(
+        "a step of a handler that is not strict uses `job.transaction()`, `job_session` or `job_atomic`",
+        "the block commits at its end, and an error or crash before the step's end needs `jobs answer`",
+        "it commits with the step",
+        since="0.4",
+    ),
 }
 
 LATEST: Final = max((point.since for point in POINTS.values()), key=RELEASES.index)

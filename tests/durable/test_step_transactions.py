@@ -9,7 +9,7 @@ import pytest
 from sqlalchemy import create_engine, event, text
 from sqlalchemy.orm import sessionmaker
 
-from supervisor import Job
+from supervisor import Job, result_of
 from supervisor.errors import StepTimeout
 from supervisor.sqlalchemy import job_session
 from tests.durable import booking_handlers
@@ -145,6 +145,17 @@ def test_a_block_in_another_thread_is_never_repeated(stage, booked, returns):
 
     assert (stage.play(order).status, booked()) == ("done" if returns else "dead", ["seat"])
     assert returns or "jobs answer" in stage.ran[-1].error
+
+
+@pytest.mark.own_db
+def test_in_a_database_of_0_3_others_see_the_writes_of_a_block_when_it_has_ended(db, service):
+    db.execute(f"{TABLE}; grant all on booking to public; update supervisor.migration set as_release = '0.3'")
+    conn, handlers = db.connect(), (booking_handlers.look, booking_handlers.look_strictly)
+    jobs = {(one, way): one.enqueue(conn, way=way, url=db.conninfo).id for one in handlers for way in WAYS}
+    service(processes=1, handlers=booking_handlers.__name__)
+    seen = [(one, way) for (one, way), job in jobs.items() if result_of(conn, job, timeout=60)]
+    assert seen == [(booking_handlers.look, way) for way in WAYS if way.startswith("in_")]
+    assert len(db.rows("table booking")) == len(jobs)
 
 
 def test_listeners_of_a_session_hear_only_of_the_real_commit(stage, booked):

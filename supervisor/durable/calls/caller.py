@@ -275,6 +275,10 @@ class StepCaller:
         """Whether the handler gets InDoubt or InvalidStep like any other error."""
         return self._keys.by_number or compatibility.keeps("caught_refusal", self.run.job.kind)
 
+    def commits_early(self, call: Call) -> bool:
+        """Whether a block in the function of *call* commits at its own end. No release ran strict handlers so."""
+        return False
+
     def _checked(self, name: str, check: Callable[..., Any], *args: Any, **options: Any) -> Any:
         try:
             return check(*args, **options)

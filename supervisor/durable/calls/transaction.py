@@ -81,7 +81,7 @@ class Writes:
 
     def wait(self) -> bool:
         """The first block has ended. Return whether the transaction stays open until the function returns."""
-        self.waits = self.place == (threading.get_ident(), self._kind[1])
+        self.waits = self.place == (threading.get_ident(), self._kind[1]) and not self._steps.commits_early(self.call)
         return self.waits
 
     def is_open(self, lend: Lend | None, *, is_async: bool) -> bool:

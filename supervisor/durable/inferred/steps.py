@@ -8,6 +8,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
+from supervisor import compatibility
 from supervisor.durable.branches.conductor import Conductor
 from supervisor.durable.branches.progress import AT_ONCE
 from supervisor.durable.branches.tree import Branch, upwards
@@ -67,6 +68,10 @@ class InferredSteps(WorkerSteps):
 
     def _check_keys_above(self, branch: Branch, name: str, item: int | str | None) -> None:
         """Released programs may hand a key to a task."""
+
+    def commits_early(self, call: Call) -> bool:
+        """Released programs may read what the block has written on another connection, or close its own."""
+        return call.kind == "step" and compatibility.keeps("transaction_in_step", self.run.job.kind)
 
     def _digest(self, args: tuple[Any, ...], function: Any, key: str | None) -> str:
         return digest_of(self.run.job.id, args, function, key)
