@@ -139,12 +139,19 @@ class Performance:
         if job.timeout_s == 0:
             self._ended(Outcome.expired())
             return None
-        timeout, progress_timeout = self.timeouts_of(handler)
-        run.limit(timeout, progress_timeout)
-        run.context = job_of(job, None if timeout is None else run.started + timeout, self.services(run, self._offers))
+        self._services = self.services(run, self._offers)
         return handler
 
+    def _begin(self, handler: Handler[...]) -> None:
+        """Start the run's time. As in a worker, its event loop, its thread and the start hooks do not count."""
+        run = self.run
+        timeout, progress_timeout = self.timeouts_of(handler)
+        run.started = time.monotonic()
+        run.limit(timeout, progress_timeout)
+        run.context = job_of(run.job, None if timeout is None else run.started + timeout, self._services)
+
     def _call(self, handler: Handler[...]) -> None:
+        self._begin(handler)
         try:
             self.value = self._value(handler)
             outcome = self.run.returned(self.value)
@@ -190,12 +197,13 @@ class Performance:
 
     async def _call_within_hooks(self, handler: Handler[...], call: CallPlain) -> None:
         async with self._hooks_of(handler, call) as hooks:
+            self._begin(handler)
             await self._within(hooks, lambda: call(lambda: self._value(handler)))
 
     async def _within(self, hooks: RunningHooks, call: Callable[[], Awaitable[Any]]) -> None:
         """Call a handler inside of the middleware, and tell the error hooks of its failure."""
         job = self.run.context
-        assert job is not None  # `_prepare` has made it
+        assert job is not None  # `_begin` has made it
         try:
             self.value = await hooks.wrap(job, call)
             outcome = self.run.returned(self.value)
@@ -214,15 +222,19 @@ class Performance:
             arguments = handler.bind(run.job.payload, run.context, self._offers.hooks.made)
             return _of_one(handler, await run.call(handler, arguments))
 
+        async def timed(hooks: RunningHooks) -> None:
+            self._begin(handler)
+            if run.deadline < math.inf:
+                run.at_deadline(loop, run.stop, "timeout")
+            await self._within(hooks, call)
+
         async with self._hooks_of(handler, directly) as hooks:
-            await self._follow(loop.create_task(self._within(hooks, call)))
+            await self._follow(loop.create_task(timed(hooks)))
 
     async def _follow(self, task: asyncio.Task[None]) -> None:
-        """Wait for the *task* of an `async def` handler, and stop it when its time has passed."""
+        """Wait for the *task* of an `async def` handler."""
         loop, run = asyncio.get_running_loop(), self.run
         run.task = task
-        if run.deadline < math.inf:
-            run.at_deadline(loop, run.stop, "timeout")
         if self._cancel:
             loop.call_soon(run.stop, "cancel")  # after the task has begun
         try:

@@ -93,9 +93,9 @@ class Replay(Performance):
         self._instead: Misfit | None = None
         super().__init__(job, replace(without_database(self.store), rehearsal=True, undone=True))
 
-    def timeout_of(self, handler: Handler[...]) -> float:
+    def timeouts_of(self, handler: Handler[...]) -> tuple[float, None]:
         """The same for all."""
-        return MOST_S
+        return MOST_S, None
 
     def hooks_for(self, handler: Handler[...]) -> Hooks:
         """Those of a test, but no error hooks."""

@@ -9,6 +9,7 @@ import pytest
 
 from supervisor import Backoff, Cancel, Job, NewJob, Retry, Snooze, handler
 from supervisor.errors import InvalidJob
+from supervisor.inline import own_loop
 from supervisor.testing import run, run_async, run_job, run_job_async
 
 
@@ -107,6 +108,19 @@ def test_async_handlers_run_from_both_worlds_and_time_out() -> None:
         assert run(waits, long=False).status == "done"  # its own loop, in a thread
 
     asyncio.run(inside())
+
+
+def test_the_time_of_a_handler_begins_when_its_event_loop_is_there(monkeypatch: pytest.MonkeyPatch) -> None:
+    @handler("t.late_loop", timeout=0.05)
+    async def brief() -> None:
+        await asyncio.sleep(0)
+
+    def slowly(work: Any, usual: Any = own_loop.run) -> Any:
+        time.sleep(0.06)
+        return usual(work)
+
+    monkeypatch.setattr(own_loop, "run", slowly)
+    assert run(brief).status == "done"
 
 
 def test_a_plain_handlers_timeout() -> None:
