@@ -41,7 +41,6 @@ from supervisor.model.handler import Handler
 from supervisor.model.outcome import Outcome
 from supervisor.model.progress_timeout import PROGRESS_HEADER, progress_timeout_of
 from supervisor.model.transitions import JobEvent
-from supervisor.patches.directory import Directory
 from supervisor.patches.stacks import MarkedCopies
 from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import LogThrottle, enabled, get_logger
@@ -53,6 +52,7 @@ from supervisor.worker.hooks import HandlerThread, in_thread
 from supervisor.worker.invoke import Invoker
 from supervisor.worker.job_services import Offers
 from supervisor.worker.leftovers import context
+from supervisor.worker.leftovers.directory import Directory
 from supervisor.worker.leftovers.programs import Programs
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.run import Run, RunKey
@@ -152,7 +152,7 @@ class Executor:
 
     def adopt_context(self) -> None:
         """Let each later job begin with the context variables and the directory of the caller."""
-        self._directory = Directory()
+        self._directory.adopt()
         self._clean_context = contextvars.copy_context()
         self._context_of_job = context.for_jobs()
 

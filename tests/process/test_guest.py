@@ -240,3 +240,38 @@ def test_the_level_of_the_service_applies_unless_the_application_sets_one(look, 
         look = lambda: logging.getLevelName(logging.root.level)
     """)
     assert seen == expected
+
+
+@pytest.mark.parametrize("release", ["0.3", "0.4"])
+def test_a_directory_lasts_as_long_as_the_jobs_that_chose_it(db, service, tmp_path, release):
+    code = """
+        import os, time
+        from os import chdir, fchdir
+
+        @handler("stay", max_attempts=1)
+        def stay(name: str, by: str = "") -> None:
+            if by:
+                chdir(bytes(HERE)) if by == "path" else fchdir(os.open(HERE, os.O_RDONLY))
+            (HERE / f"{name}.began").touch()
+            while not (HERE / f"{name}.end").exists():
+                time.sleep(0.01)
+            (HERE / name).write_text(os.getcwd())
+    """
+    options = application(tmp_path, code)
+    options["env"]["SUPERVISOR_AS_RELEASE"] = release
+    service(processes=1, **options)
+
+    def begin(name, by=""):
+        [job_id] = enqueue(db, "stay", {"name": name, "by": by})
+        wait_until((tmp_path / f"{name}.began").exists, 60)
+        return name, job_id
+
+    def end(name, job_id):
+        (tmp_path / f"{name}.end").touch()
+        until(db, job_id, "done")
+        return (tmp_path / name).read_text()
+
+    if release == "0.4":
+        end(*begin("alone", "path"))
+    bystander, first, second = begin("bystander"), begin("first", "path"), begin("second", "descriptor")
+    assert [end(*first), end(*second), end(*bystander)] == [str(tmp_path), str(tmp_path), str(ROOT)]

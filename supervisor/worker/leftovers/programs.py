@@ -72,11 +72,11 @@ class _Marks(starts.Marks):
         """Whether a program was started that any job may use."""
 
     def was_ended(self, pid: int) -> bool:
-        run = _running()
+        run = calling_run()
         return run is not None and run.programs is not None and pid in run.programs.ended and not run.finished
 
     def terminated(self, pid: int) -> None:
-        run = _running()
+        run = calling_run()
         if run is not None and run.programs is not None and run.lost_program(None):
             run.programs.ended.append(pid)
 
@@ -87,7 +87,7 @@ class _Marks(starts.Marks):
         stays = outlived.get()
         if stays == "worker":
             return self.none
-        run = _running()
+        run = calling_run()
         if stays or run is None or self.in_fork or starts.for_all_jobs():
             self.shared = True
             return self.own
@@ -141,7 +141,7 @@ class Programs:
             program_marks.kill(range(mark, mark + 1))
 
 
-def _running() -> StartingRun | None:
+def calling_run() -> StartingRun | None:
     """The run to which the calling task or thread belongs, unless it has ended."""
     run = cast("StartingRun | None", log.owner())
     return run if run is not None and any(one.outcome is None for one in run.together or (run,)) else None

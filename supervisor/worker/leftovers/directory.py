@@ -1,0 +1,90 @@
+"""Goes back to the worker's directory when the jobs that have changed it have ended.
+
+Python's audit event `os.chdir` tells which job changes it. But an audit hook is called for all events, such as each
+`id()`, and cannot be removed: `copy.deepcopy` then takes up to twice as long. So a worker only looks at its directory
+after each run, until it finds another one. That first change counts for all jobs that were running. From then on the
+worker listens. For programs of release 0.3.0 it listens from its start.
+
+Always true: the worker does not go back while a job runs that has changed the directory.
+"""
+
+import contextvars
+import os
+import sys
+import threading
+from collections.abc import Collection
+from typing import Any
+
+from supervisor import compatibility
+from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.worker.leftovers import forks
+from supervisor.worker.leftovers.programs import calling_run
+
+log = get_logger("worker")
+
+
+class Directory:
+    """The directory of a worker, which all its jobs share."""
+
+    def __init__(self) -> None:
+        self._home = _current()
+        self._needing: set[object] = set()
+        self._listens = False
+        self._turn = threading.RLock()
+        self._repeats = LogThrottle(60.0)
+        if compatibility.is_kept("first_chdir"):
+            self._listen()
+
+    def adopt(self) -> None:
+        """Make the present directory the one to go back to."""
+        self._home = _current()
+
+    def run_ended(self, ended: Any, running: Collection[Any]) -> None:
+        """Go back, unless one of the runs in *running* may need the new directory. Call it before another starts."""
+        if not self._listens and _current() != self._home:
+            self._changed([ended, *running], _current())
+            self._listen()
+        if not self._needing:
+            return
+        with self._turn:
+            self._needing.intersection_update(running)
+            if not self._needing:
+                try:
+                    contextvars.Context().run(os.chdir, self._home)  # in the name of no job
+                except OSError as error:
+                    log.error("directory.not_restored", **ended.log_fields(), reason=repr(error))
+
+    def _listen(self) -> None:
+        def heard(event: str, arguments: tuple[Any, ...]) -> None:  # Python calls a function faster than a method
+            if event == "os.chdir" and not forks.inside and (run := calling_run()) is not None:
+                self._will_change(run, arguments[0])
+
+        self._listens = True
+        sys.addaudithook(heard)
+
+    def _will_change(self, run: object, to: str | bytes | int) -> None:
+        with self._turn:
+            if not self._needing:
+                self.adopt()
+            if run not in self._needing and os.path.isdir(to):
+                place = f"descriptor {to}" if isinstance(to, int) else os.path.join(_current(), os.fsdecode(to))
+                self._changed([run], os.path.normpath(place))
+
+    def _changed(self, runs: list[Any], directory: str) -> None:
+        self._needing.update(runs)
+        self._repeats.tell(
+            log.warning,
+            "job.changed_directory",
+            **(runs[0].log_fields() if len(runs) == 1 else {"job_ids": [run.job.id for run in runs]}),
+            directory=directory,
+            reason="all jobs of a worker have one working directory, so this moves the others too",
+            did="changes it back when the named jobs have ended",
+            remedy="use absolute paths, and start programs with cwd=",
+        )
+
+
+def _current() -> str:
+    try:
+        return os.getcwd()
+    except OSError as error:  # it was removed meanwhile
+        return f"unknown ({error.strerror})"
