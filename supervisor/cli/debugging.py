@@ -19,11 +19,12 @@ from types import FrameType
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from supervisor.inline.foreground import DebuggerQuit, quits_debugger
-from supervisor.patches.debugger_quit import quitting_by
+from supervisor.patches import debugger_quit
 from supervisor.patches.stacks import in_debugger
 from supervisor.runtime import exit_codes, log
 from supervisor.runtime.formatting import escaped
 from supervisor.runtime.secrets import mask
+from supervisor.worker.starting.probes import probe
 
 if TYPE_CHECKING:
     from supervisor.worker.run import Run
@@ -92,7 +93,8 @@ def quit_interrupts(current: Callable[[], Run | None]) -> Iterator[None]:
             if (run := current()) is not None:
                 run.stop_reason = "cancel"
 
-    with quitting_by(_Noted):
+    probe(debugger_quit.patch)
+    with debugger_quit.quitting_by(_Noted):
         yield
     if quits:
         raise quits[0]

@@ -29,11 +29,12 @@ from supervisor.model.keys import arguments_of_call, forward
 from supervisor.model.outcome import Outcome, errors_in
 from supervisor.model.retry_on import judged
 from supervisor.model.transitions import JobEvent
-from supervisor.patches.django_internals import set_return_value
+from supervisor.patches import django_internals
 
 
 def declare(task: Task[..., Any]) -> Handler[Any]:
     """Make a handler of *task*. Raises InvalidHandler."""
+    django_internals.patch.apply()
     options = {name: value for name, value in options_of(task).items() if name in FOR_HANDLERS}
     run = _async_function(task) if iscoroutinefunction(task.func) else _function(task)
     run.__module__, run.__name__, run.__qualname__ = task.func.__module__, task.name, task.func.__qualname__
@@ -108,7 +109,7 @@ def _decides(job: Job, error: BaseException) -> bool:
 
 
 def _done(result: TaskResult[..., Any], value: Any) -> TaskResult[..., Any]:
-    set_return_value(result, value)
+    django_internals.set_return_value(result, value)
     return _ended(result, TaskResultStatus.SUCCESSFUL)
 
 

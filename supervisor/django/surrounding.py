@@ -35,6 +35,7 @@ from supervisor.db.statements import queue_schema
 from supervisor.django.aliases import are_same
 from supervisor.django.database import LABEL, belongs, has_tenant_databases, is_always, queue_alias, routed, was_served
 from supervisor.errors import InvalidJob
+from supervisor.patches.django_internals import is_of_test
 from supervisor.patches.django_nesting import Nesting, committed_aliases, nesting_of
 
 _thread: Final = threading.local()
@@ -105,7 +106,7 @@ def _open_transactions(committed: str | None) -> tuple[list[str], list[str]]:
     own, of_request = [], []
     in_request = getattr(_thread, "in_request", not apps.is_installed("supervisor.django"))
     for one in connections.all(initialized_only=True):
-        blocks = sum(not getattr(block, "_from_testcase", False) for block in one.atomic_blocks)
+        blocks = sum(not is_of_test(block) for block in one.atomic_blocks)
         if blocks == 1 and in_request and one.settings_dict["ATOMIC_REQUESTS"] and one.alias != committed:
             of_request.append(one.alias)
         elif blocks:

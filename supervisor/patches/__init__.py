@@ -90,6 +90,17 @@ class Patch:
         self.works = works
         return works
 
+    def probe_now(self, works: Callable[[], bool]) -> None:
+        """Try a patch that is taken back before a worker starts. Its probe will give this answer, or this error."""
+        from concurrent.futures import Future
+
+        answer: Future[bool] = Future()
+        self.works = answer.result
+        try:
+            answer.set_result(works())
+        except Exception as error:
+            answer.set_exception(error)
+
 
 def declared() -> dict[str, str]:
     """The modules of all patches, by the names of the patches. None of them is imported."""

@@ -39,9 +39,11 @@ def report_to(raised: Callable[[BaseException], None]) -> None:
         monitoring.use_tool_id(_TOOL, "pg-supervisor")
         monitoring.register_callback(_TOOL, monitoring.events.RAISE, lambda _code, _at, error: raised(error))
         monitoring.set_events(_TOOL, monitoring.events.RAISE)
+        patch.probe(lambda: monitoring.get_events(_TOOL) == monitoring.events.RAISE)
     else:
         threading.settrace(traced)
         sys.settrace(traced)
+        patch.probe(lambda: sys.gettrace() is threading.gettrace() is traced)
 
 
 def importing() -> bool:

@@ -10,6 +10,7 @@ Without it: A handler that catches it goes on, and its job may be done.
 """
 
 import bdb
+import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -27,3 +28,16 @@ def quitting_by(error: type[BaseException]) -> Iterator[None]:
         yield
     finally:
         vars(bdb)["BdbQuit"] = usual
+
+
+@patch.probe
+def _raises_ours() -> bool:
+    debugger = bdb.Bdb()
+    debugger.reset()
+    debugger.quitting = True
+    try:
+        with quitting_by(InterruptedError):
+            debugger.dispatch_line(sys._getframe())
+    except InterruptedError:
+        return True
+    return False

@@ -1,7 +1,8 @@
 """Does what Django does only for its own test cases and task backends.
 
 Changes: It searches the heap for the connections of other threads. Whatever the switch says, it sets `_from_testcase`
-of our own `atomic` block and `_return_value` of our own task results, as Django does.
+of our own `atomic` block and `_return_value` of our own task results, as Django does. It reads the former of other
+blocks.
 
 For: Results of tasks. Runs that are rolled back: `supervisor try` and rehearsals.
 
@@ -11,6 +12,7 @@ Without it: In a run that is rolled back, a thread that had connected before can
 """
 
 import gc
+import sys
 from typing import Any
 
 from supervisor.patches import Patch
@@ -28,6 +30,19 @@ def allow_durable_in(block: Any) -> None:
     block._from_testcase = True
 
 
+def is_of_test(block: object) -> bool:
+    """Whether this `atomic` block surrounds a test case, or a run that is rolled back."""
+    return getattr(block, "_from_testcase", False)
+
+
 def set_return_value(result: object, value: object) -> None:
     """Give a TaskResult what its task has returned."""
     object.__setattr__(result, "_return_value", value)
+
+
+@patch.probe
+def _knows_the_attributes() -> bool:
+    from django.db.transaction import atomic
+
+    tasks = filter(None, map(sys.modules.get, ("django.tasks.base", "django_tasks.base")))
+    return hasattr(atomic(), "_from_testcase") and all(hasattr(one.TaskResult, "_return_value") for one in tasks)

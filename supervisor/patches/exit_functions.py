@@ -46,6 +46,8 @@ def noting_registered() -> Iterator[None]:
         patch.wrap(atexit, "unregister", _unregister)
     try:
         yield
+        if patch.on:
+            patch.probe_now(_notes_a_function)
     finally:
         patch.unwrap()
         flush_logging()  # otherwise each worker would write the records of the import
@@ -61,6 +63,14 @@ def _unregister(unregister: Callable[..., None], function: Callable[..., Any], /
     unregister(function)
     for call in [call for call in _of_import if call.args[0] == function]:
         del _of_import[call]
+
+
+def _notes_a_function() -> bool:
+    before, nothing = len(_of_import), partial(int)
+    atexit.register(nothing)
+    noted = len(_of_import)
+    atexit.unregister(nothing)
+    return noted > before
 
 
 def places() -> list[str]:

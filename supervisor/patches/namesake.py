@@ -22,7 +22,10 @@ from importlib import import_module
 from importlib.machinery import PathFinder, SourceFileLoader
 from types import ModuleType
 
+from supervisor.patches import Patch
 from supervisor.runtime.pid1 import obey_early
+
+patch = Patch(__name__)
 
 _OF_PRODUCERS = {
     **dict.fromkeys(("enqueue", "enqueue_many", "Enqueued", "NewJob"), "supervisor.client.enqueueing"),
@@ -75,6 +78,12 @@ def complete(package: ModuleType) -> None:
 def is_complete(package: ModuleType) -> bool:
     """Whether *package* gives our public names."""
     return isinstance(package, _Unloaded) or "__all__" in vars(package)
+
+
+@patch.probe
+def _both_names_are_ours() -> bool:
+    same = import_module("pg_supervisor.errors") is import_module("supervisor.errors")
+    return same and is_complete(import_module("supervisor"))
 
 
 def _load(package: ModuleType) -> None:

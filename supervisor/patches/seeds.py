@@ -54,6 +54,8 @@ def noting_unseeded() -> Iterator[None]:
         patch.wrap(secrets, "randbits", drawing)
     try:
         yield
+        if noting:
+            patch.probe_now(lambda: _unseeded.pop(id(random.Random()), None) is not None)
     finally:
         noting = False
         patch.unwrap()

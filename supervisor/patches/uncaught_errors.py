@@ -34,6 +34,12 @@ def install() -> None:
             logging.captureWarnings(True)
 
 
+@patch.probe
+def _has_hooks() -> bool:
+    """The application's own hooks are as good as ours."""
+    return threading.excepthook is not threading.__excepthook__ and sys.unraisablehook is not sys.__unraisablehook__
+
+
 def _in_thread(args: threading.ExceptHookArgs) -> None:
     if args.exc_type is not SystemExit:
         log.error("thread.failed", thread=args.thread.name if args.thread else None, exc_info=args.exc_value)

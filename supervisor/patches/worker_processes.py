@@ -35,3 +35,8 @@ def start(process: multiprocessing.process.BaseProcess) -> None:
 def fork_server_pid() -> int | None:
     """The pid of this process's fork server, if it has one."""
     return getattr(forkserver._forkserver, "_forkserver_pid", None)
+
+
+@patch.probe
+def _has_not_run_the_main_module() -> bool:
+    return sys.modules["__main__"].__name__ != "__mp_main__"

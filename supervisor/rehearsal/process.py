@@ -36,6 +36,7 @@ from supervisor.inline.due_jobs import Actions, Runs, carry_out
 from supervisor.inline.savepoints import refusing_ends
 from supervisor.model.handler import registry
 from supervisor.model.transitions import JobEvent
+from supervisor.patches import caught_errors
 from supervisor.rehearsal.file_changes import (
     file_changes,
     note_file_changes,
@@ -45,6 +46,7 @@ from supervisor.rehearsal.file_changes import (
 from supervisor.rehearsal.outside_calls import outside_calls, refuse_outside_calls, speaks_of_refusal
 from supervisor.rehearsal.unseen import Watch
 from supervisor.worker.registry import import_handlers
+from supervisor.worker.starting.probes import probe
 
 if TYPE_CHECKING:
     from supervisor.inline.ran import Ran
@@ -163,6 +165,7 @@ def _rehearse(asked: dict[str, Any], answers: IO[str]) -> None:
                     raise
                 found = {"end": "refused", "error": f"{type(error).__name__}: {error}"}
             took = time.monotonic() - began
+            probe(caught_errors.patch)  # a start hook or the handler may have set a tracer
             tried = {
                 "calls": outside_calls[:5],
                 "files": file_changes[:5],

@@ -165,6 +165,15 @@ def test_encrypted_jobs_are_checked_with_the_keys(db, shop):
     assert [one["check"] for one in shop.found()["findings"]] == ["key", "key"]
 
 
+def test_a_replay_is_not_bound_by_the_timeout_of_its_handler(db, shop):
+    enqueue(db.connect(), "waits")
+    shop.write(WAITS.replace("BETWEEN", "pass"))
+    shop.until_all_wait(1)
+    slow = WAITS.replace("BETWEEN", "time.sleep(0.02); job.raise_if_cancelled()")
+    shop.write(slow.replace('@handler("waits")', '@handler("waits", timeout=0.01)'))
+    assert shop.found(code=0)["findings"] == []
+
+
 def test_a_renamed_step_of_a_job_with_a_follow_up_is_noted(db, shop):
     def release(step):
         head = "from supervisor import Ended\n@handler('undo')\ndef undo(ended: Ended): ...\n@handler("

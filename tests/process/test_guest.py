@@ -102,6 +102,25 @@ def test_a_patch_that_a_start_hook_breaks_is_named(look):
     assert one.wait_event("patch.broken")["patch"] == "programs"
 
 
+def test_each_patch_that_the_application_breaks_is_named(look):
+    one, _ = look("""
+        import atexit, random, sys, threading, types
+
+        look = dict
+        atexit.register = atexit.register.__wrapped__
+        random.Random.seed = random.Random.seed.__wrapped__
+
+        @on_worker_start
+        def neighbour() -> None:
+            threading.excepthook = threading.__excepthook__
+            sys.modules["pg_supervisor.errors"] = types.ModuleType("a_second_copy")
+            sys.modules["__main__"] = types.ModuleType("__mp_main__")
+    """)
+    assert one.stop() == exit_codes.OK
+    named = {line["patch"] for line in one.events("patch.broken")}
+    assert named == {"exit_functions", "seeds", "uncaught_errors", "namesake", "worker_processes"}
+
+
 def test_wrappers_take_what_their_functions_take(look):
     _, seen = look("""
         import os, pickle, shutil, subprocess

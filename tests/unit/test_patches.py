@@ -2,6 +2,10 @@
 
 import ast
 import functools
+import importlib
+import re
+import subprocess
+import sys
 import types
 from pathlib import Path
 
@@ -117,3 +121,33 @@ def test_a_wrapper_of_a_neighbour_is_no_fault_and_stays():
     assert patch.works()
     patch.unwrap()
     assert (library.first, library.second) == (theirs, abs)
+
+
+def test_each_patch_has_a_probe():
+    """Wrappers that stay have the usual one."""
+    for name, module in patches.declared().items():
+        source = (PACKAGE.parent / f"{module.replace('.', '/')}.py").read_text()
+        assert re.search(r"patch\.probe" if "patch.unwrap" in source else r"patch\.(probe|wrap)", source), name
+
+
+@pytest.mark.parametrize(
+    ("name", "needed"),
+    [("debugger_quit", "bdb.Bdb.dispatch_line"), ("django_internals", "django.db.transaction.Atomic.__init__")],
+)
+def test_a_probe_notices_that_its_library_has_changed(monkeypatch, name, needed):
+    patch = importlib.import_module(patches.declared()[name]).patch
+    assert patch.works()
+    monkeypatch.setattr(needed, lambda *_: None)
+    assert not patch.works()
+
+
+def test_a_rehearsal_notices_that_it_no_longer_sees_caught_errors():
+    code = """
+import sys
+from supervisor.patches.caught_errors import patch, report_to
+report_to(id)
+assert patch.works()
+sys.monitoring.set_events(4, 0) if hasattr(sys, "monitoring") else sys.settrace(None)
+assert not patch.works()
+"""
+    subprocess.run([sys.executable, "-c", code], check=True)
