@@ -66,12 +66,6 @@ POINTS: Final[Mapping[str, Point]] = {
     ),
     "rehearsal_files": Point("a rehearsed job changes a file", "the change stays", "it is refused"),
     "sql_limits": Point("SQL passes a value beyond Python's limits", "it is taken with a warning", "it is refused"),
-    "first_chdir": Point(
-        "a job is the first in its worker to call `os.chdir`",
-        "that ends with the job, by an audit hook that slows all handlers",
-        "it ends with the jobs beside it",
-        since="0.4",
-    ),
     "transaction_in_step": Point(
         "a step of a handler that is not strict uses `job.transaction()`, `job_session` or `job_atomic`",
         "the block commits at its end, and an error or crash before the step's end needs `jobs answer`",

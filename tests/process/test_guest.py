@@ -261,8 +261,7 @@ def test_the_level_of_the_service_applies_unless_the_application_sets_one(look, 
     assert seen == expected
 
 
-@pytest.mark.parametrize("release", ["0.3", "0.4"])
-def test_a_directory_lasts_as_long_as_the_jobs_that_chose_it(db, service, tmp_path, release):
+def test_a_later_directory_lasts_as_long_as_the_jobs_that_chose_it(db, service, tmp_path):
     code = """
         import os, time
         from os import chdir, fchdir
@@ -276,9 +275,7 @@ def test_a_directory_lasts_as_long_as_the_jobs_that_chose_it(db, service, tmp_pa
                 time.sleep(0.01)
             (HERE / name).write_text(os.getcwd())
     """
-    options = application(tmp_path, code)
-    options["env"]["SUPERVISOR_AS_RELEASE"] = release
-    service(processes=1, **options)
+    service(processes=1, **application(tmp_path, code))
 
     def begin(name, by=""):
         [job_id] = enqueue(db, "stay", {"name": name, "by": by})
@@ -290,7 +287,6 @@ def test_a_directory_lasts_as_long_as_the_jobs_that_chose_it(db, service, tmp_pa
         until(db, job_id, "done")
         return (tmp_path / name).read_text()
 
-    if release == "0.4":
-        end(*begin("alone", "path"))
+    end(*begin("alone", "path"))
     bystander, first, second = begin("bystander"), begin("first", "path"), begin("second", "descriptor")
     assert [end(*first), end(*second), end(*bystander)] == [str(tmp_path), str(tmp_path), str(ROOT)]

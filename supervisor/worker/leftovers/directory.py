@@ -3,7 +3,7 @@
 Python's audit event `os.chdir` tells which job changes it. But an audit hook is called for all events, such as each
 `id()`, and cannot be removed: `copy.deepcopy` then takes up to twice as long. So a worker only looks at its directory
 after each run, until it finds another one. That first change counts for all jobs that were running. From then on the
-worker listens. For programs of release 0.3.0 it listens from its start.
+worker listens.
 
 Always true: the worker does not go back while a job runs that has changed the directory.
 """
@@ -15,7 +15,6 @@ import threading
 from collections.abc import Collection
 from typing import Any
 
-from supervisor import compatibility
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.worker.leftovers import forks
 from supervisor.worker.leftovers.programs import calling_run
@@ -32,8 +31,6 @@ class Directory:
         self._listens = False
         self._turn = threading.RLock()
         self._repeats = LogThrottle(60.0)
-        if compatibility.is_kept("first_chdir"):
-            self._listen()
 
     def adopt(self) -> None:
         """Make the present directory the one to go back to."""
@@ -79,6 +76,7 @@ class Directory:
             directory=directory,
             reason="all jobs of a worker have one working directory, so this moves the others too",
             did="changes it back when the named jobs have ended",
+            costs="this worker now has an audit hook, with which code such as copy.deepcopy takes up to twice as long",
             remedy="use absolute paths, and start programs with cwd=",
         )
 
