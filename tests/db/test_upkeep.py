@@ -57,6 +57,24 @@ def test_locked_jobs_do_not_use_up_the_share_of_their_signal(db):
     assert look(db.connect(), most=2).let_in == 10
 
 
+@pytest.mark.parametrize("seed", range(6))
+def test_a_locked_job_or_wait_is_woken_later_and_holds_up_no_other(db, seed):
+    chance, conn, other = random.Random(seed), db.connect(), db.connect(autocommit=False)
+    burst(db, 90, [1, 4, 90][seed % 3])
+    jobs, waits = (chance.sample(parked(db), chance.randrange(1, 40)) for _ in range(2))
+    other.execute("select from supervisor.job where id = any (%s) for update", [jobs])
+    other.execute("select from supervisor.step where job_id = any (%s) for update", [waits])
+    woken = 0
+    for left in (sorted({*jobs, *waits}), []):
+        for _ in range(200):
+            if parked(db) == left:
+                break
+            db.execute("update supervisor.gate_note set at = at - interval '100 ms'")
+            woken += look(conn, most=chance.choice([2, 5, 50])).let_in
+        assert (parked(db), woken) == (left, 90 - len(left))
+        other.rollback()
+
+
 async def test_pieces_shrink_until_they_fit_the_time_limit(db):
     burst(db, 300, 3)
     trigger(db, "update on supervisor.job for each row", "perform pg_sleep(0.005)")

@@ -378,6 +378,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "waits_over": _WORKER,
     "signalled": _WORKER,
     "pass_steps": _WORKER,
+    "end_waits": _WORKER,
     "owed_to": (),
     "hand_signal": (),
     "prune_signals": (),

@@ -274,22 +274,19 @@ $fn$;
 create or replace function {schema}.kept_steps(p_id bigint, p_values boolean) returns json
 language plpgsql stable as $fn$
 begin
-    return (select json_agg(json_build_object(
-                       'name', g.name, 'number', g.number, 'kind', g.kind, 'state', g.state,
-                       'value', case when g.upto > 16777216 or g.upto is null then null
-                                     when strpos(g.value::text, E'\\u0000') = 0 then g.value
-                                     else regexp_replace(g.value::text, E'(\\\\\\\\)|(\\\\)(u0000)', E'\\1\\2\\2\\3', 'g')::json end,
-                       'failures', g.failures,
-                       'last_error', g.last_error, 'began_at', g.began_at, 'ended_at', g.ended_at, 'jobs', g.jobs,
-                       'seen', g.seen, 'follow_up', g.follow_up, 'undone_at', g.undone_at,
-                       'item', case when g.item is not null and p_values then g.identity -> 'item' end)
-                       order by g.place, g.name, g.number)
-              from (select s.*, sum(case when p_values then octet_length(s.value::text) end)
-                                    over (order by s.place, s.name, s.number) as upto
+    return (select array_to_json(array_agg(k))
+              from (select s.name, s.number, s.kind, s.state,
+                           case when not p_values or sum(octet_length(s.value::text)) filter (where p_values) over earlier > 16777216 then null
+                                when strpos(s.value::text, E'\\u0000') = 0 then s.value
+                                else regexp_replace(s.value::text, E'(\\\\\\\\)|(\\\\)(u0000)', E'\\1\\2\\2\\3', 'g')::json end as value,
+                           s.failures, s.last_error, s.began_at, s.ended_at, s.jobs, s.seen, s.follow_up, s.undone_at,
+                           case when s.item is not null and p_values then s.identity -> 'item' end as item
                       from (select {step_columns}, null::bigint as follow_up, null::timestamptz as undone_at from {schema}.step
                              union all
                             select {step_columns}, follow_up, undone_at from {schema}.past_step where follow_up is not null) s
-                     where s.job_id = p_id and s.kind <> 'branch') g);
+                     where s.job_id = p_id and s.kind <> 'branch'
+                    window earlier as (order by s.place, s.name, s.number rows unbounded preceding)
+                     order by s.place, s.name, s.number) k);
 end
 $fn$;
 

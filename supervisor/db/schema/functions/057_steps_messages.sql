@@ -14,11 +14,13 @@
 --
 -- Rights   those of its owner.
 create or replace function {schema}.is_received(p_message {schema}.message) returns boolean
-language sql stable security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
-    select p_message.taken or p_message.step is not null and exists (
+language plpgsql stable security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+begin
+    return p_message.taken or p_message.step is not null and exists (
         select from {schema}.step s
          where s.job_id = p_message.job_id and s.name = p_message.topic and s.number = p_message.step
-           and s.state = 'done' and s.seen is distinct from 0)
+           and s.state = 'done' and s.seen is distinct from 0);
+end
 $fn$;
 
 -- settle_offers: mark each offered message of a job as taken, or let it wait again. Internal; the caller has locked the job.
@@ -39,18 +41,23 @@ $fn$;
 -- Index    step_pkey, message_waiting.
 create or replace function {schema}.offer_messages(p_id bigint, p_names text[], p_numbers integer[]) returns void
 language plpgsql {pinned_joins} as $fn$
+declare
+    r record;
 begin
     perform {schema}.settle_offers(p_id);
-    update {schema}.message m set step = o.number
-      from (select distinct on (s.name) s.number, first.id
-              from unnest(p_names, p_numbers) as w (name, number)
-              join {schema}.step s on s.job_id = p_id and s.name = w.name collate "C" and s.number = w.number
-             cross join lateral (select x.id, x.sent_at from {schema}.message x
-                                  where x.job_id = p_id and x.topic = s.name and not x.taken
-                                  order by x.topic, x.id limit 1) first
-             where s.kind = 'message' and first.sent_at <= coalesce(s.until, 'infinity')
-             order by s.name, s.place) o
-     where m.job_id = p_id and m.id = o.id;
+    for r in
+        select distinct on (s.name) s.number, first.id
+          from unnest(p_names, p_numbers) as w (name, number)
+         cross join lateral (select x.name, x.number, x.kind, x.until, x.place from {schema}.step x
+                              where x.job_id = p_id and x.name = w.name collate "C" and x.number = w.number offset 0) s
+         cross join lateral (select x.id, x.sent_at from {schema}.message x
+                              where x.job_id = p_id and x.topic = s.name and not x.taken
+                              order by x.topic, x.id limit 1) first
+         where s.kind = 'message' and first.sent_at <= coalesce(s.until, 'infinity')
+         order by s.name, s.place
+    loop
+        update {schema}.message m set step = r.number where m.job_id = p_id and m.id = r.id;
+    end loop;
 end
 $fn$;
 

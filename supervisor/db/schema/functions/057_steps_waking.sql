@@ -59,6 +59,73 @@ language sql stable as $fn$
                                                where m.job_id = s.job_id and m.topic = s.name and not m.taken offset 0))
 $fn$;
 
+-- end_waits: resume those of these jobs that have a wait which is over. Internal; called by pass_steps.
+--
+-- Returns  woken: how many were resumed. due: the ids of those that no gate holds back.
+-- Running  A job that has not left its worker yet is passed over: it leaves a note when it does.
+-- Put off  A job that an operator has put off is due at that time (step.not_before).
+-- Locks    It waits for none: a job gets a new note if its row is locked, or all of these waits are. The sender of a
+--          signal may have locked a wait, and may keep its transaction open for long.
+create or replace function {schema}.end_waits(p_ids bigint[], out woken integer, out due bigint[])
+language plpgsql {pinned_joins} as $fn$
+declare
+    v_now   constant timestamptz := clock_timestamp();
+    v_later bigint[];
+    v_plain bigint[];
+    v_left  bigint[];
+    v_fair  bigint[];
+    v_waits tid[];
+    v_ats   timestamptz[];
+begin
+    select array_agg(i.id) filter (where j.id is null), array_agg(j.id) filter (where j.id is not null and j.gated is not true),
+           array_agg(j.id) filter (where j.id is not null and j.lease is null)
+      into v_later, v_plain, v_left
+      from (select distinct unnest(p_ids)) i (id)
+      left join lateral (select x.id, x.gated, x.lease from {schema}.job x where x.id = i.id for no key update skip locked) j on true;
+    if v_plain is not null then  -- these may have a message and no step yet (057_steps_sending.sql)
+        with marked as (
+            update {schema}.job j set gated = true
+             where j.id = any (v_plain) and exists (select from {schema}.message m where m.job_id = j.id offset 0)
+            returning j.id, j.run_at)
+        insert into {schema}.gated (job_id, gate, due_at) select m.id, null, m.run_at from marked m on conflict do nothing;
+    end if;
+    with over as materialized (
+        select i.id, f.ctid as free, f.not_before
+          from unnest(v_left) as i (id)
+         cross join lateral (select * from {schema}.waits_over(i.id) offset 0) o
+          left join lateral (select s.ctid, s.not_before from {schema}.step s
+                              where s.job_id = i.id and s.name = o.name collate "C" and s.number = o.number
+                                for no key update skip locked) f on true)
+    select array(select o.free from over o where o.free is not null), v_later || array_agg(j.id) filter (where j.at is null),
+           count(j.at), array_agg(j.id) filter (where j.at is not null), array_agg(j.at) filter (where j.at is not null)
+      into v_waits, v_later, woken, due, v_ats
+      from (select o.id, max(greatest(v_now, o.not_before)) filter (where o.free is not null) as at
+              from over o group by o.id order by o.id) j;
+    if v_later is not null then
+        insert into {schema}.gate_note (at, gate, key)
+        select clock_timestamp() + interval '100 ms', {step_gate}, 'j:' || j.id from {schema}.job j where j.id = any (v_later);
+    end if;
+    if woken = 0 then
+        return;
+    end if;
+    update {schema}.step s set state = 'woken' where s.ctid = any (v_waits);
+    select array_agg(w.id), array_agg(w.at) into due, v_ats
+      from unnest(due, v_ats) as w (id, at)
+     where case when (select num_nonnulls(g.gate, g.concurrency_key, g.rate_key) > 0 from {schema}.gated g where g.job_id = w.id)
+                then {schema}.set_due(w.id, w.at) end is null;
+    with moved as (
+        update {schema}.job j set run_at = w.at
+          from unnest(due, v_ats) as w (id, at)
+         cross join lateral (select x.ctid from {schema}.job x where x.id = w.id offset 0) own
+         where j.ctid = own.ctid
+        returning j.id, j.fair_key)
+    select array_agg(m.id) into v_fair from moved m where m.fair_key is not null;
+    if v_fair is not null then
+        perform {schema}.take_turns(v_fair);
+    end if;
+end
+$fn$;
+
 -- pass_steps: resume the jobs whose signal or message has come, or whose gathered jobs have all ended. Internal; called
 -- by pass_notes.
 --
@@ -66,78 +133,47 @@ $fn$;
 --          the signals wake together, in equal shares. p_again: the time of the note for the rest; null: now. p_aside: the
 --          answer of items_aside.
 -- Returns  the ids of the jobs that are due now. The caller sends the wake-ups.
--- Running  A job that has not left its worker yet is passed over: it leaves a note when it does.
--- Put off  A job that an operator has put off is due at that time (step.not_before).
 create or replace function {schema}.pass_steps(p_keys text[], p_most bigint, p_again timestamptz, p_aside text[]) returns bigint[]
 language plpgsql {pinned_joins} set enable_sort = off as $fn$
 declare
-    v_now   timestamptz := clock_timestamp();
-    v_ids   bigint[] := '{}';
-    v_key   text;
-    v_at    timestamptz;
-    c_share constant bigint := greatest(1, p_most / greatest(1, (select count(*) from unnest(p_keys) as k where k like 's:%')));
-    v_woken integer;
-    v_seen  integer;
-    v_job   record;
-    r       record;
+    c_names constant text[] := array(select substr(k, 3) from unnest(p_keys) as k where k like 's:%');
+    c_share constant bigint := greatest(1, p_most / greatest(1, cardinality(c_names)));
+    v_due   bigint[] := '{}';
+    v_all   bigint[];
+    v_next  bigint[];
+    v_name  text;
+    v_room  bigint;
+    v_seen  bigint;
+    v_ended record;
 begin
     -- Most jobs that have just begun to wait have nothing yet, and need no lock.
-    foreach v_key in array array(
-        select k.key from (select k, case when left(k, 2) = 'j:' then substr(k, 3)::bigint end from unnest(p_keys) as k offset 0) k (key, id)
-         where k.id is null or exists (select from {schema}.waits_over(k.id) offset 0)
-            or exists (select from {schema}.job j where j.id = k.id and j.gated is not true offset 0))
+    v_all := array(
+        select k.id from (select substr(k, 3)::bigint from unnest(p_keys) as k where k like 'j:%' offset 0) k (id)
+         where exists (select from {schema}.waits_over(k.id) offset 0)
+            or exists (select from {schema}.job j where j.id = k.id and j.gated is not true offset 0));
+    for v_name, v_next in
+        select n, array(select w.job_id from {schema}.woken_by(n, p_aside) w limit c_share + 1) from unnest(c_names) as n
     loop
-        v_woken := 0;
+        v_room := c_share;
         v_seen := 0;
-        for r in
-            select w.job_id from {schema}.woken_by(substr(v_key, 3), p_aside) w where left(v_key, 2) = 's:'
-             union all
-            select substr(v_key, 3)::bigint where left(v_key, 2) = 'j:'
-        loop
-            -- Locked jobs do not use up the share, or a few of them would hold up all behind them.
-            if v_woken = c_share or v_seen = c_share + 1000 then
-                insert into {schema}.gate_note (at, gate, key)
-                values (case when v_woken = 0 then clock_timestamp() + interval '100 ms' else coalesce(p_again, clock_timestamp()) end,
-                        {step_gate}, v_key);
-                exit;
-            end if;
-            v_seen := v_seen + 1;
-            continue when not {schema}.hold_row(r.job_id, {step_gate}, 'j:' || r.job_id);
-            select j.lease, j.gated, j.fair_key, j.run_at,
-                   (select num_nonnulls(g.gate, g.concurrency_key, g.rate_key) > 0 from {schema}.gated g where g.job_id = r.job_id) as keyed
-              into v_job from {schema}.job j where j.id = r.job_id;
-            if v_job.gated is not true then  -- it may have a message and no step yet (057_steps_sending.sql)
-                update {schema}.job j set gated = true
-                 where j.id = r.job_id and exists (select from {schema}.message m where m.job_id = r.job_id);
-                insert into {schema}.gated (job_id, gate, due_at) select r.job_id, null, v_job.run_at where found on conflict do nothing;
-            end if;
-            continue when v_job.lease is not null;
-            with over as materialized (select o.name collate "C" as name, o.number from {schema}.waits_over(r.job_id) o),
-            -- The sender of a signal may have locked a wait, and may keep its transaction open for long.
-            free as materialized (
-                select f.name, f.number from over o
-                 cross join lateral (select s.name, s.number from {schema}.step s
-                                      where s.job_id = r.job_id and s.name = o.name and s.number = o.number
-                                        for no key update skip locked) f),
-            noted as (
-                insert into {schema}.gate_note (at, gate, key)
-                select v_now + interval '100 ms', {step_gate}, 'j:' || r.job_id where exists (select from over) and not exists (select from free)),
-            woken as (
-                update {schema}.step s set state = 'woken' from free f
-                 where s.job_id = r.job_id and s.name = f.name and s.number = f.number
-                returning s.not_before)
-            select max(greatest(v_now, w.not_before)) into v_at from woken w;
-            continue when v_at is null;
-            v_woken := v_woken + 1;
-            continue when case when v_job.keyed then {schema}.set_due(r.job_id, v_at) is not null end;
-            update {schema}.job j set run_at = v_at where j.id = r.job_id;
-            if v_job.fair_key is not null then
-                perform {schema}.take_turns(array[r.job_id]);
-            end if;
-            v_ids := v_ids || r.job_id;
+        -- Locked jobs do not use up the share, or a few of them would hold up all behind them.
+        while cardinality(v_next) > v_room and v_room > 0 and v_seen < c_share + 1000 loop
+            v_ended := {schema}.end_waits(v_next[:v_room]);
+            v_due := v_due || v_ended.due;
+            v_seen := v_seen + v_room;
+            v_next := array(select w.job_id from {schema}.woken_by(v_name, p_aside) w
+                             where w.job_id > v_next[v_room] limit v_room - v_ended.woken + 1);
+            v_room := v_room - v_ended.woken;
         end loop;
+        if cardinality(v_next) <= v_room then
+            v_all := v_all || v_next;
+        else
+            insert into {schema}.gate_note (at, gate, key)
+            values (case when v_room = c_share then clock_timestamp() + interval '100 ms' else coalesce(p_again, clock_timestamp()) end,
+                    {step_gate}, 's:' || v_name);
+        end if;
     end loop;
-    return v_ids;
+    return v_due || case when v_all <> '{}' then ({schema}.end_waits(v_all)).due end;
 end
 $fn$;
 
