@@ -32,8 +32,7 @@ import time
 import traceback
 from pathlib import Path
 
-import pg_supervisor  # handlers need the public names, whatever supervisord has overwritten
-import supervisor.worker.starting.boot  # noqa: F401  (the point of preloading)
+import supervisor.worker.starting.own_code  # noqa: F401  (the point of preloading)
 from supervisor import compatibility, metrics
 from supervisor.db import statements
 from supervisor.errors import HandlersFailed
@@ -63,7 +62,6 @@ _in_spare = multiprocessing.parent_process() is not None
 for _number in () if _in_spare else (signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
     signal.signal(_number, signal.SIG_IGN)
 
-dir(pg_supervisor)  # load all public names before the fork
 statements.texts()  # load the SQL now: workers need it even if the files or their descriptors are gone
 programs.wrap_starts()
 failure: HandlersFailed | None = None
