@@ -1,6 +1,8 @@
 """A count is exact or says that it is not, and a costly one is made once for all who look."""
 
+import asyncio
 import random
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -9,6 +11,7 @@ from supervisor.db.queries import depths as depths_sql
 from supervisor.db.queries import figures
 from supervisor.db.queries import status as status_sql
 from supervisor.parent.reporting.database_metrics import of_queues
+from supervisor.parent.reporting.metrics_refresh import MetricsRefresh
 from tests.support.jobs import dead, enqueue
 from tests.support.queue import Holder
 from tests.support.waiting import wait_slowly
@@ -95,3 +98,22 @@ def test_a_count_gives_up_before_the_time_limit_of_its_session(db, own, hasty):
     with (conn := db.connect()).transaction():
         conn.execute("select set_config('statement_timeout', %s, true)", [own])
         assert conn.execute(depths_sql.hasty_plans()).fetchone()[-1] == hasty
+
+
+@pytest.mark.parametrize(("listed", "resting"), [(False, False), (False, True), (True, True)])
+async def test_at_rest_only_a_supervisor_with_metrics_counts(listed, resting):
+    periodic, idle = AsyncMock(), Mock(resting=resting, wait=AsyncMock(side_effect=asyncio.CancelledError))
+    parts = {"periodic": periodic, "facts": Mock(), "tally": Mock(), "listed": listed, "idle": idle}
+    with pytest.raises(asyncio.CancelledError):
+        await MetricsRefresh(Mock(), Mock(watch_every_s=5), **parts).run()
+    assert any("watch" in call.args for call in periodic.run.call_args_list) == (listed or not resting)
+
+
+async def test_a_count_that_gives_up_spoils_no_other(db):
+    enqueue(db, "k", count=3)
+    Holder(db).claim(1)
+    db.execute("select supervisor.discover()")
+    db.connect(autocommit=False).execute("lock table supervisor.dead_letter")
+    async with await db.aconnect() as conn:
+        [one] = (await depths_sql.depths(conn, db.schema)).queues
+    assert (one.due, one.running, one.waiting, one.at_least) == (2, 1, 0, ["dead"])

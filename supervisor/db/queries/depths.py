@@ -94,31 +94,37 @@ class _ByQueue(dict[str, Depth]):
 
 async def depths(conn: AsyncConnection, schema: str) -> Depths:
     """Count the jobs of the lanes that are registered, and all dead ones."""
-    counting, answer = _count(MOST_COUNTED, MOST_COUNTED_IN_ALL, running=True), None
-    while isinstance(asked := _next(counting, answer), _Question):
+    counting = _count(MOST_COUNTED, MOST_COUNTED_IN_ALL, running=True)
+    asked = _next(counting, None)
+    while isinstance(asked, _Question):
+        hasty = asked.hasty
         try:
             async with conn.transaction():
-                await conn.execute(hasty_plans() if asked.hasty else PLANS)
-                answer = await rows(conn, schema, asked.name, limit=asked.limit)
+                await conn.execute(hasty_plans() if hasty else PLANS)
+                while isinstance(asked, _Question) and asked.hasty == hasty:
+                    asked = _next(counting, await rows(conn, schema, asked.name, limit=asked.limit))
         except errors.QueryCanceled:
-            if not asked.hasty:
+            if not hasty or isinstance(asked, Depths):
                 raise
-            answer = None
+            asked = _next(counting, None)
     return asked
 
 
 def depths_sync(conn: Connection, schema: str, *, most: int, in_all: int, running: bool) -> Depths:
     """Do what `depths` does, for *most* queued jobs of a lane and *in_all* together, and *running* ones if asked."""
-    counting, answer = _count(most, in_all, running=running), None
-    while isinstance(asked := _next(counting, answer), _Question):
+    counting = _count(most, in_all, running=running)
+    asked = _next(counting, None)
+    while isinstance(asked, _Question):
+        hasty = asked.hasty
         try:
             with conn.transaction():
-                conn.execute(hasty_plans() if asked.hasty else PLANS)
-                answer = rows_sync(conn, schema, asked.name, limit=asked.limit)
+                conn.execute(hasty_plans() if hasty else PLANS)
+                while isinstance(asked, _Question) and asked.hasty == hasty:
+                    asked = _next(counting, rows_sync(conn, schema, asked.name, limit=asked.limit))
         except errors.QueryCanceled:
-            if not asked.hasty:
+            if not hasty or isinstance(asked, Depths):
                 raise
-            answer = None
+            asked = _next(counting, None)
     return asked
 
 

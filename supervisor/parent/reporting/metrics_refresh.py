@@ -8,7 +8,7 @@ for three intervals. If the database does not answer, they are left off the page
 refresh goes on growing.
 
 Supervisors take turns at the counts that cost much (db/queries/figures.py). One without /metrics counts only the
-queues, for `status` and the dashboard, and only once a minute while that is cheap.
+queues, for `status` and the dashboard: only once a minute while that is cheap, and not at rest.
 
 Always true: a slow query here delays neither a renewal nor a poll.
 
@@ -105,7 +105,7 @@ class MetricsRefresh:
                 await self._periodic.run(self._queues, "watch")
                 if self._now() >= self._tables_due:
                     await self._periodic.run(self._tables, "watch")
-            elif self._now() >= self._unlisted_due:
+            elif self._now() >= self._unlisted_due and not self._idle.resting:
                 await self._periodic.run(self._for_others, "watch")
             self._now_awake.clear()
             await self._idle.wait(self._now_awake, self._every * random.uniform(0.9, 1.1), self._every * _AT_REST)
