@@ -84,6 +84,9 @@ _ROWS = 'bank.count, sync.execute("select id from business'
 _KILL = "os.kill(random.choice(pids), signal.SIGKILL)"
 _CLAIMS = 'assert db.value("select claims from supervisor.history'
 _DUE = 'before = job(db, job_id)["run_at"]'
+_STOP = "os.kill(first.parent_pid, signal.SIGSTOP)\n    second = service(processes=1, concurrency=4"
+_NO_SLEEP = "update supervisor.job set payload = jsonb_build_object('seconds', 0)"
+_PRODUCING = ') for name in ("one", "two")]\n    began = time.monotonic()\n    with killing(db, services, KILLS, 0.5)'
 _NO_SWEEPS = (
     "insert into supervisor.lane (queue, priority) select 'default', 0 "
     "from pg_advisory_lock(hashtextextended('pg-supervisor tend supervisor', 0)) on conflict do nothing"
@@ -100,8 +103,14 @@ EDITS = {
     "1 process/test_cancel.py": ("cancelled: did not stop when told to", "cancelled: did not stop in time"),
     "1 e2e/test_cli_queues.py": ("max_running or rate", "max_running, max_per_worker or rate"),
     "1 e2e/test_cli_results.py": ('"past its time"', '"expired (result_for)"'),
-    # On a slow machine its jobs end before its four other supervisors have started.
-    "1 process/test_leases.py": ("(20, 14.0, 2)", "(20, 35.0, 2)"),
+    # On a slow machine their jobs end before their other supervisors have started.
+    "1 process/test_leases.py": (
+        *("(20, 14.0, 2)", "(20, 35.0, 2)"),
+        *('{"seconds": 4.0}, count=4', '{"seconds": 600}, count=4'),
+        *(_STOP, f"db.execute({_NO_SLEEP!r}); {_STOP}"),
+    ),
+    # A job that is interrupted for its lease leaves no note of its end. The test of 0.3.0 has this lease too.
+    "1 process/test_gates.py": (f"**QUICK{_PRODUCING}", f'**QUICK | {{"lease_s": 30.0}}{_PRODUCING}'),
     # It compares rows in the order of their pages.
     "2 testing/test_survives.py": (_ROWS, _ROWS.replace("business", "business order by id")),
     # It may kill a worker twice, and fails if that is gone by then.
