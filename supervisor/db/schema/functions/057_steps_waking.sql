@@ -158,7 +158,7 @@ begin
         v_seen := 0;
         -- Locked jobs do not use up the share, or a few of them would hold up all behind them.
         while cardinality(v_next) > v_room and v_room > 0 and v_seen < c_share + 1000 loop
-            v_ended := {schema}.end_waits(v_next[:v_room]);
+            v_ended := {schema}.end_waits(v_next[1:v_room]);
             v_due := v_due || v_ended.due;
             v_seen := v_seen + v_room;
             v_next := array(select w.job_id from {schema}.woken_by(v_name, p_aside) w
