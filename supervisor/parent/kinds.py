@@ -18,7 +18,7 @@ claims (worker/lane_marks.py).
 
 import asyncio
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from supervisor.db.connections.shared_links import Caller
@@ -47,6 +47,7 @@ class Kinds:
         self.on_foreign: Callbacks[[]] = Callbacks()
         """Called when the foreign kinds are first known, and each time they change."""
         self._kinds: Mapping[str, str] | None = None
+        self._waiting: list[Callable[[], object]] = []
         self._now = asyncio.Event()
         self._new = False  # whether some of the kinds were new to all services
         self._unfollowed_since: float | None = time.monotonic()  # jobs may have ended before their when_dead was stored
@@ -62,6 +63,18 @@ class Kinds:
         if self._kinds != kinds:
             self._kinds = dict(kinds)
             self._now.set()
+
+    def once_known(self, call: Callable[[], object]) -> None:
+        """Call *call* after the first try to store the kinds, from when on workers claim."""
+        if self.known:
+            call()
+        else:
+            self._waiting.append(call)
+
+    def end_waits(self) -> None:
+        """Make the calls of `once_known` now."""
+        while self._waiting:
+            self._waiting.pop(0)()
 
     def ask(self) -> None:
         """Ask for the foreign kinds again: another service has announced kinds that may be new."""
@@ -101,6 +114,7 @@ class Kinds:
     def _learn(self, foreign: tuple[str, ...]) -> None:
         changed, first = foreign != self.foreign, not self.known
         self.foreign, self.known = foreign, True
+        self.end_waits()
         if changed:
             log.info(
                 "kinds.foreign",

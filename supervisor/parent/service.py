@@ -153,6 +153,7 @@ class Parent:
         # Jobs that are added by name must get the options of their handlers as soon as this service is ready.
         if not drain.is_set():
             await wait_at_most(self._common.kinds.stored, _KINDS_STORED_S)
+        self._common.kinds.end_waits()
         if not drain.is_set():
             self._common.health.set_workers(ready=len(fleet.ready()), total=self._settings.processes)
             self._reporting.say_state(ServiceState.READY)

@@ -3,6 +3,8 @@
 import os
 import signal
 from collections.abc import Callable
+from contextlib import closing
+from datetime import datetime
 
 from tests.support.database import Database
 from tests.support.jobs import enqueue, enqueue_all, wait_done
@@ -92,3 +94,16 @@ def test_in_a_rolling_deploy_the_old_release_leaves_the_new_kind_alone(db: Datab
     assert db.rows("select distinct claims, errors from supervisor.history") == [(1, None)]
     assert new.events("kinds.foreign") == []
     assert old.stop() == 0
+
+
+def test_the_line_that_a_worker_is_ready_waits_for_its_kinds_to_be_stored(db: Database, service: Start) -> None:
+    """A job that was added by name at that moment did not get the options of its handler."""
+    with db.connect() as conn, conn.transaction(), closing(Service(db, handlers=ONE, processes=1)) as one:
+        conn.execute("lock table supervisor.handler_version in share mode")
+        one.start()
+        asked = "select min(waitstart) from pg_locks where relation = 'supervisor.handler_version'::regclass"
+        db.wait_for(f"select ({asked}) is not null", True, 60)
+        [(asked_at,)] = db.rows(asked)
+        one.wait_ready()  # it does not wait for them for ever
+        [ready] = one.events("worker.ready")
+    assert datetime.fromisoformat(ready["timestamp"]) > asked_at

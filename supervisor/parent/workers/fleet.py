@@ -64,6 +64,7 @@ class Fleet:
     Args:
         config: Returns what the worker with a number is started with.
         link: The connection that recoveries use.
+        once_declared: Calls its argument once jobs that are added by name get the options of their handlers.
     """
 
     def __init__(
@@ -74,10 +75,12 @@ class Fleet:
         spawner: Spawner,
         link: Caller,
         metrics_dir: Path,
+        once_declared: Callable[[Callable[[], object]], None],
     ) -> None:
         self._settings = settings
         self._config = config
         self._spawner = spawner
+        self._once_declared = once_declared
         self._metrics_dir = metrics_dir
         self.on_ready: Callbacks[[WorkerProcess, Ready]] = Callbacks()
         """Called with a worker that became ready, and its message about its handlers."""
@@ -228,12 +231,9 @@ class Fleet:
                 worker.queues = message.queues
                 register_labels("kind", message.kinds)
                 register_labels("queue", message.queues)
-                log.info(
-                    "worker.ready",
-                    slot=worker.number,
-                    pid=worker.pid,
-                    kinds=len(message.kinds),
-                    birth_mb=round(message.rss / 2**20),
+                kinds, mb = len(message.kinds), round(message.rss / 2**20)
+                self._once_declared(
+                    lambda: log.info("worker.ready", slot=worker.number, pid=worker.pid, kinds=kinds, birth_mb=mb)
                 )
                 self._say_odd_limits(worker)
                 self.on_ready(worker, message)

@@ -57,6 +57,7 @@ class Workers:
             ),
             link=common.lease_link,
             metrics_dir=common.metrics_dir,
+            once_declared=common.kinds.once_known,
         )
         self.leases = Leases(
             common.lease_link,
