@@ -108,3 +108,17 @@ def test_every_way_to_add_a_job_gives_it_a_turn(db: Database, worker: Holder) ->
     assert found == [(f"b{number}", 2) for number in range(1, 6)]
     claimed = [worker.claim(1).ids[0] for _ in range(12)]
     assert {*ids} <= {*claimed}
+
+
+def test_the_time_to_start_of_a_replaced_job_counts_from_now_and_not_from_its_turn(db: Database) -> None:
+    add = (
+        "select supervisor.enqueue('k', unique_key => %s, on_conflict => 'replace', fair_key => 'f',"
+        " start_within => '1 h')"
+    )
+    for key in "ab":
+        db.execute(add, [key])
+    db.execute("update supervisor.job set run_at = now() - interval '2 h', created_at = now() - interval '2 h'")
+    db.execute(add, ["b"])
+    assert db.rows(
+        "select run_at < now() - interval '1 h', start_by > now() from supervisor.job where unique_key = 'b'"
+    ) == [(True, True)]

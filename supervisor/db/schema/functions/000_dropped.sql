@@ -17,6 +17,7 @@ drop function if exists
     {schema}.add_gated(bigint, timestamptz, text, boolean, text, integer, text, integer, interval, bigint[], text),
     {schema}.cancel_waiting(timestamptz, integer),
     {schema}.lacks_alone({schema}.job, text),
+    {schema}.limit_start(bigint[], interval[]),
     {schema}.named_step(bigint, text, text),
     {schema}.note_failure(bigint, text, text, boolean),
     {schema}.options_problem(text, text, text, text, integer, text, integer, float8, bigint[], text, float8, text[]),

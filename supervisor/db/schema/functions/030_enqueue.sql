@@ -151,12 +151,10 @@ begin
                       p.rate_key, p.rate_limit, p.rate_period, p.rate_cost, null, null, null);
     end if;
     -- A job that is moved to its place leaves an index entry, which each later enqueue of the transaction reads.
-    if p.fair_key is not null and p.on_conflict = 'replace' then
-        v_holders := {schema}.unique_holders(p.unique_key);
-    end if;
-    -- A replaced job keeps its created_at, so limit_start must see its due time before it is moved.
-    if p.fair_key is not null and not v_gated and p.run_at <= p.created_at
-       and (p.on_conflict <> 'replace' or p.unique_key is null or p.start_within is null) then
+    if p.fair_key is not null and not v_gated and p.run_at <= p.created_at then
+        if p.on_conflict = 'replace' then
+            v_holders := {schema}.unique_holders(p.unique_key);
+        end if;
         v_place := ({schema}.turn_places(array[p.queue], array[p.priority], array[p.fair_key], array[p.fair_weight], v_holders))[1];
         p.run_at := v_place;
     end if;
@@ -181,7 +179,7 @@ begin
         perform {schema}.limit_finish(array[id]);
     end if;
     if p.start_within is not null then
-        perform {schema}.limit_start(array[id], array[p.start_within]);
+        perform {schema}.limit_start(array[id], array[p.start_within], case when v_place is not null then p.created_at end);
     end if;
     if p.fair_key is not null and v_place is null then
         perform {schema}.take_turns(array[id]);

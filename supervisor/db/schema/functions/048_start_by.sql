@@ -8,16 +8,17 @@
 
 -- limit_start: set until when jobs must have started. Internal; the caller has just added or locked them.
 --
--- Params   arrays of one length. p_within: counted from the time when the job is due.
+-- Params   arrays of one length. p_within: counted from the time when the job is due. p_due: no job counts as due before it;
+--          a replaced job keeps its created_at, and its fair turn may lie long ago.
 -- Notes    They are due at full seconds, so that supervisors look once for many jobs.
-create or replace function {schema}.limit_start(p_ids bigint[], p_within interval[]) returns void
+create or replace function {schema}.limit_start(p_ids bigint[], p_within interval[], p_due timestamptz default null) returns void
 language plpgsql {pinned_joins} as $fn$
 begin
     with limited as (
         update {schema}.job j
            set start_within = l.within,
                start_by = least({schema}.parked_at(), l.within + coalesce(
-                   (select g.due_at from {schema}.gated g where g.job_id = l.id and g.gate is not null), greatest(j.run_at, j.created_at)))
+                   (select g.due_at from {schema}.gated g where g.job_id = l.id and g.gate is not null), greatest(j.run_at, j.created_at, p_due)))
           from unnest(p_ids, p_within) as l (id, within)
          cross join lateral (select x.ctid from {schema}.job x where x.id = l.id offset 0) own
          where j.ctid = own.ctid
