@@ -161,7 +161,7 @@ def _site(ground: Ground, name: str, size: Size, say: Say) -> Iterator[Site]:
         conn.execute("vacuum (freeze, analyze)")
         conn.execute("checkpoint")
         with (
-            BenchService(url, processes=2, **KEEP) as service,
+            BenchService(url, processes=2, health_port="auto", **KEEP) as service,
             subprocess.Popen(
                 [*_COMMAND, "dashboard"], cwd=ROOT, env=_environment(url), stdout=subprocess.PIPE, text=True
             ) as dashboard,

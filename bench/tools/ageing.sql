@@ -31,6 +31,8 @@ insert into {schema}.history (id, finished_at, started_at, run_at, created_at, c
                               priority, queue, kind, tags)
 select id, ended_at, at, at, at, 1, 1, 20, 0, 3, 0, queue, kind, tags from aged_job where not dead;
 
+do $$$$ begin while {schema}.index_day() is not null loop commit; end loop; end $$$$;
+
 insert into {schema}.dead_letter (id, status, reason, finished_at, started_at, run_at, created_at, claims, attempts, max_attempts,
                                   crashes, max_crashes, priority, queue, kind, tags, payload, headers, last_error, errors)
 select id, case when id / $every % 10 = 0 then 'cancelled' else 'dead' end, case when id / $every % 10 = 0 then 'operator' else 'attempts' end,

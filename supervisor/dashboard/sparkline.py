@@ -5,6 +5,7 @@ come from the style sheet.
 """
 
 from collections.abc import Sequence
+from functools import lru_cache
 
 from markupsafe import Markup, escape
 
@@ -21,6 +22,11 @@ def spark(counts: Sequence[int], kind: str, label: str, minutes: int = 1) -> Mar
         label: What is counted, such as "done per minute". Screen readers read it.
         minutes: The time that one count covers.
     """
+    return _drawn(tuple(counts), kind, label, minutes)
+
+
+@lru_cache(maxsize=512)  # a page has two for each queue, and few change between its refreshes
+def _drawn(counts: tuple[int, ...], kind: str, label: str, minutes: int) -> Markup:
     most = max(counts, default=0)
     step = _WIDTH / max(1, len(counts))
     bars = []

@@ -19,7 +19,7 @@ def main() -> int:
     words.add_argument("--pause-s", type=float, default=1.0, help="mean pause between faults")
     words.add_argument("--only", default="", help="comma separated names of faults")
     words.add_argument(
-        "--aged", type=float, metavar="SHARE", help="begin with this share of a year's jobs; at most 0.2"
+        "--aged", type=float, metavar="SHARE", help="begin with this share of a year's jobs; 1 takes 12 GB of memory"
     )
     words.add_argument("--pg", default="18")
     words.add_argument("--logs", type=Path, help="where the services' logs go if the verdict is not clean")

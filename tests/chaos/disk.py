@@ -13,7 +13,7 @@ from typing import Final
 from tests.support.database import Database
 from tests.support.servers import Server
 
-_SIZE: Final = "4g"
+_SIZE: Final = "16g"
 _TABLESPACE: Final = "chaos_disk"
 
 

@@ -32,6 +32,16 @@ async def compact_partition(conn: AsyncConnection, schema: str) -> list[str]:
     return [row[0] for row in await rows(conn, schema, "compact_partition")]
 
 
+async def lacks_index(conn: AsyncConnection, schema: str) -> bool:
+    """Whether a day of the history is over and not yet indexed by kind and queue."""
+    return bool(await value(conn, schema, "lacks_index"))
+
+
+async def index_day(conn: AsyncConnection, schema: str) -> bool:
+    """Index the first such day. Return False if there is none, or if another supervisor does this."""
+    return await value(conn, schema, "index_day") is not None
+
+
 async def prune(conn: AsyncConnection, schema: str, chores: Sequence[str], *, keep: Keep, limit: int) -> list[int]:
     """Do one piece of each chore. Return how many rows each has dealt with; -1 if another supervisor does it."""
     found = await rows(conn, schema, "prune", chores=quoted(chores), keep=json.dumps(keep), limit=limit)

@@ -10,6 +10,14 @@ select {schema}.drop_partitions(make_interval(secs => %(keep_s)s))
 select {schema}.compact_partition()
 
 
+-- lacks_index: whether a day that is over waits for index_day.
+select {schema}.indexed_until() < now() - interval '24 hours'
+
+
+-- index_day: index one such day. See functions/090_history.sql.
+select {schema}.index_day()
+
+
 -- prune: do one piece of each of these chores of retention. See functions/091_retention.sql.
 --
 -- Returns  for each chore in their order, how many rows were dealt with.

@@ -2,6 +2,7 @@
 
     sweeper     jobs of lost workers, jobs out of sight: one tick every SUPERVISOR_REAP_EVERY_S
     retention   rows whose time is over
+    indexes     of days that are over
     gates       jobs that wait for other jobs or for their turn
     cron        jobs of schedules
     vacuum, reindex     tables and indexes that have grown
@@ -11,10 +12,12 @@ Elsewhere: the group dispatch uses what a tick has read too (parent/dispatch/dis
 
 import asyncio
 import time
+from functools import partial
 from typing import Final
 
 from supervisor.parent.common import Common
 from supervisor.parent.dispatch.dispatch import Dispatch
+from supervisor.parent.maintenance import day_indexes
 from supervisor.parent.maintenance.cron import CronRunner
 from supervisor.parent.maintenance.gates import Gatekeeper
 from supervisor.parent.maintenance.reindex import Reindexer
@@ -58,6 +61,8 @@ class Maintenance:
             periodic=periodic,
             idle=idle,
         )
+        builder = partial(common.new_link, "pg-supervisor index", statement_timeout_s=TIMEOUT_S)
+        self._index_days = partial(day_indexes.run, links, builder, settings.schema_, periodic)
         self._reindexer = Reindexer(links, settings, common.database_url, periodic=periodic, idle=idle)
         dispatch.notifications.on_gates.add(self._gatekeeper.heard)
         self._gatekeeper.on_needs.add(dispatch.learn_needs)
@@ -74,6 +79,7 @@ class Maintenance:
         start("tend", lambda: periodic.every(every_s, self._tick, "tend", self._soon, self._until_tick))
         start("gates", self._gatekeeper.run)
         start("retention", self._retention.run)
+        start("indexes", self._index_days)
         start("cron", self._cron.run)
         start("vacuum", self._vacuum.run)
         start("rebuild", self._reindexer.run)

@@ -60,7 +60,7 @@ PLAIN = """
     queue_names queue_settings rebuilds relay_gone remove_schedule replay_events resume_queue resume_schedule
     run_schedule set_schedule set_slots stream_names sweep_ended unset_schedule version waiting_messages
     work workers add_schedule call_back tidy_outbox gates compact_partition figure
-    lane_depths waiting_depths later_at_gates dead_depths
+    lane_depths waiting_depths later_at_gates dead_depths lacks_index index_day
 """
 OF_ONE_JOB = """
     show_job job_names task_job forecast_job stack_of payload_starts gathered_kinds await_results try_send
@@ -81,6 +81,7 @@ OF_APPLICATIONS = [
         "{}", '{"unique_for": 60}', '{"after": [$running], "start_within": 60, "finish_within": 60}',
         '{"unique_key": null, "fair_key": "f"}', '{"on_conflict": "replace", "ordering_key": "o"}',
         '{"on_conflict": "replace", "fair_key": "f"}',
+        '{"on_conflict": "replace", "fair_key": "f", "start_within": 60}',
     )),
     "select enqueue('k', unique_key => k, on_conflict => 'replace', fair_key => 'f')"
     " from (select random()::text offset 0) as one (k), generate_series(1, 2)",
@@ -197,7 +198,8 @@ CASES = [
     case("find_jobs", filter='{"status": ["waiting", "dead"]}', after=None),
     case("find_jobs", filter=f'{{{_STATUSES}, "parent": $gathering}}'),
     *(case("find_jobs", filter=f"{{{_STATUSES}{more}}}", after=None, grows=DAYS)
-      for more in ("", ', "key": "o"', ', "waits_for": "signal"', ', "need": "mail"')),
+      for more in ("", ', "key": "o"', ', "kind": "k"', ', "queue": "default"',
+                   ', "waits_for": "signal"', ', "need": "mail"')),
     case("find_jobs", filter=f'{{{_STATUSES}, "tags": ["cast"]}}', grows=ALL),  # it samples 1,000 jobs of each table
     case("last_id", grows=DAYS),
     case("failures", kinds=5, within_s=None, numbers="[0-9]+", grows=UNTIL_ANALYZED),

@@ -73,6 +73,8 @@ end
 $fn$;
 
 -- done_jobs: the rows of the history with these ids. Internal.
+--
+-- Locks    none afterwards.
 create or replace function {schema}.done_jobs(p_ids bigint[]) returns setof {schema}.history
 language plpgsql stable rows 1 {pinned_scans} as $fn$
 declare
@@ -81,10 +83,15 @@ begin
     if v_times <> '{}' then
         return query execute 'select * from {schema}.history h where h.id = any ($1) and h.finished_at = any ($2)' using p_ids, v_times;
     end if;
+    raise sqlstate 'QS003';
+exception when sqlstate 'QS003' then
+    return;
 end
 $fn$;
 
 -- jobs_of: the rows of the view jobs with these ids, in no order. Internal.
+--
+-- Locks    none afterwards.
 create or replace function {schema}.jobs_of(p_ids bigint[]) returns setof {schema}.jobs
 language plpgsql stable rows 1 {pinned_joins} as $fn$
 declare
@@ -106,27 +113,67 @@ begin
                                 where j.id = any ($1) and j.finished_at = any ($2) and isfinite(j.finished_at) and j.status = 'done'$$
          using v_left, v_times;
     end if;
+    raise sqlstate 'QS003';
+exception when sqlstate 'QS003' then
+    return;
 end
 $fn$;
 
 -- done_span: from when until when the next jobs of the history were done, in the order of ids. Internal.
 --
--- Params   as those of find_jobs.
+-- Params   as those of find_jobs. p_from: only jobs that were done since then.
 -- Returns  also the highest of their ids. All are null if there is no such job.
 -- Locks    none afterwards.
 -- Index    history_id: one descent for each day, with a plan that is kept.
-create or replace function {schema}.done_span(p_after bigint, p_upto bigint, p_window integer,
+create or replace function {schema}.done_span(p_after bigint, p_upto bigint, p_window integer, p_from timestamptz,
                                               out since timestamptz, out until timestamptz, out highest bigint)
 language plpgsql stable {pinned_scans} set enable_sort = off as $fn$
 begin
     p_upto := coalesce(p_upto, 9223372036854775807);
     if p_after is null then
         select min(x.finished_at), max(x.finished_at), max(x.id) into since, until, highest
-          from (select h.id, h.finished_at from {schema}.history h where h.id <= p_upto order by h.id desc limit p_window) x;
+          from (select h.id, h.finished_at from {schema}.history h
+                 where h.finished_at >= p_from and h.id <= p_upto order by h.id desc limit p_window) x;
     else
         select min(x.finished_at), max(x.finished_at), max(x.id) into since, until, highest
-          from (select h.id, h.finished_at from {schema}.history h where h.id > p_after and h.id <= p_upto order by h.id limit p_window) x;
+          from (select h.id, h.finished_at from {schema}.history h
+                 where h.finished_at >= p_from and h.id > p_after and h.id <= p_upto order by h.id limit p_window) x;
     end if;
+    raise sqlstate 'QS003';
+exception when sqlstate 'QS003' then
+    return;
+end
+$fn$;
+
+-- done_by: the next jobs of the history with this kind, queue or key, of those that were done before a time. Internal.
+--
+-- Locks    none afterwards.
+-- Index    history_by_key, or those of index_day: one descent for each day. Each statement is spelled out so that its plan is
+--          kept: to plan for a year takes far longer than to read.
+create or replace function {schema}.done_by(p_by text, p_name text, p_before timestamptz, p_after bigint, p_upto bigint, p_most integer)
+returns setof {schema}.history language plpgsql stable {pinned_scans} set enable_sort = off as $fn$
+begin
+    p_upto := coalesce(p_upto, 9223372036854775807);
+    case
+    when p_by = 'kind' and p_after is null then
+        return query select * from {schema}.history h where h.kind || '' = p_name and h.finished_at < p_before
+                        and h.id <= p_upto order by h.id desc limit p_most;
+    when p_by = 'kind' then
+        return query select * from {schema}.history h where h.kind || '' = p_name and h.finished_at < p_before
+                        and h.id > p_after and h.id <= p_upto order by h.id limit p_most;
+    when p_by = 'queue' and p_after is null then
+        return query select * from {schema}.history h where h.queue || '' = p_name and h.finished_at < p_before
+                        and h.id <= p_upto order by h.id desc limit p_most;
+    when p_by = 'queue' then
+        return query select * from {schema}.history h where h.queue || '' = p_name and h.finished_at < p_before
+                        and h.id > p_after and h.id <= p_upto order by h.id limit p_most;
+    when p_by = 'key' and p_after is null then
+        return query select * from {schema}.history h where h.unique_key || '' = p_name and h.finished_at < p_before
+                        and h.id <= p_upto order by h.id desc limit p_most;
+    when p_by = 'key' then
+        return query select * from {schema}.history h where h.unique_key || '' = p_name and h.finished_at < p_before
+                        and h.id > p_after and h.id <= p_upto order by h.id limit p_most;
+    end case;
     raise sqlstate 'QS003';
 exception when sqlstate 'QS003' then
     return;

@@ -43,7 +43,8 @@ $fn$;
 -- Returns  ids, in the order of reading. edge: the last id that is dealt with; null: all is read. looked: rows read.
 -- Locks    none. A command for these jobs changes those that are still there.
 -- Index    job_pkey, dead_letter_pkey, history_id, each from the given id on, so the cost is the same at any depth.
---          For tags also job_tags, dead_letter_tags and history_tags.
+--          For tags also job_tags, dead_letter_tags and history_tags. For a key, a kind or a queue those of 0048_filters.sql
+--          and of index_day, and job_lane. Days that have no such index yet are read by id.
 -- Plans    The statement is planned for each call, so conditions that are not given cost nothing. Its text is made of
 --          constants only. It has the times of the done jobs that it reads, so it locks only their days (016_lookup.sql).
 -- Rights   those of its owner, as retry_job.
@@ -101,12 +102,19 @@ declare
     v_next  text := ' id > coalesce($2, -1) and id <= coalesce($3, 9223372036854775807) ' || v_order || ' limit $4 ';
     v_sign  constant integer := case when p_after is null then -1 else 1 end;
     v_tags  constant text[] := array(select jsonb_array_elements_text(p_filter -> 'tags'));
+    v_now   constant timestamptz := coalesce(to_timestamp((p_filter ->> 'at')::bigint), clock_timestamp());
     v_table text;
     v_tagged text;
     v_rare  boolean;
     v_since timestamptz;
     v_until timestamptz;
     v_gathered bigint[];
+    v_by    text;                        -- the condition whose indexes are read
+    v_few   integer := p_window;         -- how many rows are read of each of them
+    v_open  timestamptz := '-infinity';  -- from when on the history is read by id
+    v_queued bigint[];
+    v_job   text;
+    v_dead  text;
 begin
     -- A condition that is ignored would let a command reach more jobs.
     if p_filter - v_known <> '{}' then
@@ -132,9 +140,44 @@ begin
           using case when p_filter -> 'status' = '["dead"]' then array[true] else array[true, false] end,
                 p_after, p_upto, p_window, p_filter ->> 'failure';
     end if;
+    if p_among is null and not p_filter ? 'tags' and to_regclass('{schema}.history_by_key') is not null then
+        v_by := case when p_filter ? 'key' then 'key' when p_filter ? 'kind' then 'kind' when p_filter ? 'queue' then 'queue' end;
+        if p_filter - v_by - 'status' = '{}' and p_filter -> 'status' ?| '{queued, dead, done}' then  -- nearly all of them match
+            v_few := least(p_window, p_most + 50);
+        end if;
+    end if;
+    if v_by = 'key' then
+        execute (select 'select array(select id from (' || string_agg(format(
+                            '(select id from (select %s + 0 as id from {schema}.%s where %s = $1) x where %s)', t.id, t.rows, t.key, v_next),
+                            ' union ') || ') x where ' || v_next || ')'
+                   from (values ('id', 'job', 'unique_key'), ('job_id', 'unique_hold', 'unique_key'),
+                                ('id', 'dead_letter', $$unique_key || ''$$), ('job_id', 'gated', $$ordering_key || ''$$),
+                                ('job_id', 'gated', $$concurrency_key || ''$$), ('job_id', 'gated', $$rate_key || ''$$),
+                                ('id', $$done_by('key', $1, 'infinity', $2, $3, $4)$$, '$5 and unique_key')) as t (id, rows, key))
+           into p_among using p_filter ->> 'key', p_after, p_upto, v_few, p_filter -> 'status' ? 'done';
+        p_window := v_few;
+    elsif v_by is not null then
+        v_dead := format($$ %1$I collate "POSIX" = $1 ->> %1$L and $$, v_by) || replace(replace(v_next, ' id ', ' id + 0 '), '$4', '$14');
+        if v_by = 'kind' then
+            v_job := v_dead;
+        elsif p_filter -> 'status' ?| '{queued, scheduled, waiting, running}' then
+            -- job_lane has another order, so it serves only if the whole queue fits into the window.
+            v_queued := array(select j.id from {schema}.job j where j.queue = p_filter ->> 'queue'
+                               order by j.priority, j.run_at, j.id + 0 limit p_window + 1);
+            if cardinality(v_queued) <= p_window then
+                execute 'select array(select id from unnest($1) as id where ' || v_next || ')'
+                   into v_queued using v_queued, p_after, p_upto, v_few;
+                v_job := ' id = any ($16) ';
+            end if;
+        end if;
+        if p_filter -> 'status' ? 'done' then
+            v_open := {schema}.indexed_until();
+        end if;
+    end if;
     if p_among is null and p_filter -> 'status' ? 'done' then
         select s.since, s.until into v_since, v_until
-          from {schema}.done_span(p_after, p_upto, greatest(p_window, case when p_filter ? 'tags' then 1000 end)) s;
+          from {schema}.done_span(p_after, p_upto, greatest(p_window, case when p_filter ? 'tags' then 1000 end),
+                                  greatest(v_open, v_now - make_interval(secs => (p_filter ->> 'within')::float8))) s;
     end if;
     if p_among is null and p_filter ? 'tags' and to_regclass('{schema}.history_tags') is not null then
         -- The index of tags has no order, so each use of it reads all jobs that have them. That is quick for rare tags,
@@ -167,24 +210,27 @@ begin
             select x.id, x.source, $read$ || v_fits || $read$ as fits
               from ((select 1 as source, case when lease is null then 'queued' else 'running' end as status, gated,
                             null::timestamptz as finished_at, started_at, {history_columns} from {schema}.job
-                      where $1 -> 'status' ?| '{queued, scheduled, waiting, running}' and $read$ || v_next || $read$)
+                      where $1 -> 'status' ?| '{queued, scheduled, waiting, running}' and $read$ || coalesce(v_job, v_next) || $read$)
                     union all
                     (select 2, status, true, finished_at, started_at, {history_columns} from {schema}.dead_letter
-                      where $1 -> 'status' ?| '{dead, cancelled}' and $read$ || v_next || $read$)
+                      where $1 -> 'status' ?| '{dead, cancelled}' and $read$ || coalesce(v_dead, v_next) || $read$)
                     union all
                     (select 3, 'done', false, finished_at, started_at, {history_columns} from {schema}.history
                       where case when $5 is null then finished_at between $10 and $11 else $12 <> '{}' and finished_at = any ($12) end
-                        and $read$ || v_next || $read$)) x),
+                        and $read$ || v_next || $read$)
+                    union all
+                    (select 4, 'done', false, finished_at, started_at, {history_columns}
+                       from {schema}.done_by($13, $1 ->> $13, $15, $2, $3, $14) where $15 > '-infinity')) x),
         read as (  -- up to this id, all tables are read
             select coalesce($5[$4], $7 * min(t.last)) as edge
-              from (select max($7 * id) as last from seen where $5 is null group by source having count(*) = $4) t)
+              from (select max($7 * id) as last from seen where $5 is null group by source having count(*) in ($4, $14)) t)
         select array(select id from seen where fits and $7 * id <= $7 * coalesce(read.edge, id) $read$ || v_order || $read$ limit $8),
                read.edge, (select count(*) from seen)
           from read
     $read$ into ids, edge, looked
-    using p_filter, p_after, p_upto, p_window, p_among,
-          coalesce(to_timestamp((p_filter ->> 'at')::bigint), clock_timestamp()), v_sign, p_most, v_gathered,
-          v_since, v_until, case when p_filter -> 'status' ? 'done' then {schema}.done_at(p_among) else '{}' end;
+    using p_filter, p_after, p_upto, p_window, p_among, v_now, v_sign, p_most, v_gathered,
+          v_since, v_until, case when p_filter -> 'status' ? 'done' then {schema}.done_at(p_among) else '{}' end,
+          v_by, v_few, v_open, v_queued;
     if cardinality(ids) = p_most then
         edge := ids[p_most];
     end if;

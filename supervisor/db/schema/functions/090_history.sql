@@ -90,6 +90,38 @@ language sql stable as $fn$
     offset 0
 $fn$;
 
+-- indexed_until: the beginning of the first day that index_day has not dealt with.
+create or replace function {schema}.indexed_until() returns timestamptz
+language plpgsql stable security definer set search_path = pg_catalog, pg_temp as $fn$
+begin
+    return (select coalesce(min(d.day), 'infinity') from {schema}.history_days() d
+             where to_regclass('{schema}.' || d.part || '_by_queue') is null);
+end
+$fn$;
+
+-- index_day: index the first such day by kind and by queue, if it is over. The indexes are as in 0048_filters.sql.
+--
+-- Returns  the name of its partition; null if there is none, or if another supervisor does this.
+-- Locks    the partition, against deletes. It gives up as drop_partitions does.
+create or replace function {schema}.index_day() returns text
+language plpgsql security definer set search_path = pg_catalog, pg_temp set lock_timeout = '200ms' as $fn$
+declare
+    v_part text;
+    v_by   text;
+begin
+    if pg_try_advisory_xact_lock(hashtextextended('pg-supervisor index ' || {schema_literal}, 0)) then
+        for v_part, v_by in
+            select d.part, unnest('{kind, queue}'::text[]) from {schema}.history_days() d
+             where d.day = (select {schema}.indexed_until()) and d.day < now() - interval '24 hours'
+        loop
+            execute format($$create index if not exists %I on {schema}.%I ((%3$I || ''), id) where %3$I || '' is not null$$,
+                           v_part || '_by_' || v_by, v_part, v_by);
+        end loop;
+    end if;
+    return v_part;
+end
+$fn$;
+
 -- thin_history: remove done jobs that are kept for less time than their partition. Internal; called by prune_piece.
 --
 -- An index for this would slow down every acknowledgement. So a pass reads a partition from its first page to its last,
