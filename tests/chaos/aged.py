@@ -17,6 +17,8 @@ def take_out(db: Database, size: Size) -> None:
         [size.last_id - size.waiting, size.last_id],
     )
     assert found == (size.last_id, size.waiting), f"{found[0]} aged jobs are left, and these have changed: {changed}"
+    for (part,) in db.rows("select part from supervisor.history_days() where day < now() - interval '2 days'"):
+        db.execute(f"truncate supervisor.{part}")
     for table, column in _IDS.items():
         db.execute(f"delete from supervisor.{table} where {column} <= %s", [size.last_id])
         db.execute(f"vacuum (analyze, truncate off) supervisor.{table}")
