@@ -37,7 +37,7 @@ def test_what_is_read_from_the_migrations_is_what_they_make(db: Database) -> Non
     assert shipped().options == {name: dict(pair.split("=", 1) for pair in options) for name, options in there}
     indexes = db.rows(
         "select i.relname, t.relname from pg_index x join pg_class i on i.oid = x.indexrelid join pg_class t"
-        " on t.oid = x.indrelid where t.relnamespace = 'supervisor'::regnamespace and not t.relispartition"
+        " on t.oid = x.indrelid where t.relnamespace = 'supervisor'::regnamespace and not i.relispartition"
     )
     assert {name: index.table for name, index in shipped().indexes.items()} == dict(indexes)
 
@@ -47,7 +47,7 @@ def definitions(db: Database) -> dict[str, str]:
         db.rows(
             "select i.relname, pg_get_indexdef(i.oid) from pg_index x join pg_class i on i.oid = x.indexrelid"
             " join pg_class t on t.oid = x.indrelid"
-            " where t.relnamespace = 'supervisor'::regnamespace and not t.relispartition"
+            " where t.relnamespace = 'supervisor'::regnamespace and not i.relispartition"
         )
     )
 

@@ -97,7 +97,7 @@ select t.relname::text, i.relname::text, x.indisvalid,
   join pg_catalog.pg_class i on i.oid = x.indexrelid
   join pg_catalog.pg_class t on t.oid = x.indrelid
   join pg_catalog.pg_namespace n on n.oid = t.relnamespace
- where n.nspname = {schema_literal} and not t.relispartition
+ where n.nspname = {schema_literal} and not i.relispartition and t.relname !~ '_[0-9]+$'
  order by 1, 2
 
 

@@ -142,9 +142,9 @@ begin
     end if;
     if p_among is null and not p_filter ? 'tags' and to_regclass('{schema}.history_by_key') is not null then
         v_by := case when p_filter ? 'key' then 'key' when p_filter ? 'kind' then 'kind' when p_filter ? 'queue' then 'queue' end;
-        if p_filter - v_by - 'status' = '{}' and p_filter -> 'status' ?| '{queued, dead, done}' then  -- nearly all of them match
-            v_few := least(p_window, p_most + 50);
-        end if;
+    end if;
+    if p_among is null and p_filter - coalesce(v_by, 'tags') - 'status' = '{}' and p_filter -> 'status' ?| '{queued, dead, done}' then
+        v_few := least(p_window, p_most + 20::bigint);  -- most of what the index gives will match
     end if;
     if v_by = 'key' then
         execute (select 'select array(select id from (' || string_agg(format(
@@ -200,7 +200,10 @@ begin
                     || ' where ' || v_next || ')) as id where ' || v_next || ')'
                into p_among using v_tags, p_after, p_upto, p_window, p_among, v_since, v_until;
             perform set_config('enable_bitmapscan', 'off', true);
+            v_few := case when v_rare then v_few else p_window end;
         end loop;
+        p_window := v_few;
+        p_among := p_among[1:v_few];
     end if;
     if p_among is not null then
         v_next := ' id = any ($5) ';

@@ -92,10 +92,12 @@ $fn$;
 
 -- indexed_until: the beginning of the first day that index_day has not dealt with.
 create or replace function {schema}.indexed_until() returns timestamptz
-language plpgsql stable security definer set search_path = pg_catalog, pg_temp as $fn$
+language plpgsql stable security definer set search_path = pg_catalog, pg_temp set quote_all_identifiers = off as $fn$
 begin
-    return (select coalesce(min(d.day), 'infinity') from {schema}.history_days() d
-             where to_regclass('{schema}.' || d.part || '_by_queue') is null);
+    -- Each filtered page asks, so the names come from the server's cache, and not from history_days.
+    return (select coalesce(to_date(min(substring(p.name from '[.]history_([0-9]{8})$')), 'YYYYMMDD')::timestamp at time zone 'UTC', 'infinity')
+              from (select i.inhrelid::regclass::text from pg_inherits i where i.inhparent = '{schema}.history'::regclass offset 0) p (name)
+             where case when p.name not like '%"' then to_regclass(p.name || '_by_queue') is null end);
 end
 $fn$;
 
