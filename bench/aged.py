@@ -77,12 +77,15 @@ class Site:
         """The median of *count* calls, each in a transaction."""
         return Summary.of([_timed(partial(_CALLS[name], self.conn, job)) for job in self._queued(count)]).median
 
-    def locks(self, name: str) -> int:
-        """How many locks a transaction holds after the call."""
-        [job] = self._queued(1)
-        with self.conn.transaction():
-            _CALLS[name](self.conn, job)
-            return int(row(self.conn, "select count(*) - 1 from pg_locks where pid = pg_backend_pid()")[0])
+    def locks(self, name: str) -> list[int]:
+        """How many locks a transaction holds after each of the first calls of a connection."""
+        held = []
+        with psycopg.connect(self.url) as conn:
+            for job in self._queued(20):
+                _CALLS[name](conn, job)
+                held.append(int(row(conn, "select count(*) - 1 from pg_locks where pid = pg_backend_pid()")[0]))
+                conn.commit()
+        return held
 
     def drain(self, job: NewJob, count: int) -> float:
         """From the commit of *count* such jobs until all are done."""
@@ -133,8 +136,9 @@ def run(options: argparse.Namespace, say: Say) -> Report:
             young, aged = (f"{Summary.of(times[side]).median * 1000:.2f}" for side in ("young", "aged"))
             table.append((name, young, aged, f"{ratios[name]:.2f} x"))
             say(f"{name}: {young} ms young, {aged} ms aged, {ratios[name]:.2f} x")
-        locks = {name: sites["aged"].locks(name) for name in _CALLS}
-        say(f"locks: {', '.join(f'{name} {held}' for name, held in locks.items())}")
+        held = {name: sites["aged"].locks(name) for name in _CALLS}
+        locks = {name: max(counts) for name, counts in held.items()}
+        locked = [(name, str(min(counts)), str(max(counts))) for name, counts in held.items()]
         members = {"few": count, "many": 10 * count}
         gathers = {name: partial(sites["aged"].drain, jobs.gather.new_job(n), 1) for name, n in members.items()}
         growth = compared("many", "few", _in_turns(gathers, options.rounds)).median
@@ -148,7 +152,10 @@ def run(options: argparse.Namespace, say: Say) -> Report:
             f"aged: beside {size.last_id:,} jobs of {size.days} days, an operation takes at most "
             f"{max(ratios[name] for name in work):.2f} x its time ({ground.where()})",
             {**ground.facts(), "jobs": size.last_id, "ratios": ratios, "locks": locks, "gather_growth": growth},
-            [Table("aged", ("operation", "young, ms", "aged, ms", "ratio"), table)],
+            [
+                Table("aged", ("operation", "young, ms", "aged, ms", "ratio"), table),
+                Table("locks", ("call", "locks", "locks while it is planned"), locked),
+            ],
             Chart("aged", "x", "bars", {name: [ratio] for name, ratio in ratios.items()}),
             shown,
         )
