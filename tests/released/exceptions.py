@@ -111,6 +111,8 @@ EDITS = {
     ),
     # A job that is interrupted for its lease leaves no note of its end. The test of 0.3.0 has this lease too.
     "1 process/test_gates.py": (f"**QUICK{_PRODUCING}", f'**QUICK | {{"lease_s": 30.0}}{_PRODUCING}'),
+    # A race, which `keep_sweeps_out` explains.
+    "123 process/test_article.py": ("before = {row", f"db.execute({_NO_SWEEPS!r}); before = {{row"),
     # It compares rows in the order of their pages.
     "2 testing/test_survives.py": (_ROWS, _ROWS.replace("business", "business order by id")),
     # It may kill a worker twice, and fails if that is gone by then.
