@@ -13,7 +13,8 @@ _HEAD: Final = """\
 <!-- `make docs` writes this page from the docstrings of the patches. Do not edit it. -->
 
 A patch replaces or inspects a part of Python or of a library, because no public interface serves. This page lists all
-of them.
+of them. Beyond these, [running a Celery application](from-celery.md) calls private functions of Celery,
+and replaces none.
 
 `SUPERVISOR_PATCHES_OFF` switches patches off: name them, separated by commas, or say `all`. Jobs still run, time out
 and survive crashes. `supervisor doctor` shows which patches are on.

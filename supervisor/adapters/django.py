@@ -33,7 +33,7 @@ from supervisor.adapters.exactly_once import is_tolerated
 from supervisor.adapters.operation import Statement, sqlstate
 from supervisor.adapters.transaction_state import in_transaction
 from supervisor.errors import InvalidJob, NotExactlyOnce
-from supervisor.patches.django_internals import allow_durable_in, connections_beside
+from supervisor.patches.django_internals import allow_durable_in, connections_beside, never_closed
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Rows
@@ -280,11 +280,8 @@ class DjangoAdapter(SyncAdapter):
 
     @contextmanager
     def kept_open(self) -> Iterator[None]:
-        close, self._wrapper.close = self._wrapper.close, lambda: None
-        try:
+        with never_closed(self._wrapper):
             yield
-        finally:
-            self._wrapper.close = close
 
     @contextmanager
     def running_job(self) -> Iterator[None]:

@@ -2,17 +2,20 @@
 
 Changes: It searches the heap for the connections of other threads. Whatever the switch says, it sets `_from_testcase`
 of our own `atomic` block and `_return_value` of our own task results, as Django does. It reads the former of other
-blocks.
+blocks. While a job runs in a caller's transaction, it replaces `close` of that one connection.
 
-For: Results of tasks. Runs that are rolled back: `supervisor try` and rehearsals.
+For: Results of tasks. `drain` in tests. Runs that are rolled back: `supervisor try` and rehearsals.
 
 Why: Django lists only the connections of the calling thread, and takes neither value as an argument.
 
-Without it: In a run that is rolled back, a thread that had connected before can still commit its writes.
+Without it: In a run that is rolled back, a thread that had connected before can still commit its writes. A handler
+that closes its connection ends the transaction of its test.
 """
 
 import gc
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from supervisor.patches import Patch
@@ -23,6 +26,19 @@ patch = Patch(__name__)
 def connections_beside(own: object) -> list[Any]:
     """The other connections with the backend of *own*, in all threads."""
     return [one for one in gc.get_objects() if type(one) is type(own) and one is not own] if patch.on else []
+
+
+@contextmanager
+def never_closed(connection: Any) -> Iterator[None]:
+    """In the block, code that tidies up Django's connections leaves this one open."""
+    if not patch.on:
+        yield
+        return
+    close, connection.close = connection.close, lambda: None
+    try:
+        yield
+    finally:
+        connection.close = close
 
 
 def allow_durable_in(block: Any) -> None:
