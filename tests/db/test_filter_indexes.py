@@ -12,6 +12,8 @@ from supervisor.control import paging
 from supervisor.control.selection import select
 from supervisor.db.connections.link import Link
 from supervisor.parent.maintenance.day_indexes import index_days
+from supervisor.parent.maintenance.day_indexes import run as keep_indexing
+from supervisor.settings import Settings
 from tests.support.upkeep import linked
 
 SIZE = Size(days=6, done=6_000, dead=1_200, waiting=2_400, keys=2, queues=7, schedules=1)
@@ -72,13 +74,16 @@ def test_upkeep_indexes_the_days_that_are_over_and_filters_then_skip_their_other
     def looked(by):
         return PsycopgAdapter(conn).run(paging.page("supervisor", select({by: "none"}), limit=50)).looked
 
-    for days_ago in (1, 5):
+    for days_ago in (2, 5):
         lose_index(conn, days_ago)
     assert looked("kind") > SIZE.done / 2
     [(today, done_today)] = conn.execute(
         "select day, (select count(*) from supervisor.history where finished_at >= day)"
-        " from date_trunc('day', now(), 'UTC') day"
+        " from date_trunc('day', now() - interval '1 hour', 'UTC') day"
     )
+    with conn.transaction():  # a day that is in use is no error
+        conn.execute("lock table supervisor.history in row exclusive mode")
+        asyncio.run(upkeep())
     asyncio.run(upkeep())
 
     assert db.rows("select supervisor.indexed_until() between %s and now()", [today]) == [(True,)]
@@ -92,3 +97,27 @@ def test_reading_a_job_leaves_few_locks(conn):
             assert get_job(conn, job)
             [(locks,)] = conn.execute("select count(*) - 1 from pg_locks where pid = pg_backend_pid()")
         assert locks <= 30
+
+
+@pytest.mark.parametrize("condition", ['"kind": "k"', '"queue": "q"', '"key": "u"'])
+def test_one_call_reads_past_jobs_of_another_status(db, condition):
+    db.execute(
+        "insert into supervisor.dead_letter (id, status, reason, finished_at, run_at, created_at, claims, attempts,"
+        " max_attempts, crashes, max_crashes, priority, queue, kind, unique_key, payload, headers, errors)"
+        " select n, case when n in (1, 500) then 'dead' else 'cancelled' end, 'operator', now(), now(), now(), 1, 1,"
+        " 1, 0, 3, 0, 'q', 'k', 'u', '{}', '{}', '[]' from generate_series(1, 500) n"
+    )
+    find = "select ids, edge from supervisor.find_jobs(%s, 0, null, null, 1000, 10)"
+    assert db.rows(find, [f'{{"status": ["dead"], {condition}}}']) == [([1, 500], None)]
+
+
+def test_thinning_passes_over_days_that_are_being_indexed(db):
+    thin = """select supervisor.thin_history('{"*": 1000, "kind:k": 1}', 10)"""
+    with db.connect() as builder, builder.transaction():
+        builder.execute("lock table supervisor.history in share mode")
+        assert db.rows(thin) == [(False,)]
+    assert db.rows(thin) == [(True,)]
+
+
+async def test_a_supervisor_that_may_not_rebuild_indexes_builds_none():
+    await asyncio.wait_for(keep_indexing(None, None, Settings.load(rebuild_indexes_mb=0), None), 30)

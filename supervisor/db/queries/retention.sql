@@ -11,7 +11,7 @@ select {schema}.compact_partition()
 
 
 -- lacks_index: whether a day that is over waits for index_day.
-select {schema}.indexed_until() < now() - interval '24 hours'
+select {schema}.indexed_until() < now() - interval '25 hours'
 
 
 -- index_day: index one such day. See functions/090_history.sql.

@@ -11,21 +11,25 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from supervisor.db.connections.link import Link
+from supervisor.db.connections.link import DatabaseError, Link
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import retention as retention_sql
 from supervisor.parent.periodic import Periodic
+from supervisor.runtime.log import get_logger
+from supervisor.settings import Settings
 
 _SOON_S: Final = 60.0  # also after the start, so that days whose time is over are dropped first
 _EVERY_S: Final = 3600.0
 
+log = get_logger("tender")
 
-async def run(link: Caller, own: Callable[[], Link], schema: str, periodic: Periodic) -> None:
-    """Call `index_days` regularly until cancelled."""
+
+async def run(link: Caller, own: Callable[[], Link], settings: Settings, periodic: Periodic) -> None:
+    """Call `index_days` regularly until cancelled. If the settings forbid builds, return at once."""
     done = False
-    while True:
+    while settings.rebuild_indexes_mb:
         await asyncio.sleep(_EVERY_S if done else _SOON_S)
-        done = await periodic.run(partial(index_days, link, own, schema), "rebuild")
+        done = await periodic.run(partial(index_days, link, own, settings.schema_), "rebuild")
 
 
 async def index_days(link: Caller, own: Callable[[], Link], schema: str) -> None:
@@ -37,5 +41,9 @@ async def index_days(link: Caller, own: Callable[[], Link], schema: str) -> None
         while await builder.call(partial(retention_sql.index_day, schema=schema)):
             await asyncio.sleep(time.monotonic() - began)  # a build holds a snapshot: let vacuum catch up
             began = time.monotonic()
+    except DatabaseError as error:
+        if error.sqlstate != "55P03":
+            raise
+        log.info("history.busy", did="indexes a day later, because a session changes it")
     finally:
         await builder.close()

@@ -62,7 +62,7 @@ class Maintenance:
             idle=idle,
         )
         builder = partial(common.new_link, "pg-supervisor index", statement_timeout_s=TIMEOUT_S)
-        self._index_days = partial(day_indexes.run, links, builder, settings.schema_, periodic)
+        self._index_days = partial(day_indexes.run, links, builder, settings, periodic)
         self._reindexer = Reindexer(links, settings, common.database_url, periodic=periodic, idle=idle)
         dispatch.notifications.on_gates.add(self._gatekeeper.heard)
         self._gatekeeper.on_needs.add(dispatch.learn_needs)

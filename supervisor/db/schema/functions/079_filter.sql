@@ -112,6 +112,8 @@ declare
     v_by    text;                        -- the condition whose indexes are read
     v_few   integer := p_window;         -- how many rows are read of each of them
     v_open  timestamptz := '-infinity';  -- from when on the history is read by id
+    v_short boolean;                     -- whether that number has set the edge
+    c_window constant integer := p_window;
     v_queued bigint[];
     v_job   text;
     v_dead  text;
@@ -153,8 +155,12 @@ begin
                    from (values ('id', 'job', 'unique_key'), ('job_id', 'unique_hold', 'unique_key'),
                                 ('id', 'dead_letter', $$unique_key || ''$$), ('job_id', 'gated', $$ordering_key || ''$$),
                                 ('job_id', 'gated', $$concurrency_key || ''$$), ('job_id', 'gated', $$rate_key || ''$$),
-                                ('id', $$done_by('key', $1, 'infinity', $2, $3, $4)$$, '$5 and unique_key')) as t (id, rows, key))
-           into p_among using p_filter ->> 'key', p_after, p_upto, v_few, p_filter -> 'status' ? 'done';
+                                ('id', $$done_by('key', $1, 'infinity', $2, $3, $4)$$, 'unique_key')) as t (id, rows, key)
+                  where case t.rows when 'unique_hold' then true when 'gated' then p_filter -> 'status' <> '["done"]'
+                                    when 'job' then p_filter -> 'status' ?| '{queued, scheduled, waiting, running}'
+                                    when 'dead_letter' then p_filter -> 'status' ?| '{dead, cancelled}'
+                                    else p_filter -> 'status' ? 'done' end)
+           into p_among using p_filter ->> 'key', p_after, p_upto, v_few;
         p_window := v_few;
     elsif v_by is not null then
         v_dead := format($$ %1$I collate "POSIX" = $1 ->> %1$L and $$, v_by) || replace(replace(v_next, ' id ', ' id + 0 '), '$4', '$14');
@@ -225,15 +231,20 @@ begin
                     (select 4, 'done', false, finished_at, started_at, {history_columns}
                        from {schema}.done_by($13, $1 ->> $13, $15, $2, $3, $14) where $15 > '-infinity')) x),
         read as (  -- up to this id, all tables are read
-            select coalesce($5[$4], $7 * min(t.last)) as edge
-              from (select max($7 * id) as last from seen where $5 is null group by source having count(*) in ($4, $14)) t)
+            select coalesce($5[$4], $7 * min(t.last)) as edge,
+                   $5[$4] is not null or min(t.last) = min(t.last) filter (where t.n = $14) as short
+              from (select max($7 * id) as last, count(*) as n from seen where $5 is null group by source having count(*) in ($4, $14)) t)
         select array(select id from seen where fits and $7 * id <= $7 * coalesce(read.edge, id) $read$ || v_order || $read$ limit $8),
-               read.edge, (select count(*) from seen)
+               read.edge, (select count(*) from seen), read.short
           from read
-    $read$ into ids, edge, looked
+    $read$ into ids, edge, looked, v_short
     using p_filter, p_after, p_upto, p_window, p_among, v_now, v_sign, p_most, v_gathered,
           v_since, v_until, case when p_filter -> 'status' ? 'done' then {schema}.done_at(p_among) else '{}' end,
           v_by, v_few, v_open, v_queued;
+    if v_short and v_few < c_window and cardinality(ids) < p_most then  -- too many had another status
+        select f.ids[1:p_most], f.edge, f.looked into ids, edge, looked
+          from {schema}.find_jobs(p_filter, p_after, p_upto, null, c_window, null) f;
+    end if;
     if cardinality(ids) = p_most then
         edge := ids[p_most];
     end if;

@@ -114,7 +114,7 @@ begin
     if pg_try_advisory_xact_lock(hashtextextended('pg-supervisor index ' || {schema_literal}, 0)) then
         for v_part, v_by in
             select d.part, unnest('{kind, queue}'::text[]) from {schema}.history_days() d
-             where d.day = (select {schema}.indexed_until()) and d.day < now() - interval '24 hours'
+             where d.day = (select {schema}.indexed_until()) and d.day < now() - interval '25 hours'  -- late writes are over
         loop
             execute format($$create index if not exists %I on {schema}.%I ((%3$I || ''), id) where %3$I || '' is not null$$,
                            v_part || '_by_' || v_by, v_part, v_by);
@@ -149,6 +149,9 @@ begin
       from {schema}.history_days() d
       left join {schema}.thinning t on t.part = d.part collate "C" and t.rules = c_rules
      where coalesce(t.due_at, d.day + v_kept.shortest, '-infinity') <= now()
+       and d.relation <> all (array(select l.relation from pg_catalog.pg_locks l  -- index_day may take long
+                                     where l.mode = 'ShareLock' and l.locktype = 'relation'
+                                       and l.database = (select b.oid from pg_catalog.pg_database b where b.datname = current_database())))
      order by t.due_at nulls first, d.day limit 1;
     if not found then
         return false;
