@@ -3,13 +3,13 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 import pytest
 
 import supervisor.parent.maintenance.sweeper as tender_module
-from supervisor.db.connections.link import Link
+from supervisor.db.connections.link import DatabaseError, Link
 from supervisor.db.queries import parent as parent_sql
 from supervisor.model.claims import Lane, Mark
 from supervisor.parent.maintenance.sweeper import REST_S, Sweeper, TickReport
@@ -300,3 +300,29 @@ async def test_at_rest_the_next_tick_is_when_a_lease_of_another_supervisor_lapse
         assert 15 < (await sweeper.tick()).next_in_s < 20.1
         db.execute("select supervisor.close_session(2), supervisor.open_session(3, 2, 'far', 3600)")
         assert (await sweeper.tick()).next_in_s == REST_S
+
+
+async def test_lost_jobs_come_back_although_no_statement_has_time_for_the_whole_lane(db, monkeypatch):
+    first, behind_all = insert_at(db, "1 min", 2)
+    lost = Holder(db)
+    assert len(lost.claim(2).ids) == 2
+    insert_at(db, "50 s", 900)
+    db.execute("update supervisor.job set run_at = now() where id = %s", [behind_all])
+    sweep = parent_sql.sweep
+    count = "select count(*) from supervisor.job where (run_at, id) >= (%s, %s) and (run_at, id) < (%s, %s)"
+
+    async def with_time_for_300_jobs(conn, schema, ranges, **options):
+        if sum(db.value(count, [*one.lo, *one.hi]) for one in ranges) > 300:
+            await conn.execute("set local statement_timeout = 20")
+            await conn.execute("select pg_sleep(60)")
+        return await sweep(conn, schema, ranges, **options)
+
+    async with tending(db) as sweeper:
+        await sweeper.tick()
+        expire(db, lost.session)
+        monkeypatch.setattr(parent_sql, "sweep", with_time_for_300_jobs)
+        deadline = time.monotonic() + 30
+        while held := db.rows("select id from supervisor.job where lease is not null"):
+            assert time.monotonic() < deadline, f"of {first} and {behind_all}, {held} are still held"
+            with suppress(DatabaseError):
+                await sweeper.tick()

@@ -193,6 +193,22 @@ class SweepRange:
     front: str | None
 
 
+async def lane_cuts(conn: AsyncConnection, schema: str, starts: Mapping[Lane, Mark], *, most: int) -> dict[Lane, Mark]:
+    """The places that lie *most* jobs after *starts*, in the lanes that have more before their parked ones."""
+    lanes = list(starts)
+    found = await rows(
+        conn,
+        schema,
+        "lane_cuts",
+        queues=quoted(lane.queue for lane in lanes),
+        priorities=numbers(lane.priority for lane in lanes),
+        mark_at=quoted(mark.at for mark in starts.values()),
+        mark_id=numbers(mark.id for mark in starts.values()),
+        most=most,
+    )
+    return {lanes[position - 1]: Mark(at, job_id) for position, at, job_id in found}
+
+
 async def sweep(
     conn: AsyncConnection, schema: str, ranges: Sequence[SweepRange], *, base_s: float, cap_s: float, limit: int = 1000
 ) -> list[Swept]:

@@ -91,6 +91,11 @@ update {schema}.lane
    and ((mark_at, mark_id) < (%(mark_at)s::timestamptz, %(mark_id)s) or %(lower)s or mark_at > clock_timestamp())
 
 
+-- lane_cuts: find where a sweep of so many rows ends in each lane. See functions/070_sweep.sql.
+select ord, to_char(cut_at at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US"+00"'), cut_id
+  from {schema}.lane_cuts(%(queues)s::text[], %(priorities)s::smallint[], %(mark_at)s::timestamptz[], %(mark_id)s::bigint[], %(most)s)
+
+
 -- sweep_lanes: move unclaimed jobs that claims would miss, and release jobs of closed sessions.
 -- See functions/070_sweep.sql.
 --

@@ -192,6 +192,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "put_back": _WORKER,
     "call_back": _WORKER,
     "sweep": _WORKER,
+    "lane_cuts": _WORKER,
     "sweep_lanes": _WORKER,
     "sweep_ended": _WORKER,
     "make_partitions": _WORKER,

@@ -9,7 +9,7 @@ again. Then one supervisor goes on. It gets a transaction-level lock, which the 
     low water   find where the unclaimed rows of each lane begin
     sweep       repair what lies behind the low water of ten seconds ago: late commits, rolled-back claims, jobs of
                 closed sessions. The rest of a lane is swept for 1/50 of the time, and at once after a session was
-                reaped.
+                reaped. Of the jobs that wait there, a tick reads one piece, and the next ticks go on.
     publish     raise a lane's mark if reading from it costs more than a millisecond. Lower it if so many jobs lie
                 behind it that one batch cannot move them, such as the jobs of a long import
 
@@ -60,6 +60,8 @@ _LOOKBACK_S: Final = 1.0
 _DUTY: Final = 50
 _PUBLISH_MS: Final = 1.0
 _LIMIT: Final = 1000
+_PIECE: Final = 50_000
+"""How many jobs above their marks a tick reads, in all lanes together."""
 _LONGEST_FULL_GAP_S: Final = 60.0
 
 log = get_logger("tender")
@@ -132,6 +134,9 @@ class Sweeper:
         self._gone = gone
         self._schema = settings.schema_
         self._past: dict[Lane, deque[tuple[float, Mark]]] = {}
+        self._unswept: dict[Lane, Mark] = {}  # where the full sweep goes on
+        self._piece = _PIECE
+        self._full_took = 0.0
         self._next_discover = 0.0
         self._next_full = 0.0
 
@@ -177,7 +182,7 @@ class Sweeper:
             reaped = await parent_sql.reap(conn, schema, at=looked_at, gone=report.gone, living=self._living())
             report.reaped = [name for _, name in reaped]
         if report.reaped:
-            self._next_full = 0.0
+            self._next_full, self._unswept = 0.0, {}
         if now >= self._next_discover:
             await parent_sql.discover(conn, schema)
             self._next_discover = time.monotonic() + max(1.0, _DUTY * (time.monotonic() - now))
@@ -193,8 +198,11 @@ class Sweeper:
         started = time.monotonic()
         if full:
             self._next_full = started + _LONGEST_FULL_GAP_S  # counts even if this sweep runs into its time limit
-        ranges = [found for water in waters for found in self._ranges(water, now, full)]
-        again = ranges
+            if not self._unswept:
+                self._unswept, self._full_took = {water.lane: water.mark for water in waters}, 0.0
+        piece, self._piece = self._piece, self._piece // 4  # it stays smaller if a statement runs into its time limit
+        above, cuts = await self._next_piece(conn, piece)
+        again = [*(found for water in waters for found in self._ranges(water, now, full)), *above]
         while again:
             limit = max(10, _LIMIT // len(again))
             swept = await parent_sql.sweep(
@@ -228,12 +236,15 @@ class Sweeper:
                 again = [replace(item, front=None) for item in again]
             if again and time.monotonic() > started + _SWEEP_S:
                 break
+        self._piece = min(_PIECE, 2 * piece + 1) if above else piece
         if again:
             # There is more than fits one transaction: commit this part, and let the next tick go on.
             self._next_full = 0.0
-        elif full:
-            took = time.monotonic() - started
-            self._next_full = time.monotonic() + min(_LONGEST_FULL_GAP_S, max(1.0, _DUTY * took))
+        elif full or above:
+            self._unswept = cuts
+            self._full_took += time.monotonic() - started
+            if not cuts:
+                self._next_full = time.monotonic() + min(_LONGEST_FULL_GAP_S, max(1.0, _DUTY * self._full_took))
         ages = bool(self._settings.ageing_s) and any(water.due for water in waters)
         clock = await parent_sql.now(conn, schema) if ages else 0.0
         for water in waters:
@@ -245,6 +256,18 @@ class Sweeper:
                 await parent_sql.publish_mark(conn, schema, water.lane, water.mark)
                 report.lanes[water.lane] = water.mark
         return report
+
+    async def _next_piece(self, conn: Connection, jobs: int) -> tuple[list[parent_sql.SweepRange], dict[Lane, Mark]]:
+        """The ranges of the next so many *jobs* of the full sweep, and where that goes on afterwards.
+
+        Above its mark no job is out of sight, but a closed session may still hold some. A lane's last range ends where
+        the jobs at gates begin, because no worker can have claimed these.
+        """
+        if not (starts := self._unswept):
+            return [], {}
+        cuts = await parent_sql.lane_cuts(conn, self._schema, starts, most=max(1, jobs // len(starts)))
+        end = Mark(PARKED_AT, 0)
+        return [parent_sql.SweepRange(lane, lo, cuts.get(lane, end), None) for lane, lo in starts.items()], cuts
 
     def _tells_age(self, water: parent_sql.LowWater, published: Mark, clock: float) -> bool:
         """Whether to publish the mark so that workers see how old the lane's first job is (worker/lane_marks.py).
@@ -259,7 +282,7 @@ class Sweeper:
         )
 
     def _ranges(self, water: parent_sql.LowWater, now: float, full: bool) -> list[parent_sql.SweepRange]:
-        """Return what to sweep of one lane, and remember its mark for the next ticks.
+        """Return what to sweep below the mark of one lane, and remember that for the next ticks.
 
         No job is ever moved ahead of the clock. If the clock was set back, older marks lie in the future, and a job
         that was moved up to one would wait until the clock has caught up.
@@ -270,14 +293,7 @@ class Sweeper:
         past.append((now, mark))
         while len(past) > 1 and past[1][0] < now - RECENT_S:
             past.popleft()
-        ranges = []
-        if lo < mark:
-            ranges.append(parent_sql.SweepRange(water.lane, lo, mark, _just_after(mark)))
-        if full:
-            # Above the mark no job is out of sight, but a closed session may still hold some. The range ends where the
-            # jobs at gates begin, because no worker can have claimed these.
-            ranges.append(parent_sql.SweepRange(water.lane, mark, Mark(PARKED_AT, 0), None))
-        return ranges
+        return [parent_sql.SweepRange(water.lane, lo, mark, _just_after(mark))] if lo < mark else []
 
 
 def _just_after(mark: Mark) -> str:

@@ -55,7 +55,7 @@ PLAIN = """
     doctor_due doctor_gated doctor_keys doctor_kinds doctor_leases doctor_presence doctor_queues
     drop_events drop_partitions forget_awaited gather_members give_parts health_lanes health_running held_keys holder
     job_logs journal_of keys_of_services kind_declared kinds_declared lanes leased_of look_at_leases low_water
-    low_water_of_all named_jobs need_of_job needs next_lapse open_need open_stack_questions
+    lane_cuts low_water_of_all named_jobs need_of_job needs next_lapse open_need open_stack_questions
     outbox_parked outbox_pending outbox_relays outbox_state parent_gone parents pause_queue pause_schedule
     queue_names queue_settings rebuilds relay_gone remove_schedule replay_events resume_queue resume_schedule
     run_schedule set_schedule set_slots stream_names sweep_ended unset_schedule version waiting_messages

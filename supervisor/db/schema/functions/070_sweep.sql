@@ -198,6 +198,24 @@ begin
 end
 $fn$;
 
+-- lane_cuts: where each lane is cut so that a sweep from the given place reads p_rows rows of it.
+--
+-- Returns  the position (from 1) and the place of each lane that has more rows before its parked ones.
+-- Index    job_lane.
+create or replace function {schema}.lane_cuts(p_queues text[], p_priorities smallint[], p_at timestamptz[], p_id bigint[], p_rows integer)
+returns table (ord integer, cut_at timestamptz, cut_id bigint)
+language plpgsql stable {pinned_scans} set enable_sort = off as $fn$
+begin
+    for i in 1 .. coalesce(cardinality(p_queues), 0) loop
+        return query
+        select i, j.run_at, j.id from {schema}.job j
+         where j.queue = p_queues[i] and j.priority = p_priorities[i]
+           and (j.run_at, j.id + 0) >= (p_at[i], p_id[i]) and j.run_at < {parked_at}
+         order by j.run_at, j.id + 0 offset p_rows limit 1;
+    end loop;
+end
+$fn$;
+
 -- sweep_lanes: sweep many lanes in one call.
 --
 -- Params   arrays of one length, with one lane per position, as for sweep. p_fronts: if null, unclaimed rows of that
