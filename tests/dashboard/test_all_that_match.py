@@ -59,13 +59,13 @@ def test_jobs_that_start_or_die_after_the_question_are_left_alone(db: Database, 
 
 def test_a_cancel_that_fails_half_way_says_how_far_it_is_and_goes_on(db: Database, dashboard: Start) -> None:
     running, first = enqueue(db, "k", count=2)
-    others = enqueue(db, "other", count=1000)
+    others = enqueue(db, "k", queue="other", count=1000)
     [last] = enqueue(db, "k")
     db.execute("insert into supervisor.session (id, name, expires_at) values (5, 'w', now() + interval '1 d')")
     db.execute("update supervisor.job set lease = 5, started_at = now(), claims = 1 where id = %s", [running])
     db.execute(f"alter table supervisor.dead_letter add constraint broken check (id <> {last})")
     page = dashboard()
-    half = finish(page, page.json("/jobs/all?order=cancel&kind=k"))
+    half = finish(page, page.json("/jobs/all?order=cancel&kind=k&queue=default"))
     assert (half["done"], half["asked"], "broken" in half["reason"]) == (1, 0, True)
     shown = page.order(half["next"])
     assert (shown.status_code, "1 job cancelled" in shown.text, "data-go-on" in shown.text) == (503, True, False)
@@ -92,11 +92,11 @@ def test_the_first_job_of_a_key_stays_until_those_behind_it_have_ended(
 
 def test_a_long_cancel_by_keyboard_goes_on_by_itself(db: Database, dashboard: Start, browser: Browser) -> None:
     [first] = enqueue(db, "k")
-    enqueue(db, "other", count=1000)
+    enqueue(db, "k", queue="other", count=1000)
     [last] = enqueue(db, "k")
     # The first batch uses up the time of a request.
     db.execute(f"alter table supervisor.dead_letter add check (id <> {first} or pg_sleep(1)::text = '')")
-    browser.open(f"{dashboard().address}/jobs?kind=k")
+    browser.open(f"{dashboard().address}/jobs?kind=k&queue=default")
     browser.one("body").send_keys("C")
     browser.wait_text("match", "#command .lead")
     browser.one("#help:not([hidden])")

@@ -398,7 +398,7 @@ def test_a_claim_writes_no_index_entry(db: Database) -> None:
 
 def test_no_index_knows_what_a_claim_writes(db: Database) -> None:
     definitions = [row[0] for row in db.rows("select indexdef from pg_indexes where tablename = 'job'")]
-    assert len(definitions) == 5
+    assert len(definitions) == 6
     for definition in definitions:
         for column in ("lease", "claims", "attempts", "started_at"):
             assert column not in definition, definition

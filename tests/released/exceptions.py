@@ -87,6 +87,7 @@ _DUE = 'before = job(db, job_id)["run_at"]'
 _STOP = "os.kill(first.parent_pid, signal.SIGSTOP)\n    second = service(processes=1, concurrency=4"
 _NO_SLEEP = "update supervisor.job set payload = jsonb_build_object('seconds', 0)"
 _PRODUCING = ') for name in ("one", "two")]\n    began = time.monotonic()\n    with killing(db, services, KILLS, 0.5)'
+_HALF = 'half = finish(page, page.json("/jobs/all?order=cancel&kind=k'
 _NO_SWEEPS = (
     "insert into supervisor.lane (queue, priority) select 'default', 0 "
     "from pg_advisory_lock(hashtextextended('pg-supervisor tend supervisor', 0)) on conflict do nothing"
@@ -113,6 +114,11 @@ EDITS = {
     "1 process/test_gates.py": (f"**QUICK{_PRODUCING}", f'**QUICK | {{"lease_s": 30.0}}{_PRODUCING}'),
     # A race, which `keep_sweeps_out` explains.
     "123 process/test_article.py": ("before = {row", f"db.execute({_NO_SWEEPS!r}); before = {{row"),
+    # It ends a batch by jobs of another kind, which an index now passes over. So they get another queue instead.
+    "23 dashboard/test_all_that_match.py": (
+        *('others = enqueue(db, "other", count=1000)', 'others = enqueue(db, "k", queue="other", count=1000)'),
+        *(_HALF, f"{_HALF}&queue=default"),
+    ),
     # It compares rows in the order of their pages.
     "2 testing/test_survives.py": (_ROWS, _ROWS.replace("business", "business order by id")),
     # It may kill a worker twice, and fails if that is gone by then.
