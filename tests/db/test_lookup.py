@@ -32,11 +32,11 @@ def test_look_ups_and_lists_agree_with_the_view(db):
 
 
 @pytest.mark.pg("15", "18")
-def test_a_transaction_keeps_only_the_day_of_its_job_locked(db):
+def test_a_transaction_keeps_no_day_of_the_history_locked(db):
     conn = db.connect()
     age(conn, SIZE)
-    for job, days in ((SIZE.last_id, 0), (700, 1), (101, 1)):
+    for job in (SIZE.last_id, 700, 101):
         for _ in range(12):  # the driver prepares a statement, and later the server may keep its plan
             with conn.transaction():
                 assert get_job(conn, job).id == job
-                assert conn.execute(_LOCKED_DAYS).fetchone() == (days,)
+                assert conn.execute(_LOCKED_DAYS).fetchone() == (0,)

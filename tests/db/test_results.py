@@ -370,12 +370,13 @@ def test_the_sql_function_goes_on_from_its_edge(db: Database) -> None:
 def test_no_statement_reads_more_than_its_window(db: Database) -> None:
     """A filter that fits few rows of many: each call looks at 20,000 rows and says where to go on."""
     db.execute("insert into supervisor.job (kind) select 'a' from generate_series(1, 45000)")
-    enqueue(db.connect(), 1, kind="rare")
+    enqueue(db.connect(), 1, kind="a", queue="rare")
+    cancel = "select * from supervisor.cancel_jobs(kind => 'a', queue => 'rare', after => %s)"
     edges: list[int | None] = []
     after: int | None = 0
     found = 0
     while after is not None:
-        [(gone, _, after)] = db.rows("select * from supervisor.cancel_jobs(kind => 'rare', after => %s)", [after])
+        [(gone, _, after)] = db.rows(cancel, [after])
         edges.append(after)
         found += gone
     assert edges == [20_000, 40_000, None]
