@@ -160,13 +160,18 @@ def test_transaction_ids_that_are_not_frozen(db: Database, patient: Patient, set
     setting(autovacuum_freeze_max_age="100000", autovacuum="off")
     db.server.restart()
     db.execute("create table burnt (n int)")
+    holder = db.connect(autocommit=False)  # against wraparound, autovacuum starts even if it is off
+    holder.execute("select pg_current_xact_id()")
     with db.connect(autocommit=True) as conn:
         conn.execute(
             "do $$ begin for i in 1..125000 loop begin insert into burnt values (i); exception when others then null;"
             " end; end loop; end $$"
         )
     try:
-        patient.is_cured_of("wraparound", WARNING, "should have frozen it at 100,000")
+        with holder:
+            finding = patient.finds("wraparound", WARNING, "should have frozen it at 100,000")
+        patient.cure(finding)
+        patient.sees_nothing("wraparound", WARNING, "should have frozen it at 100,000")
     finally:
         db.server.execute("alter system reset autovacuum_freeze_max_age")
         db.server.restart()
