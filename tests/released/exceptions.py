@@ -119,6 +119,11 @@ EDITS = {
         *('others = enqueue(db, "other", count=1000)', 'others = enqueue(db, "k", queue="other", count=1000)'),
         *(_HALF, f"{_HALF}&queue=default"),
     ),
+    # Its worker gives the third job back after half a second, perhaps before a renewal has reported that job.
+    "1 dashboard/test_looking.py": (
+        *("[told] = ", "import os, signal; os.kill(one.worker_pids()[0], signal.SIGSTOP); [told] = "),
+        *('assert (told["slot"]', 'os.kill(one.worker_pids()[0], signal.SIGCONT); assert (told["slot"]'),
+    ),
     # It compares rows in the order of their pages.
     "2 testing/test_survives.py": (_ROWS, _ROWS.replace("business", "business order by id")),
     # It may kill a worker twice, and fails if that is gone by then.
