@@ -5,7 +5,7 @@ They are about lanes, sweeps, the parent's own row, gates, vacuums and counts.
 Elsewhere: sessions and settling (worker.py); when and how often each is sent (parent/maintenance, parent/reporting).
 """
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Any, Final, NamedTuple, TypeAlias
@@ -141,10 +141,7 @@ async def low_water_of_all(
         conn,
         schema,
         "low_water_of_all",
-        queues=quoted(lane.queue for lane in more),
-        priorities=numbers(lane.priority for lane in more),
-        mark_at=quoted(mark.at for mark in more.values()),
-        mark_id=numbers(mark.id for mark in more.values()),
+        **_by_lane(more.items()),
         lookback_s=lookback_s,
         foreign=quoted(foreign),
     )
@@ -173,10 +170,7 @@ async def low_water(
         conn,
         schema,
         "low_water",
-        queues=quoted(lane.queue for lane, _ in marks),
-        priorities=numbers(lane.priority for lane, _ in marks),
-        mark_at=quoted(mark.at for _, mark in marks),
-        mark_id=numbers(mark.id for _, mark in marks),
+        **_by_lane(marks),
         lookback_s=lookback_s,
         foreign=quoted(foreign),
     )
@@ -200,10 +194,7 @@ async def lane_cuts(conn: AsyncConnection, schema: str, starts: Mapping[Lane, Ma
         conn,
         schema,
         "lane_cuts",
-        queues=quoted(lane.queue for lane in lanes),
-        priorities=numbers(lane.priority for lane in lanes),
-        mark_at=quoted(mark.at for mark in starts.values()),
-        mark_id=numbers(mark.id for mark in starts.values()),
+        **_by_lane(starts.items()),
         most=most,
     )
     return {lanes[position - 1]: Mark(at, job_id) for position, at, job_id in found}
@@ -252,10 +243,7 @@ async def sweep_ended(
         schema,
         "sweep_ended",
         parent=parent,
-        queues=quoted(lane.queue for lane, _ in marks),
-        priorities=numbers(lane.priority for lane, _ in marks),
-        mark_at=quoted(mark.at for _, mark in marks),
-        mark_id=numbers(mark.id for _, mark in marks),
+        **_by_lane(marks),
         reach=reach,
         since=since,
         foreign=quoted(foreign),
@@ -420,3 +408,13 @@ async def transaction_fate(conn: AsyncConnection, schema: str, xid: str) -> str 
     """The state of the transaction *xid*: committed, aborted or in progress. None if the server no longer knows it."""
     fate: str | None = await value(conn, schema, "transaction_fate", xid=xid)
     return fate
+
+
+def _by_lane(marks: Collection[tuple[Lane, Mark]]) -> dict[str, str]:
+    """The four arrays in which a statement takes lanes with their marks."""
+    return {
+        "queues": quoted(lane.queue for lane, _ in marks),
+        "priorities": numbers(lane.priority for lane, _ in marks),
+        "mark_at": quoted(mark.at for _, mark in marks),
+        "mark_id": numbers(mark.id for _, mark in marks),
+    }
