@@ -182,8 +182,9 @@ async def _in_turn(branch: WatchedBranch) -> None:
 
 
 def _note_sets(ending: WatchedBranch) -> None:
-    blind, branches = ending.tree.blind, cast("list[WatchedBranch]", list(ending.tree.others))
+    blind = ending.tree.blind
     for wait in (one for one in ending.callbacks if name_of(one, "__qualname__").startswith("_wait.")):
+        branches = cast("list[WatchedBranch]", list(ending.tree.others))
         blind.sets |= wait in blind.races or sum(wait in one.callbacks for one in branches) != 2
         blind.races.add(wait)
 
