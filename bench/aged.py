@@ -49,6 +49,15 @@ _PAGES: Final = {
     "jobs by queue": "/jobs?queue=aged-0",
     "jobs by tag": "/jobs?tag=aged:1",
     "jobs by key": "/jobs?key=aged:1",
+    "jobs by wait": "/jobs?waits_for=signal",
+    "jobs by need": "/jobs?need=mail",
+    "dead jobs of the last hour": "/jobs?status=dead&range=1h",
+}
+#: No index serves these. Such a page searches until its time is up, and offers to go on.
+_SEARCHES: Final = {
+    "jobs by age": "/jobs?older_than=12h",
+    "jobs by error": "/jobs?error_text=aged",
+    "jobs by payload": "/jobs?q=aged",
 }
 
 
@@ -126,11 +135,12 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         "status": lambda site: site.command("status"),
         **{name: partial(Site.page, path=path) for name, path in _PAGES.items()},
     }
+    searches = {name: partial(Site.page, path=path) for name, path in _SEARCHES.items()}
     with opened(options, say) as ground, ExitStack() as stack:
         sizes = {"aged": size, "young": _YOUNG}
         sites = {name: stack.enter_context(_site(ground, name, one, say)) for name, one in sizes.items()}
         ratios, table = dict[str, float](), list[tuple[str, ...]]()
-        for name, measure in (work | looks).items():
+        for name, measure in (work | looks | searches).items():
             times = _in_turns({side: partial(measure, site) for side, site in sites.items()}, options.rounds)
             ratios[name] = compared("aged", "young", times).median
             young, aged = (f"{Summary.of(times[side]).median * 1000:.2f}" for side in ("young", "aged"))
@@ -145,6 +155,7 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         shown = [
             _worst("aged-work", "an operation, times its young time", {name: ratios[name] for name in work}, _WORK),
             _worst("aged-look", "a look, times its young time", {name: ratios[name] for name in looks}, _LOOK),
+            _worst("aged-search", "a search, times its young time", {name: ratios[name] for name in searches}, _LOOK),
             _worst("aged-locks", "locks in an application's transaction", {**locks}, _LOCKS),
             _worst("aged-gather", f"a gather, times that of {count:,} jobs", {f"{10 * count:,} jobs": growth}, _GATHER),
         ]

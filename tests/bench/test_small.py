@@ -41,7 +41,10 @@ SMALL: dict[str, tuple[str, set[str] | None]] = {
     "backlog": ("--backlog 3000,4000 --jobs 1000 --rounds 1 --processes 1", {"backlog-3000", "backlog-4000"}),
     "history": ("--rows 3000 --jobs 1000 --rounds 1 --processes 1", {"history"}),
     "check": ("--jobs 50 --rounds 1", {"check"}),
-    "aged": ("--scale 0.0001 --days 3 --jobs 10 --rounds 1", {"aged-work", "aged-look", "aged-locks", "aged-gather"}),
+    "aged": (
+        "--scale 0.0001 --days 3 --jobs 10 --rounds 1",
+        {"aged-work", "aged-look", "aged-search", "aged-locks", "aged-gather"},
+    ),
     "tags": ("--rows 3000 --rounds 1", {"tags"}),
     "lanes": ("--queues 1,5 --priorities 3 --jobs 1000 --rounds 1 --processes 1", {"lanes"}),
     "scale": ("--workers 1,2 --jobs 1000 --rounds 1", {"scale"}),

@@ -1,4 +1,4 @@
-"""A filter by kind, queue or key finds the same jobs with any share of its indexes, and with them reads few others."""
+"""A filter finds the same jobs with any share of its indexes, and with them reads few others."""
 
 import asyncio
 from functools import partial
@@ -6,7 +6,7 @@ from functools import partial
 import pytest
 
 from bench.tools.ageing import Size, age
-from supervisor import get_job
+from supervisor import cancel_jobs, enqueue, get_job
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.control import paging
 from supervisor.control.selection import select
@@ -19,6 +19,7 @@ from tests.support.upkeep import linked
 SIZE = Size(days=6, done=6_000, dead=1_200, waiting=2_400, keys=2, queues=7, schedules=1)
 HAS_KEY = """'{0}' in (unique_key, (select h.unique_key from supervisor.unique_hold h where h.job_id = id))
     or id in (select job_id from supervisor.gated g where '{0}' in (g.ordering_key, g.concurrency_key, g.rate_key))"""
+INDEXED_WAITS = ("order", "concurrency", "rate", "sleep", "signal", "message")
 FILTERS = [
     *(({"kind": kind}, f"kind = '{kind}'") for kind in ("aged.3", "aged.sleep", "none")),
     *(({"key": key}, HAS_KEY.format(key)) for key in ("aged:1", "aged-rest:2", "none")),
@@ -27,6 +28,9 @@ FILTERS = [
     ({"queue": "aged-1", "status": "dead"}, "queue = 'aged-1' and status = 'dead'"),
     ({"kind": "aged.3", "within": 1800}, "false"),
     ({"kind": "aged.3", "within": 10**6}, "kind = 'aged.3'"),
+    ({"status": "cancelled"}, "status = 'cancelled'"),
+    *(({"waits_for": way}, f"kind = 'aged.{way}'") for way in (*INDEXED_WAITS, "parents")),
+    ({"waits_for": "sleep", "queue": "aged-1"}, "kind = 'aged.sleep' and queue = 'aged-1'"),
 ]
 
 
@@ -89,6 +93,34 @@ def test_upkeep_indexes_the_days_that_are_over_and_filters_then_skip_their_other
     assert db.rows("select supervisor.indexed_until() between %s and now()", [today]) == [(True,)]
     assert max(looked("kind"), looked("queue")) <= done_today
     assert looked("key") == 0
+
+
+@pytest.mark.pg("15", "18")
+def test_a_rare_wait_status_or_time_is_found_without_reading_the_other_jobs(conn):
+    conn.execute("update supervisor.dead_letter set finished_at = now() where id < 40")
+    conn.execute("update supervisor.history set finished_at = now() - interval '4 days' where id > 100")
+    conn.execute("update supervisor.history set finished_at = now() - interval '2 days' where id <= 100")
+    for filters, condition in (
+        *(({"waits_for": way}, f"kind = 'aged.{way}'") for way in (*INDEXED_WAITS, "jobs")),
+        ({"need": "none"}, "false"),
+        ({"status": "cancelled"}, "status = 'cancelled'"),
+        ({"status": "dead", "within": 1800}, "status = 'dead' and id < 40"),
+        ({"status": "done", "kind": "aged.3", "within": 250_000}, "status = 'done' and kind = 'aged.3' and id <= 100"),
+    ):
+        [(ids,)] = conn.execute(f"select array(select id from supervisor.jobs where {condition} order by id desc)")
+        page = PsycopgAdapter(conn).run(paging.page("supervisor", select(filters), limit=500))
+        assert ([row.id for row in page.rows], page.looked) == (ids, len(ids)), filters
+
+
+@pytest.mark.pg("15", "18")
+def test_the_first_cancel_of_a_connection_takes_few_locks(db, conn):
+    job = enqueue(conn, "k")
+    with db.connect() as fresh, fresh.transaction():
+        cancel_jobs(fresh, job.id)
+        locks = conn.execute(
+            "select relation::regclass::text, mode from pg_locks where pid = %s", [fresh.info.backend_pid]
+        ).fetchall()
+    assert len(locks) <= 30, str(locks)
 
 
 def test_reading_a_job_leaves_few_locks(conn):

@@ -199,7 +199,8 @@ CASES = [
     case("find_jobs", filter=f'{{{_STATUSES}, "parent": $gathering}}'),
     *(case("find_jobs", filter=f"{{{_STATUSES}{more}}}", after=None, grows=DAYS)
       for more in ("", ', "key": "o"', ', "kind": "k"', ', "queue": "default"',
-                   ', "waits_for": "signal"', ', "need": "mail"')),
+                   ', "waits_for": "signal"', ', "need": "mail"', ', "waits_for": "order"', ', "waits_for": "rate"',
+                   ', "waits_for": "concurrency"', ', "failure": "0"', ', "within": 60')),
     case("find_jobs", filter=f'{{{_STATUSES}, "tags": ["cast"]}}', grows=ALL),  # it samples 1,000 jobs of each table
     case("last_id", grows=DAYS),
     case("failures", kinds=5, within_s=None, numbers="[0-9]+", grows=UNTIL_ANALYZED),

@@ -145,33 +145,34 @@ exception when sqlstate 'QS003' then
 end
 $fn$;
 
--- done_by: the next jobs of the history with this kind, queue or key, of those that were done before a time. Internal.
+-- done_by: the next jobs of the history with this kind, queue or key, of those that were done between two times. Internal.
 --
 -- Locks    none afterwards.
 -- Index    history_by_key, or those of index_day: one descent for each day. Each statement is spelled out so that its plan is
 --          kept: to plan for a year takes far longer than to read.
-create or replace function {schema}.done_by(p_by text, p_name text, p_before timestamptz, p_after bigint, p_upto bigint, p_most integer)
+create or replace function {schema}.done_by(p_by text, p_name text, p_from timestamptz, p_before timestamptz,
+                                            p_after bigint, p_upto bigint, p_most integer)
 returns setof {schema}.history language plpgsql stable {pinned_scans} set enable_sort = off as $fn$
 begin
     p_upto := coalesce(p_upto, 9223372036854775807);
     case
     when p_by = 'kind' and p_after is null then
-        return query select * from {schema}.history h where h.kind || '' = p_name and h.finished_at < p_before
+        return query select * from {schema}.history h where h.kind || '' = p_name and h.finished_at >= p_from and h.finished_at < p_before
                         and h.id <= p_upto order by h.id desc limit p_most;
     when p_by = 'kind' then
-        return query select * from {schema}.history h where h.kind || '' = p_name and h.finished_at < p_before
+        return query select * from {schema}.history h where h.kind || '' = p_name and h.finished_at >= p_from and h.finished_at < p_before
                         and h.id > p_after and h.id <= p_upto order by h.id limit p_most;
     when p_by = 'queue' and p_after is null then
-        return query select * from {schema}.history h where h.queue || '' = p_name and h.finished_at < p_before
+        return query select * from {schema}.history h where h.queue || '' = p_name and h.finished_at >= p_from and h.finished_at < p_before
                         and h.id <= p_upto order by h.id desc limit p_most;
     when p_by = 'queue' then
-        return query select * from {schema}.history h where h.queue || '' = p_name and h.finished_at < p_before
+        return query select * from {schema}.history h where h.queue || '' = p_name and h.finished_at >= p_from and h.finished_at < p_before
                         and h.id > p_after and h.id <= p_upto order by h.id limit p_most;
     when p_by = 'key' and p_after is null then
-        return query select * from {schema}.history h where h.unique_key || '' = p_name and h.finished_at < p_before
+        return query select * from {schema}.history h where h.unique_key || '' = p_name and h.finished_at >= p_from and h.finished_at < p_before
                         and h.id <= p_upto order by h.id desc limit p_most;
     when p_by = 'key' then
-        return query select * from {schema}.history h where h.unique_key || '' = p_name and h.finished_at < p_before
+        return query select * from {schema}.history h where h.unique_key || '' = p_name and h.finished_at >= p_from and h.finished_at < p_before
                         and h.id > p_after and h.id <= p_upto order by h.id limit p_most;
     end case;
     raise sqlstate 'QS003';

@@ -17,6 +17,24 @@ language sql immutable as $fn$
                 else p_errors end || p_entry
 $fn$;
 
+-- due_at_gate, lacks_since: when a parked job is due. Internal; called by bury_jobs.
+--
+-- Locks    To plan a statement locks all indexes of its tables. As functions, these spare that to a caller who cancels a
+--          plain job.
+create or replace function {schema}.due_at_gate(p_id bigint) returns timestamptz
+language plpgsql stable as $fn$
+begin
+    return (select g.due_at from {schema}.gated g where g.job_id = p_id and g.gate is not null);
+end
+$fn$;
+
+create or replace function {schema}.lacks_since(p_id bigint) returns timestamptz
+language plpgsql stable as $fn$
+begin
+    return (select w.since from {schema}.need_job w where w.job_id = p_id);
+end
+$fn$;
+
 -- bury_jobs: take jobs out of the queue for good, unless an operator retries them. Internal.
 --
 -- Only this function adds rows to dead_letter.
@@ -45,7 +63,7 @@ begin
         delete from {schema}.job j
          using unnest(p_ids, p_statuses, p_reasons, p_attempts, p_crashes, p_errors, p_entries)
                as b (id, status, reason, attempts, crashes, error, entry)
-         cross join lateral (select x.ctid as tid from {schema}.job x where x.id = b.id offset 0) p
+         cross join lateral (select x.ctid as tid from {schema}.job x where x.id = b.id for update) p
          where j.ctid = p.tid
         returning {j.buried_columns}, j.priority, j.gated, b.status,
                   case when b.reason <> 'operator' then b.reason  -- cancel_unwanted names the parent that has cancelled it
@@ -54,14 +72,13 @@ begin
                   coalesce(b.attempts, j.attempts) as attempts, coalesce(b.crashes, j.crashes) as crashes,
                   coalesce(b.error, j.last_error) as last_error,
                   case when b.entry is null then j.errors else {schema}.noted(j.errors, b.entry) end as errors,
-                  coalesce(case when j.gated then (select x.due_at from {schema}.gated x where x.job_id = j.id and x.gate is not null) end,
-                           j.run_at) as run_at),
+                  coalesce(case when j.gated then {schema}.due_at_gate(j.id) end, j.run_at) as run_at),
     kept as (
         insert into {schema}.dead_letter (status, reason, finished_at, attempts, crashes, last_error, errors, priority, run_at,
                                           {buried_columns})
         select g.status, g.reason, clock_timestamp(), g.attempts, g.crashes, g.last_error, g.errors, {schema}.own_priority(g.priority),
                -- It may have waited for a need (049_needs.sql).
-               coalesce(case when g.run_at = {parked_at} then (select w.since from {schema}.need_job w where w.job_id = g.id) end, g.run_at),
+               coalesce(case when g.run_at = {parked_at} then {schema}.lacks_since(g.id) end, g.run_at),
                {g.buried_columns}
           from gone g)
     select array_agg(g.id), array_agg(g.kind),

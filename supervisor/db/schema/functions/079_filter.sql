@@ -28,35 +28,10 @@ begin
 end
 $fn$;
 
--- find_jobs: read the next jobs in the order of ids, and return those that match a filter. Every list and every command
--- finds its jobs here.
---
--- A filter that matches few jobs would have to read all of them. So one call reads at most p_window rows of each table,
--- and the next call goes on from the edge.
--- Params   p_filter: an object. status: the words that match, which also decide what tables are read. at: the second
---          since 1970 in which an operator was asked; jobs that have reached these statuses later do not match. Its other
---          keys are the conditions of control/selection.py, with lengths of time in seconds. Commands also use
---          is_gathered (a job waits for it in a gather), holds_order (it is dead and keeps its ordering_key) and
---          no_follow_ups (follows_up).
---          p_after: only ids above it, rising; null: falling. p_upto: no id above it; null: any.
---          p_among: read only these ids; null: all. p_most: the most ids returned; null: all that match.
--- Returns  ids, in the order of reading. edge: the last id that is dealt with; null: all is read. looked: rows read.
--- Locks    none. A command for these jobs changes those that are still there.
--- Index    job_pkey, dead_letter_pkey, history_id, each from the given id on, so the cost is the same at any depth.
---          For tags also job_tags, dead_letter_tags and history_tags. For a key, a kind or a queue those of 0048_filters.sql
---          and of index_day, and job_lane. Days that have no such index yet are read by id.
--- Plans    The statement is planned for each call, so conditions that are not given cost nothing. Its text is made of
---          constants only. It has the times of the done jobs that it reads, so it locks only their days (016_lookup.sql).
--- Rights   those of its owner, as retry_job.
-create or replace function {schema}.find_jobs(
-    p_filter jsonb, p_after bigint, p_upto bigint, p_among bigint[], p_window integer, p_most integer,
-    out ids bigint[], out edge bigint, out looked bigint
-) language plpgsql stable security definer
-set search_path = pg_catalog, pg_temp {pinned_joins} set enable_sort = off as $fn$
-declare
-    v_known constant text[] := '{status, at, queue, kind, key, tags, waits_for, need, parent, is_gathered, holds_order,
-                                 failure, older_than, within, payload_contains, error_contains, no_follow_ups}';
-    v_fits  constant text := $fits$
+-- fits_filter: the condition that the row x matches the filter $1 at the time $6. $9: ids_by_parent. Internal.
+create or replace function {schema}.fits_filter() returns text
+language sql immutable as $fn$
+    select $fits$
         ($1 -> 'status' ? x.status
          or x.status = 'queued' and (
                 $1 -> 'status' ? 'scheduled' and statement_timestamp() < coalesce(
@@ -97,154 +72,143 @@ declare
              when x.payload ->> 'encrypted' like 'gAAAAA%' and x.payload ? 'key_id' then $1 -> 'payload_contains' ? 'encrypted'
              else x.payload @> ($1 #>> '{payload_contains, json}')::jsonb
                   or $1 -> 'payload_contains' ? 'texts' and {schema}.has_text(x.payload::text, $1 -> 'payload_contains') end)
-    $fits$;
-    v_order constant text := case when p_after is null then ' order by id desc ' else ' order by id ' end;
-    v_next  text := ' id > coalesce($2, -1) and id <= coalesce($3, 9223372036854775807) ' || v_order || ' limit $4 ';
-    v_sign  constant integer := case when p_after is null then -1 else 1 end;
-    v_tags  constant text[] := array(select jsonb_array_elements_text(p_filter -> 'tags'));
-    v_now   constant timestamptz := coalesce(to_timestamp((p_filter ->> 'at')::bigint), clock_timestamp());
-    v_table text;
-    v_tagged text;
-    v_rare  boolean;
-    v_since timestamptz;
-    v_until timestamptz;
-    v_gathered bigint[];
-    v_by    text;                        -- the condition whose indexes are read
-    v_few   integer := p_window;         -- how many rows are read of each of them
-    v_open  timestamptz := '-infinity';  -- from when on the history is read by id
-    v_short boolean;                     -- whether that number has set the edge
-    c_window constant integer := p_window;
+    $fits$
+$fn$;
+
+-- read_jobs: read the next rows of each table, and test them. Internal; called by find_jobs.
+--
+-- Params   as there. p_by: kind or queue, if the indexes of 0048_filters.sql are to be read for it. p_few: how many rows to
+--          read of an index. p_from: no job that has ended earlier matches. p_gathered: ids_by_parent.
+-- Returns  as there. short: whether an index has set the edge.
+-- Index    job_pkey, dead_letter_pkey, history_id, each from the given id on, so the cost is the same at any depth. Days
+--          that index_day has not dealt with are read by id.
+-- Plans    The statement is planned for each call, so conditions that are not given cost nothing. Its text is made of
+--          constants only. It has the times of the done jobs that it reads, so it locks only their days (016_lookup.sql).
+create or replace function {schema}.read_jobs(
+    p_filter jsonb, p_after bigint, p_upto bigint, p_among bigint[], p_window integer, p_most integer,
+    p_by text, p_few integer, p_now timestamptz, p_from timestamptz, p_gathered bigint[],
+    out ids bigint[], out edge bigint, out looked bigint, out short boolean
+) language plpgsql stable as $fn$
+declare
+    c_next   constant text := case when p_among is null then {schema}.next_by_id(p_after, 'id') else ' id = any ($5) ' end;
+    c_named  constant text := p_by || $$ collate "POSIX" = $1 ->> $13 and $$ || replace({schema}.next_by_id(p_after, 'id + 0'), '$4', '$14');
+    v_open   timestamptz := '-infinity';  -- from when on the history is read by id
+    v_since  timestamptz;
+    v_until  timestamptz;
     v_queued bigint[];
-    v_job   text;
-    v_dead  text;
+    v_dead   bigint[];
 begin
-    -- A condition that is ignored would let a command reach more jobs.
-    if p_filter - v_known <> '{}' then
-        raise exception 'these functions do not know the filter %', p_filter - v_known using errcode = '42883';
-    end if;
-    -- If an index knows which jobs can match, only these are read.
-    if p_filter ? 'parent' then  -- step_pkey, history_id
-        v_gathered := array(
-            select unnest(s.jobs) from {schema}.step s where s.job_id = (p_filter ->> 'parent')::bigint
-             union
-            select unnest(e.jobs) from {schema}.done_jobs(array[(p_filter ->> 'parent')::bigint]) h
-             cross join lateral json_to_recordset(h.steps) as e (jobs bigint[]));
-        if p_among is null then
-            execute 'select array(select id from unnest($1) as id where ' || v_next || ')'
-               into p_among using v_gathered, p_after, p_upto, p_window;
-        end if;
-    end if;
-    if p_among is null and p_filter ? 'failure' then  -- failed_job_dead
-        execute 'select array(select id from unnest($1) as d (dead) cross join lateral (
-                     select id from (select f.job_id as id from {schema}.failed_job f where f.failure = $5 and f.dead = d.dead) f
-                      where ' || v_next || ') f where ' || v_next || ')'
-           into p_among
-          using case when p_filter -> 'status' = '["dead"]' then array[true] else array[true, false] end,
-                p_after, p_upto, p_window, p_filter ->> 'failure';
-    end if;
-    if p_among is null and not p_filter ? 'tags' and to_regclass('{schema}.history_by_key') is not null then
-        v_by := case when p_filter ? 'key' then 'key' when p_filter ? 'kind' then 'kind' when p_filter ? 'queue' then 'queue' end;
-    end if;
-    if p_among is null and p_filter - coalesce(v_by, 'tags') - 'status' = '{}' and p_filter -> 'status' ?| '{queued, dead, done}' then
-        v_few := least(p_window, p_most + 20::bigint);  -- most of what the index gives will match
-    end if;
-    if v_by = 'key' then
-        execute (select 'select array(select id from (' || string_agg(format(
-                            '(select id from (select %s + 0 as id from {schema}.%s where %s = $1) x where %s)', t.id, t.rows, t.key, v_next),
-                            ' union ') || ') x where ' || v_next || ')'
-                   from (values ('id', 'job', 'unique_key'), ('job_id', 'unique_hold', 'unique_key'),
-                                ('id', 'dead_letter', $$unique_key || ''$$), ('job_id', 'gated', $$ordering_key || ''$$),
-                                ('job_id', 'gated', $$concurrency_key || ''$$), ('job_id', 'gated', $$rate_key || ''$$),
-                                ('id', $$done_by('key', $1, 'infinity', $2, $3, $4)$$, 'unique_key')) as t (id, rows, key)
-                  where case t.rows when 'unique_hold' then true when 'gated' then p_filter -> 'status' <> '["done"]'
-                                    when 'job' then p_filter -> 'status' ?| '{queued, scheduled, waiting, running}'
-                                    when 'dead_letter' then p_filter -> 'status' ?| '{dead, cancelled}'
-                                    else p_filter -> 'status' ? 'done' end)
-           into p_among using p_filter ->> 'key', p_after, p_upto, v_few;
-        p_window := v_few;
-    elsif v_by is not null then
-        v_dead := format($$ %1$I collate "POSIX" = $1 ->> %1$L and $$, v_by) || replace(replace(v_next, ' id ', ' id + 0 '), '$4', '$14');
-        if v_by = 'kind' then
-            v_job := v_dead;
-        elsif p_filter -> 'status' ?| '{queued, scheduled, waiting, running}' then
-            -- job_lane has another order, so it serves only if the whole queue fits into the window.
-            v_queued := array(select j.id from {schema}.job j where j.queue = p_filter ->> 'queue'
-                               order by j.priority, j.run_at, j.id + 0 limit p_window + 1);
-            if cardinality(v_queued) <= p_window then
-                execute 'select array(select id from unnest($1) as id where ' || v_next || ')'
-                   into v_queued using v_queued, p_after, p_upto, v_few;
-                v_job := ' id = any ($16) ';
-            end if;
+    if p_among is null then
+        v_queued := {schema}.next_of({schema}.few_queued(p_filter, p_window), p_after, p_upto, p_few);
+        if to_regclass('{schema}.dead_letter_status') is not null then
+            v_dead := {schema}.next_of({schema}.few_dead(p_filter, p_from, p_window), p_after, p_upto, p_few);
         end if;
         if p_filter -> 'status' ? 'done' then
-            v_open := {schema}.indexed_until();
+            v_open := case when p_by is null then v_open else {schema}.indexed_until() end;
+            select s.since, s.until into v_since, v_until from {schema}.done_span(p_after, p_upto, p_window, greatest(v_open, p_from)) s;
         end if;
     end if;
-    if p_among is null and p_filter -> 'status' ? 'done' then
-        select s.since, s.until into v_since, v_until
-          from {schema}.done_span(p_after, p_upto, greatest(p_window, case when p_filter ? 'tags' then 1000 end),
-                                  greatest(v_open, v_now - make_interval(secs => (p_filter ->> 'within')::float8))) s;
-    end if;
-    if p_among is null and p_filter ? 'tags' and to_regclass('{schema}.history_tags') is not null then
-        -- The index of tags has no order, so each use of it reads all jobs that have them. That is quick for rare tags,
-        -- and skips long stretches without them. Where one in a hundred of the next jobs has them, reading by id is quicker.
-        p_among := '{}';
-        for v_table, v_tagged in
-            select t.rows, coalesce(t.tagged, '(select id from ' || t.rows || ' where tags @> $1 offset 0) x')
-              from (values ('{queued, scheduled, waiting, running}'::text[], '{schema}.job', null),
-                           ('{dead, cancelled}', '{schema}.dead_letter', null),
-                           (array['done'], '(select * from {schema}.history where finished_at between $6 and $7) h',
-                            '{schema}.done_with_tags($1) as id')) as t (words, rows, tagged)
-             where p_filter -> 'status' ?| t.words
-        loop
-            execute 'select count(*) = $4 and count(*) filter (where tags @> $1) < $4 / 100
-                       from (select tags from ' || v_table || ' where ' || v_next || ') x'
-               into v_rare using v_tags, p_after, p_upto, 1000, p_among, v_since, v_until;
-            perform set_config('enable_bitmapscan', v_rare::text, true);
-            execute 'select array(select id from unnest($5 || array(select id from '
-                    || case when v_rare then v_tagged else v_table end
-                    || ' where ' || v_next || ')) as id where ' || v_next || ')'
-               into p_among using v_tags, p_after, p_upto, p_window, p_among, v_since, v_until;
-            perform set_config('enable_bitmapscan', 'off', true);
-            v_few := case when v_rare then v_few else p_window end;
-        end loop;
-        p_window := v_few;
-        p_among := p_among[1:v_few];
-    end if;
-    if p_among is not null then
-        v_next := ' id = any ($5) ';
-    end if;
-    execute $read$
+    execute format($read$
         with seen as materialized (
-            select x.id, x.source, $read$ || v_fits || $read$ as fits
+            select x.id, x.source, %s as fits
               from ((select 1 as source, case when lease is null then 'queued' else 'running' end as status, gated,
                             null::timestamptz as finished_at, started_at, {history_columns} from {schema}.job
-                      where $1 -> 'status' ?| '{queued, scheduled, waiting, running}' and $read$ || coalesce(v_job, v_next) || $read$)
+                      where $1 -> 'status' ?| '{queued, scheduled, waiting, running}' and %s)
                     union all
                     (select 2, status, true, finished_at, started_at, {history_columns} from {schema}.dead_letter
-                      where $1 -> 'status' ?| '{dead, cancelled}' and $read$ || coalesce(v_dead, v_next) || $read$)
+                      where $1 -> 'status' ?| '{dead, cancelled}' and %s)
                     union all
                     (select 3, 'done', false, finished_at, started_at, {history_columns} from {schema}.history
                       where case when $5 is null then finished_at between $10 and $11 else $12 <> '{}' and finished_at = any ($12) end
-                        and $read$ || v_next || $read$)
+                        and %s)
                     union all
                     (select 4, 'done', false, finished_at, started_at, {history_columns}
-                       from {schema}.done_by($13, $1 ->> $13, $15, $2, $3, $14) where $15 > '-infinity')) x),
+                       from {schema}.done_by($13, $1 ->> $13, $18, $15, $2, $3, $14) where $15 > $18)) x),
         read as (  -- up to this id, all tables are read
             select coalesce($5[$4], $7 * min(t.last)) as edge,
                    $5[$4] is not null or min(t.last) = min(t.last) filter (where t.n = $14) as short
-              from (select max($7 * id) as last, count(*) as n from seen where $5 is null group by source having count(*) in ($4, $14)) t)
-        select array(select id from seen where fits and $7 * id <= $7 * coalesce(read.edge, id) $read$ || v_order || $read$ limit $8),
+              from (select max($7 * id) as last, count(*) as n from seen where $5 is null group by source having count(*) in ($4, $14)
+                    union all
+                    select $7 * $16[$14], $14) t)  -- a step or a need may name a job that has ended
+        select array(select id from seen where fits and $7 * id <= $7 * coalesce(read.edge, id) order by $7 * id limit $8),
                read.edge, (select count(*) from seen), read.short
           from read
-    $read$ into ids, edge, looked, v_short
-    using p_filter, p_after, p_upto, p_window, p_among, v_now, v_sign, p_most, v_gathered,
-          v_since, v_until, case when p_filter -> 'status' ? 'done' then {schema}.done_at(p_among) else '{}' end,
-          v_by, v_few, v_open, v_queued;
-    if v_short and v_few < c_window and cardinality(ids) < p_most then  -- too many had another status
-        select f.ids[1:p_most], f.edge, f.looked into ids, edge, looked
-          from {schema}.find_jobs(p_filter, p_after, p_upto, null, c_window, null) f;
+        $read$, {schema}.fits_filter(),
+        case when v_queued is not null then ' id = any ($16) ' when p_by = 'kind' then c_named else c_next end,
+        case when v_dead is not null then ' id = any ($17) ' else coalesce(c_named, c_next) end, c_next)
+    into ids, edge, looked, short
+    using p_filter, p_after, p_upto, p_window, p_among,                                                    -- $1 to $5
+          p_now, case when p_after is null then -1 else 1 end, p_most, p_gathered, v_since,                -- $6 to $10
+          v_until, case when p_filter -> 'status' ? 'done' then {schema}.done_at(p_among) else '{}' end,   -- $11, $12
+          p_by, p_few, v_open, v_queued, v_dead, p_from;                                                   -- $13 to $18
+end
+$fn$;
+
+-- find_jobs: read the next jobs in the order of ids, and return those that match a filter. Every list and every command
+-- finds its jobs here.
+--
+-- A filter that matches few jobs would have to read all of them. So one call reads at most p_window rows of each table,
+-- and the next call goes on from the edge.
+-- Params   p_filter: an object. status: the words that match, which also decide what tables are read. at: the second
+--          since 1970 in which an operator was asked; jobs that have reached these statuses later do not match. Its other
+--          keys are the conditions of control/selection.py, with lengths of time in seconds. Commands also use
+--          is_gathered (a job waits for it in a gather), holds_order (it is dead and keeps its ordering_key) and
+--          no_follow_ups (follows_up).
+--          p_after: only ids above it, rising; null: falling. p_upto: no id above it; null: any.
+--          p_among: read only these ids; null: all. p_most: the most ids returned; null: all that match.
+-- Returns  ids, in the order of reading. edge: the last id that is dealt with; null: all is read. looked: rows read.
+-- Locks    none. A command for these jobs changes those that are still there.
+-- Index    If one knows which jobs can match, only these are read (078_filter_indexes.sql).
+-- Rights   those of its owner, as retry_job.
+create or replace function {schema}.find_jobs(
+    p_filter jsonb, p_after bigint, p_upto bigint, p_among bigint[], p_window integer, p_most integer,
+    out ids bigint[], out edge bigint, out looked bigint
+) language plpgsql stable security definer
+set search_path = pg_catalog, pg_temp {pinned_joins} set enable_sort = off as $fn$
+declare
+    c_known    constant text[] := '{status, at, queue, kind, key, tags, waits_for, need, parent, is_gathered, holds_order,
+                                    failure, older_than, within, payload_contains, error_contains, no_follow_ups}';
+    c_now      constant timestamptz := coalesce(to_timestamp((p_filter ->> 'at')::bigint), clock_timestamp());
+    c_from     constant timestamptz := coalesce(c_now - make_interval(secs => (p_filter ->> 'within')::float8), '-infinity');
+    c_gathered constant bigint[] := {schema}.ids_by_parent((p_filter ->> 'parent')::bigint);
+    -- The condition whose indexes are read.
+    c_by       constant text := case
+        when p_among is not null then null
+        when p_filter ? 'parent' then 'parent'
+        when p_filter ? 'failure' then 'failure'
+        when p_filter ? 'tags' then case when to_regclass('{schema}.history_tags') is not null then 'tags' end
+        when to_regclass('{schema}.history_by_key') is null then null
+        when p_filter ? 'key' then 'key' when p_filter ? 'kind' then 'kind' when p_filter ? 'queue' then 'queue' end;
+    v_few      integer := p_window;
+    v_short    boolean;
+begin
+    -- A condition that is ignored would let a command reach more jobs.
+    if p_filter - c_known <> '{}' then
+        raise exception 'these functions do not know the filter %', p_filter - c_known using errcode = '42883';
     end if;
+    if p_filter ?| '{waits_for, need}' then  -- a job that has ended waits for nothing
+        p_filter := jsonb_set(p_filter, array['status'], (p_filter -> 'status') - '{done, dead, cancelled}'::text[]);
+    end if;
+    if p_filter - c_by - 'status' = '{}' and p_filter -> 'status' ?| '{queued, dead, done}' then
+        v_few := least(p_window, p_most + 20::bigint);  -- most of what the index gives will match
+    end if;
+    loop
+        case c_by
+            when 'parent' then p_among := {schema}.next_of(c_gathered, p_after, p_upto, v_few);
+            when 'failure' then p_among := {schema}.ids_by_failure(p_filter, p_after, p_upto, v_few);
+            when 'key' then p_among := {schema}.ids_by_key(p_filter, p_after, p_upto, v_few);
+            when 'tags' then
+                select t.ids, case when t.tagged then v_few else p_window end into p_among, v_few
+                  from {schema}.ids_by_tags(p_filter, p_after, p_upto, p_window, c_from) t;
+                p_among := p_among[1:v_few];
+            else null;
+        end case;
+        select r.* into ids, edge, looked, v_short
+          from {schema}.read_jobs(p_filter, p_after, p_upto, p_among, case when p_among is null then p_window else v_few end, p_most,
+                                  case when p_among is null then c_by end, v_few, c_now, c_from, c_gathered) r;
+        exit when (v_short and v_few < p_window and cardinality(ids) < p_most) is not true;
+        v_few := p_window;  -- too many had another status
+    end loop;
     if cardinality(ids) = p_most then
         edge := ids[p_most];
     end if;
