@@ -151,7 +151,7 @@ select count(*), coalesce((pg_catalog.array_agg(x.id order by x.id))[1:10], '{}'
   from {schema}.lane l
  cross join lateral (
        select j.id, j.lease, j.started_at from {schema}.job j
-        where j.queue = l.queue and j.priority = l.priority
+        where j.queue = l.queue and j.priority = l.priority and j.run_at <= pg_catalog.statement_timestamp()
         order by j.run_at, j.id + 0 limit %(limit)s) x
   left join {schema}.session s on s.id = x.lease
  where x.lease is not null

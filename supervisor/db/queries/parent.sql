@@ -106,7 +106,7 @@ select lane, id, what, status
                             %(base_s)s, %(cap_s)s, %(limit)s)
 
 
--- leased_of: find the runs that these sessions hold among the first rows of each lane.
+-- leased_of: find the runs that these sessions hold among the first due rows of each lane.
 --
 -- Claims take the jobs that are due first. So claimed jobs stand at the start of their lane, if foreign kinds, which
 -- claims skip, are left out.
@@ -117,7 +117,8 @@ select j.id, j.claims
   from {schema}.lane l
  cross join lateral (
        select x.id, x.claims, x.lease from {schema}.job x
-        where x.queue = l.queue and x.priority = l.priority and x.kind <> all (%(foreign)s::text[])
+        where x.queue = l.queue and x.priority = l.priority and x.run_at <= statement_timestamp()
+          and x.kind <> all (%(foreign)s::text[])
         order by x.run_at, x.id + 0
         limit %(most)s) j
  where j.lease = any (%(sessions)s::bigint[])

@@ -13,11 +13,11 @@ from string import Template
 import psycopg
 import pytest
 
-from bench.tools.ageing import age
+from bench.tools.ageing import Size, age
 from supervisor.db.schema.rights import TABLES
 from supervisor.db.statements import scripts, texts
 from tests.conftest import VERSION
-from tests.db.budgets.cases import CASES, DEFAULTS, OF_APPLICATIONS, ROWS, UNMEASURED, UNTIL_ANALYZED
+from tests.db.budgets.cases import CASES, DEFAULTS, OF_APPLICATIONS, ROWS, UNMEASURED, UNTIL_ANALYZED, case
 from tests.db.budgets.cast import SIZE, cast
 from tests.db.budgets.meter import Meter, read_so_far
 from tests.support.database import Database
@@ -103,6 +103,22 @@ def test_a_statement_that_reads_everything_is_over_each_budget(measured):
     place = [case.texts for case in CASES].index(("key_usage",))
     for young, aged in measured[0].values():
         assert all(getattr(aged[place], name) > most for name, most in budget(young[place]).items())
+
+
+def test_a_search_for_leases_reads_no_waiting_job_of_many_lanes(db):
+    size = Size(days=1, done=1, dead=1, waiting=20_000, keys=1, queues=401, schedules=1)
+    ids = cast(db)
+    age(db.connect(), size)
+    db.execute("update supervisor.session set closed_at = now(), closed_as = 'ended'; analyze")
+    queues = [f"aged-{n}" for n in range(size.queues)]
+    lanes = {"queues": queues} | {
+        name: [value] * size.queues for name, value in (("priorities", 0), ("mark_at", "epoch"), ("mark_id", 0))
+    }
+    meter = Meter(db, ids, DEFAULTS | lanes | {"limit": 40, "most": 40, "reach": 40}, "custom")
+    with meter.conn:
+        names = ("leased_of", "sweep_ended", "doctor_leases")
+        rows = {name: meter.cost(case(name)).rows for name in names}
+    assert max(rows.values()) < size.waiting / 10, rows
 
 
 def test_every_statement_has_a_case():

@@ -240,8 +240,8 @@ $fn$;
 --
 -- A claim whose answer was lost has leased jobs that no worker knows. Claims take the first unclaimed rows of a lane,
 -- so these jobs stand near its start. Each lane is read from its mark of a while ago on, until p_reach unclaimed rows
--- follow each other. The cost does not grow with the number of waiting jobs. But it grows with waiting jobs of foreign
--- kinds, because claims skip these.
+-- follow each other or no more are due. The cost does not grow with the number of waiting jobs. But it grows with due jobs
+-- of foreign kinds, because claims skip these.
 -- Params   lanes, with the mark from which to read. p_reach: at least as many jobs as may have gone back to the start
 --          of a lane since. p_since: asked_at of the first answer; null in the first call. p_foreign: kinds that are
 --          left to other supervisors.
@@ -289,7 +289,7 @@ begin
               into v_ats, v_ids, v_free, v_leased, v_held
               from (select j.run_at, j.id, j.lease, j.kind from {schema}.job j
                      where j.queue = p_queues[i] and j.priority = p_priorities[i]
-                       and (j.run_at, j.id + 0) > (v_at, v_id) and j.run_at < {schema}.parked_at()
+                       and (j.run_at, j.id + 0) > (v_at, v_id) and j.run_at <= asked_at
                      order by j.run_at, j.id + 0 limit c_page) x;
             exit when v_ids is null;
             foreach v_one in array coalesce(v_held, '{}') loop
