@@ -33,7 +33,7 @@ _STILL_S = 60.0
 _JOBS = """
 select id, status::text, last_error,
        (select d.reason from supervisor.dead_letter d where d.id = j.id)
-  from supervisor.jobs j where kind ~ '^program.(async|plain)'
+  from supervisor.jobs j where
 """
 
 
@@ -47,7 +47,9 @@ class Batch:
         self._added = {}
         self._unsent = []
         self._retried = {}
-        self._sender = world.Sender()
+        last = db.value("select coalesce(max(id), 0) from supervisor.job")  # an aged database has a million
+        self._own = f"id > {last} and kind ~ '^program.(async|plain)'"
+        self._sender = world.Sender(last)
         db.execute(world.TABLE)
 
     def close(self):
@@ -69,14 +71,14 @@ class Batch:
             self._unsent.remove(one)
 
     def living(self, conn):
-        rows = conn.execute("select id from supervisor.job where kind ~ '^program.(async|plain)'")
+        rows = conn.execute(f"select id from supervisor.job where {self._own}")
         return [job for (job,) in rows]
 
     def retry(self, conn):
         """Retry each cancelled job, and each dead one once. Returns how many there were."""
         ended = conn.execute(
             "select id, status::text, reason, last_error from supervisor.dead_letter"
-            " where kind ~ '^program.(async|plain)' and (status = 'cancelled' or id <> all (%s::bigint[]))",
+            f" where {self._own} and (status = 'cancelled' or id <> all (%s::bigint[]))",
             [list(self._retried)],
         ).fetchall()
         for job, status, reason, error in ended:
@@ -104,7 +106,7 @@ class Batch:
         for trial, label, x in self._db.rows("select trial, label, x from program_effect"):
             rows[trial].append((label, x))
         found, conn = {}, self._db.connect()
-        for job, status, error, reason in self._db.rows(_JOBS):
+        for job, status, error, reason in self._db.rows(_JOBS + self._own):
             number, source, trial = self._added[job]
             events = world.FileLedger(trial).events()
             value = result_of(conn, job, timeout=10) if status == "done" else None

@@ -104,19 +104,20 @@ class Sender:
     ASKED = """
         select distinct s.job_id, s.name, j.payload ->> 'source' ~ '# ways:.* keyed'
           from supervisor.step s left join supervisor.job j on j.id = s.job_id
-         where s.kind = 'message' and s.state = 'waiting' and j.kind is distinct from 'aged.message'
-           and (s.job_id, s.name) not in (select job_id, topic from supervisor.message where not taken)"""
+         where s.kind = 'message' and s.state = 'waiting' and s.job_id > %s
+           and not exists (select from supervisor.message where job_id = s.job_id and topic = s.name and not taken)"""
     BY_ID = "select 1 where supervisor.try_send(%s, %s, %s) is null"
     BY_KEY = """
         with living as materialized (select payload ->> 'trial' as key from supervisor.job where id = %s for key share)
         select 1 from living, supervisor.send_or_start('program.heir', living.key, %s, %s)"""
 
-    def __init__(self):
+    def __init__(self, after=0):
+        self._after = after
         self._sent = Counter()
 
     def answer(self, rows):
         """*rows* runs a statement and returns its rows. Returns whether any job had waited."""
-        asked = rows(self.ASKED) if hasattr(Job, "receive") else []
+        asked = rows(self.ASKED, self._after) if hasattr(Job, "receive") else []
         for job, topic, keyed in asked:
             for _ in range(2):
                 sent = rows(self.BY_KEY if keyed else self.BY_ID, job, topic, str(self._sent[job, topic]))
