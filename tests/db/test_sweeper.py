@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
+import psycopg
 import pytest
 
 import supervisor.parent.maintenance.sweeper as tender_module
@@ -326,3 +327,26 @@ async def test_lost_jobs_come_back_although_no_statement_has_time_for_the_whole_
             assert time.monotonic() < deadline, f"of {first} and {behind_all}, {held} are still held"
             with suppress(DatabaseError):
                 await sweeper.tick()
+
+
+async def test_a_tick_sends_as_many_statements_for_many_lanes_as_for_one(db, monkeypatch):
+    """A tick that runs out of time is rolled back with its reaping, and the next one has the same work."""
+    sent, execute = [], psycopg.AsyncCursor.execute
+
+    def counted(*args, **options):
+        sent[-1] += 1
+        return execute(*args, **options)
+
+    monkeypatch.setattr(psycopg.AsyncCursor, "execute", counted)
+    for lanes in (1, 300):
+        db.execute("delete from supervisor.lane")
+        db.execute(
+            "insert into supervisor.lane (queue, priority, mark_at)"
+            " select 'q' || n, 0, now() - interval '1 hour' from generate_series(1, %s) n",
+            [lanes],
+        )
+        sent.append(0)
+        async with tending(db) as sweeper:
+            await sweeper.tick()
+        assert db.value("select count(*) from supervisor.lane where mark_at > now() - interval '30 minutes'") == lanes
+    assert 0 < sent[1] <= sent[0]

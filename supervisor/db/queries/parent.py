@@ -251,13 +251,10 @@ async def sweep_ended(
     return SweptSessions(*found[0])
 
 
-async def publish_mark(conn: AsyncConnection, schema: str, lane: Lane, mark: Mark, *, lower: bool = False) -> None:
-    """Raise the published mark of *lane* to *mark*, or *lower* it. One ahead of the database's clock is always
-    lowered."""
-    await conn.execute(
-        statement("publish_mark", schema),
-        {"queue": lane.queue, "priority": lane.priority, "mark_at": mark.at, "mark_id": mark.id, "lower": lower},
-    )
+async def publish_marks(conn: AsyncConnection, schema: str, marks: Mapping[Lane, Mark], *, lower: bool = False) -> None:
+    """Raise the published *marks*. One is lowered only with *lower*, or if it lies ahead of the clock."""
+    if marks:
+        await conn.execute(statement("publish_marks", schema), {**_by_lane(marks.items()), "lower": lower})
 
 
 async def beat(

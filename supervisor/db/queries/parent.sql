@@ -81,14 +81,15 @@ select asked.queues[water.ord], asked.priorities[water.ord],
                                        make_interval(secs => %(lookback_s)s), %(foreign)s::text[]) water
 
 
--- publish_mark: raise a lane's published mark. New workers start to read from there.
+-- publish_marks: raise the published marks of lanes. New workers start to read from there.
 --
--- The mark is lowered only if `lower` is true, or if it lies ahead of the clock. Then the clock was set back, and new
+-- A mark is lowered only if `lower` is true, or if it lies ahead of the clock. Then the clock was set back, and new
 -- jobs would stand before the mark until the clock has caught up.
-update {schema}.lane
-   set mark_at = %(mark_at)s::timestamptz, mark_id = %(mark_id)s, seen_at = clock_timestamp()
- where queue = %(queue)s and priority = %(priority)s
-   and ((mark_at, mark_id) < (%(mark_at)s::timestamptz, %(mark_id)s) or %(lower)s or mark_at > clock_timestamp())
+update {schema}.lane l
+   set mark_at = m.at, mark_id = m.id, seen_at = clock_timestamp()
+  from unnest(%(queues)s::text[], %(priorities)s::smallint[], %(mark_at)s::timestamptz[], %(mark_id)s::bigint[]) as m (queue, priority, at, id)
+ where l.queue = m.queue and l.priority = m.priority
+   and ((l.mark_at, l.mark_id) < (m.at, m.id) or %(lower)s or l.mark_at > clock_timestamp())
 
 
 -- lane_cuts: find where a sweep of so many rows ends in each lane. See functions/070_sweep.sql.

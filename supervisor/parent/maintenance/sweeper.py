@@ -16,7 +16,7 @@ again. Then one supervisor goes on. It gets a transaction-level lock, which the 
 Always true: only a lease that had expired at the check counts as lost, so a worker loses no lease if the machine is
 suspended between two steps. A supervisor never reaps its own living workers. A published mark is always a low-water
 mark that was computed before. If the lock, the connection or the process is lost in the middle, nothing else is,
-because each tick is one transaction.
+because each tick is one transaction. That has one time limit, so no statement of it is sent once for each lane.
 
 The longest delay of a job that no notification announced, once it is its lane's turn:
 
@@ -34,7 +34,7 @@ Elsewhere: the statements (db/queries/parent.py); what workers do with marks (wo
 
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Final
@@ -228,10 +228,10 @@ class Sweeper:
             crowds = {item.lane: item.lo for item in again if item.front is not None}
             if crowds:
                 # So many jobs appeared behind the mark that moving each of them would take longer than to run them.
-                for water in await parent_sql.low_water(conn, schema, list(crowds.items()), lookback_s=_LOOKBACK_S):
-                    if water.mark < report.lanes[water.lane]:
-                        await parent_sql.publish_mark(conn, schema, water.lane, water.mark, lower=True)
-                        report.lanes[water.lane] = water.mark
+                found = await parent_sql.low_water(conn, schema, list(crowds.items()), lookback_s=_LOOKBACK_S)
+                lowered = {water.lane: water.mark for water in found if water.mark < report.lanes[water.lane]}
+                await parent_sql.publish_marks(conn, schema, lowered, lower=True)
+                report.lanes |= lowered
                 waters = [water for water in waters if water.lane not in crowds]
                 again = [replace(item, front=None) for item in again]
             if again and time.monotonic() > started + _SWEEP_S:
@@ -245,17 +245,25 @@ class Sweeper:
             self._full_took += time.monotonic() - started
             if not cuts:
                 self._next_full = time.monotonic() + min(_LONGEST_FULL_GAP_S, max(1.0, _DUTY * self._full_took))
+        report.lanes |= await self._publish(conn, waters, report.lanes)
+        return report
+
+    async def _publish(
+        self, conn: Connection, waters: Sequence[parent_sql.LowWater], lanes: Mapping[Lane, Mark]
+    ) -> dict[Lane, Mark]:
+        """Publish and return the marks that are worth it. *lanes* has those that are published now."""
         ages = bool(self._settings.ageing_s) and any(water.due for water in waters)
-        clock = await parent_sql.now(conn, schema) if ages else 0.0
+        clock = await parent_sql.now(conn, self._schema) if ages else 0.0
+        marks = {}
         for water in waters:
-            published = report.lanes[water.lane]
+            published = lanes[water.lane]
             # The new mark is lower only if the clock was set back, so that the published one lies in the future.
             if water.mark < published or (
                 water.mark > published and (water.cost_ms > _PUBLISH_MS or self._tells_age(water, published, clock))
             ):
-                await parent_sql.publish_mark(conn, schema, water.lane, water.mark)
-                report.lanes[water.lane] = water.mark
-        return report
+                marks[water.lane] = water.mark
+        await parent_sql.publish_marks(conn, self._schema, marks)
+        return marks
 
     async def _next_piece(self, conn: Connection, jobs: int) -> tuple[list[parent_sql.SweepRange], dict[Lane, Mark]]:
         """The ranges of the next so many *jobs* of the full sweep, and where that goes on afterwards.

@@ -217,7 +217,7 @@ CASES = [
 
     # Supervisors.
     case("parent_beat", id=1, state="running"),
-    case("publish_mark", mark_at="now", mark_id=0, lower=False),
+    case("publish_marks", mark_at="{now}", lower=False),
     case("declare_kinds", kinds='{"k": {"queue": "q", "unique_key": "k"}}'),
     case("declare_schedules", entries="[]", grows=ROWS),  # it compares all schedules with the declared ones
     case("plan_schedules", "fire_schedules", plans='[{"name": "daily", "revision": 1, "next_at": "2020-01-01"}]',
