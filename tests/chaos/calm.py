@@ -78,6 +78,7 @@ def wait(db: Database, revive: Callable[[], None]) -> Calm:
     least: int | None = None
     while True:
         revive()
+        asked = time.monotonic()
         left, due_in_s, running, gates = db.rows(_LEFT)[0]
         now = time.monotonic()
         if least is None or left < least or (due_in_s > 0 and not running and not gates):
@@ -96,7 +97,7 @@ def wait(db: Database, revive: Callable[[], None]) -> Calm:
                 file=sys.stderr,
                 flush=True,
             )
-        time.sleep(0.3)
+        time.sleep(min(5.0, max(0.3, 5 * (now - asked))))  # to count a long queue takes time from the services
 
 
 def reasons(db: Database, most: int = 50) -> list[tuple[Any, ...]]:
