@@ -31,7 +31,17 @@ insert into {schema}.history (id, finished_at, started_at, run_at, created_at, c
                               priority, queue, kind, tags)
 select id, ended_at, at, at, at, 1, 1, 20, 0, 3, 0, queue, kind, tags from aged_job where not dead;
 
-do $$$$ begin while {schema}.index_day() is not null loop commit; end loop; end $$$$;
+do $$$$
+begin
+    loop
+        begin
+            exit when {schema}.index_day() is null;
+        exception when lock_not_available then
+            null;  -- autovacuum has the day, so try again
+        end;
+        commit;
+    end loop;
+end $$$$;
 
 insert into {schema}.dead_letter (id, status, reason, finished_at, started_at, run_at, created_at, claims, attempts, max_attempts,
                                   crashes, max_crashes, priority, queue, kind, tags, payload, headers, last_error, errors)

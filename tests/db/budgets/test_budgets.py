@@ -17,7 +17,7 @@ from bench.tools.ageing import Size, age
 from supervisor.db.schema.rights import TABLES
 from supervisor.db.statements import scripts, texts
 from tests.conftest import VERSION
-from tests.db.budgets.cases import CASES, DEFAULTS, OF_APPLICATIONS, ROWS, UNMEASURED, UNTIL_ANALYZED, case
+from tests.db.budgets.cases import CASES, DEFAULTS, OF_APPLICATIONS, ROWS, UNMEASURED, UNTIL_ANALYZED, each
 from tests.db.budgets.cast import SIZE, cast
 from tests.db.budgets.meter import Meter, read_so_far
 from tests.support.database import Database
@@ -116,8 +116,7 @@ def test_a_search_for_leases_reads_no_waiting_job_of_many_lanes(db):
     }
     meter = Meter(db, ids, DEFAULTS | lanes | {"limit": 40, "most": 40, "reach": 40}, "custom")
     with meter.conn:
-        names = ("leased_of", "sweep_ended", "doctor_leases")
-        rows = {name: meter.cost(case(name)).rows for name in names}
+        rows = {str(case): meter.cost(case).rows for case in each("leased_of sweep_ended doctor_leases")}
     assert max(rows.values()) < size.waiting / 10, rows
 
 
