@@ -263,3 +263,42 @@ def test_keys_are_the_uuids_of_earlier_releases():
     space = uuid.UUID("5f0d5a3e-6a55-4c0e-9a43-6d1d1f0a8b7e")
     for text in (f"{number} 1700000000.000001 chargé 1" for number in range(500)):
         assert key_of_text(text) == str(uuid.uuid5(space, text))
+
+
+@pytest.mark.parametrize("replay", ["strict", "inferred"])
+@pytest.mark.parametrize("second", ["card", "invoice"])
+@pytest.mark.parametrize("spawned", [False, True])
+def test_a_call_that_is_cut_off_before_it_begins_takes_no_later_step_of_its_item(stage, replay, second, spawned):
+    async def pay(job):
+        try:
+            async with job.timeout(0.001):
+                await asyncio.sleep(turned(job, 0.3, 0))
+                return "in time", await job.step("charge", stage.do, "card", item=7)
+        except TimeoutError:
+            return "late", await job.step("charge", stage.do, second, item=7)
+
+    async def order(job: Job):
+        paid = await (job.spawn("pay", pay, job, item=7) if spawned else pay(job))
+        await job.sleep("rest", DAY)
+        return paid
+
+    assert stage.play(order, replay=replay).result == ["late", second]
+    assert stage.effects == [second]
+
+
+@pytest.mark.parametrize("replay", ["strict", "inferred"])
+def test_a_branch_that_is_cut_off_before_its_step_does_not_take_that_of_its_parent(stage, replay):
+    async def order(job: Job):
+        async def pay():
+            await asyncio.sleep(turned(job, 0.3, 0))
+            await job.step("charge", stage.do, "card", item=7)
+
+        try:
+            async with job.timeout(0.001):
+                await job.spawn("pay", pay)
+        except TimeoutError:
+            await asyncio.sleep(turned(job, 0.5, 0))
+            await job.step("charge", stage.do, "card", item=7)
+        await job.sleep("rest", DAY)
+
+    assert stage.play(order, replay=replay).done() == ["card"]

@@ -207,13 +207,22 @@ class Journal:
                 entries.pop()
             if not entries:
                 continue
-            entry = entries[-1]
+            if self._was_cut_off(call, entry := entries[-1]):
+                return None
             if alike[1] is None and (alike[0] is None or is_blank(call.digest)):
                 branch = entry.origin.branch
                 if entry.use > call.use or (_marks(branch) not in ("", marks) and self._tree.holder(branch)):
                     return None  # its own call is still to come
             return entry
         return None
+
+    def _was_cut_off(self, call: Call, entry: Entry) -> bool:
+        """Whether *entry* is a later use than *call*, which an earlier run has counted and never begun."""
+        branch = call.lineage.name
+        if entry.use <= call.use or (entry.origin.branch, entry.origin.turn) == (branch, call.turn):
+            return False
+        lacks_turn = entry.origin.branch == branch and (branch, call.family, call.turn) not in self._by_origin
+        return lacks_turn or (call.family, str(call.item), call.use) not in self._item_uses
 
     def _index_items(self) -> None:
         self._by_item: dict[tuple[str | None, ...], list[Entry]] = {}
