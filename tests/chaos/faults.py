@@ -95,6 +95,7 @@ def kill_parent(world: World, rng: random.Random) -> None:
     if node.service.alive:
         _send(node.service.parent_pid, signal.SIGKILL)
         world.note("kill_parent", node=node.name)
+        world.exit_code(node, _EXIT_S)  # or the next fault may stop it, and expect a drain
 
 
 @fault(4)
@@ -105,6 +106,7 @@ def lose_container(world: World, rng: random.Random) -> None:
         world.signal_tree(node, signal.SIGSTOP)
         world.signal_tree(node, signal.SIGKILL)
         world.note("lose_container", node=node.name)
+        world.exit_code(node, _EXIT_S)
 
 
 @fault(3)
