@@ -24,7 +24,7 @@ $fn$;
 --
 -- Index    step_pkey, history_id.
 create or replace function {schema}.ids_by_parent(p_parent bigint) returns bigint[]
-language plpgsql stable strict as $fn$
+language plpgsql stable as $fn$
 begin
     return array(select unnest(s.jobs) from {schema}.step s where s.job_id = p_parent
                   union
@@ -142,7 +142,7 @@ begin
     elsif c_wait <> 'parents' then
         v_ids := array(select s.job_id from {schema}.step s where s.state = 'waiting' and s.kind = c_wait order by s.began_at limit p_most + 1);
     end if;
-    if p_filter ? 'queue' and (v_ids is null or cardinality(v_ids) > p_most) then
+    if p_filter ? 'queue' and not p_filter ? 'kind' and (v_ids is null or cardinality(v_ids) > p_most) then  -- job_by_kind is in order
         v_ids := array(select j.id from {schema}.job j where j.queue = p_filter ->> 'queue'
                         order by j.priority, j.run_at, j.id + 0 limit p_most + 1);
     end if;

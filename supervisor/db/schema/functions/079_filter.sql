@@ -170,7 +170,7 @@ declare
                                     failure, older_than, within, payload_contains, error_contains, no_follow_ups}';
     c_now      constant timestamptz := coalesce(to_timestamp((p_filter ->> 'at')::bigint), clock_timestamp());
     c_from     constant timestamptz := coalesce(c_now - make_interval(secs => (p_filter ->> 'within')::float8), '-infinity');
-    c_gathered constant bigint[] := {schema}.ids_by_parent((p_filter ->> 'parent')::bigint);
+    c_gathered constant bigint[] := case when p_filter ? 'parent' then {schema}.ids_by_parent((p_filter ->> 'parent')::bigint) end;
     -- The condition whose indexes are read.
     c_by       constant text := case
         when p_among is not null then null
