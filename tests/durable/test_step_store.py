@@ -7,7 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from supervisor import signal, signal_many
+from supervisor import send, signal, signal_many
 from supervisor.db.connections.link import Link
 from supervisor.db.queries.steps import StepNote, StoredStep, Wait
 from supervisor.db.statements import channel
@@ -63,6 +63,21 @@ async def test_each_run_gets_its_own_answers_from_three_statements(db, seed):
 
         await asyncio.gather(*map(ask, runs, waits))
         assert link.calls == 3
+
+
+@pytest.mark.parametrize("seed", range(3))
+async def test_runs_that_wait_together_each_get_their_own_first_message_of_each_topic(db, seed):
+    chance, conn = random.Random(seed), db.connect()
+    async with held(db, 20) as (store, runs, link):
+        first = {}
+        for value in range(50):
+            job, topic = chance.choice(runs).job.id, chance.choice("ab")
+            send(conn, job, topic, value)
+            first.setdefault((job, topic), str(value))
+        waits = [Wait("a", 1, 1, "message"), Wait("b", 1, 2, "message"), Wait("a", 2, 3, "message")]
+        for run, answers in zip(runs, await asyncio.gather(*(store.wait(run, waits) for run in runs)), strict=True):
+            assert [one.value for one in answers] == [first.get((run.job.id, "a")), first.get((run.job.id, "b")), None]
+        assert link.calls == 1
 
 
 async def test_a_run_that_is_lost_or_refused_harms_no_other(db):

@@ -380,6 +380,8 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "wait_step": _WORKER,
     "any_left": _WORKER,
     "waits_until": _WORKER,
+    "first_wait_end": _WORKER,
+    "note_waits": _WORKER,
     "waits_over": _WORKER,
     "signalled": _WORKER,
     "pass_steps": _WORKER,

@@ -222,9 +222,9 @@ begin
            value = case when s.state = 'woken' then s.value end
      where s.state <> 'waiting';
     if 'message' = any (p_kinds) then
-        perform {schema}.offer_messages(w.job, array_agg(w.name), array_agg(w.number))
+        perform {schema}.offer_messages(array_agg(w.job), array_agg(w.name), array_agg(w.number))
            from unnest(p_jobs, p_names, p_numbers, p_kinds) as w (job, name, number, kind)
-          where w.kind = 'message' and w.job = any (v_held) group by w.job;
+          where w.kind = 'message' and w.job = any (v_held);
     end if;
     return query
     select w.job, w.nth::integer, e.state, e.value::text, extract(epoch from v_now - e.at)::float8,
@@ -266,15 +266,18 @@ begin
 end
 $fn$;
 
--- kept_steps: the steps of a job as the history keeps them. Internal; called by steps_ended.
+-- kept_steps: the steps of each of these jobs as the history keeps them. Internal; called by steps_ended.
 --
 -- Values   are kept only where the history keeps payloads, and of each job only the first 16 MiB: a column cannot hold
 --          more than 1 GB. A NUL becomes the six characters of its escape: no function of PostgreSQL can look into JSON
 --          that has one anywhere.
-create or replace function {schema}.kept_steps(p_id bigint, p_values boolean) returns json
-language plpgsql stable as $fn$
+-- Plans    It claims to return one row, so that a join looks the others up by its ids.
+create or replace function {schema}.kept_steps(p_ids bigint[], p_values boolean) returns table (id bigint, steps json)
+language plpgsql stable rows 1 as $fn$
 begin
-    return (select array_to_json(array_agg(k))
+    return query
+    select i.id,
+           (select array_to_json(array_agg(k))
               from (select s.name, s.number, s.kind, s.state,
                            case when not p_values or sum(octet_length(s.value::text)) filter (where p_values) over earlier > 16777216 then null
                                 when strpos(s.value::text, E'\\u0000') = 0 then s.value
@@ -284,9 +287,10 @@ begin
                       from (select {step_columns}, null::bigint as follow_up, null::timestamptz as undone_at from {schema}.step
                              union all
                             select {step_columns}, follow_up, undone_at from {schema}.past_step where follow_up is not null) s
-                     where s.job_id = p_id and s.kind <> 'branch'
+                     where s.job_id = i.id and s.kind <> 'branch'
                     window earlier as (order by s.place, s.name, s.number rows unbounded preceding)
-                     order by s.place, s.name, s.number) k);
+                     order by s.place, s.name, s.number) k)
+      from unnest(p_ids) as i (id);
 end
 $fn$;
 
@@ -308,8 +312,10 @@ begin
        from (select distinct p.job_id from {schema}.stream_part p where p.job_id = any (p_ids)) x;
     delete from {schema}.job_after l where l.child = any (p_ids) and l.failed = 'gather';
     -- Planned with the times, it locks only today. The clock may have been set back since the transaction began.
-    execute 'update {schema}.history h set steps = {schema}.kept_steps(h.id, h.payload is not null)
-              where h.id = any ($1) and h.finished_at between $2 and $3'
+    execute 'update {schema}.history h
+                set steps = case when h.payload is null then k.steps else (select v.steps from {schema}.kept_steps(array[h.id], true) v) end
+               from {schema}.kept_steps($1, false) k
+              where h.id = k.id and h.finished_at between $2 and $3'
       using p_ids, least(now(), v_now - interval '1 minute'), greatest(now(), v_now) + interval '1 hour';
     perform {schema}.delete_steps(p_ids);
 end

@@ -23,40 +23,41 @@ begin
 end
 $fn$;
 
--- settle_offers: mark each offered message of a job as taken, or let it wait again. Internal; the caller has locked the job.
+-- settle_offers: mark each offered message of these jobs as taken, or let it wait again. Internal; the caller has locked them.
 --
 -- Index    message_offered.
-create or replace function {schema}.settle_offers(p_id bigint) returns void
+create or replace function {schema}.settle_offers(p_ids bigint[]) returns void
 language plpgsql {pinned_scans} as $fn$
 begin
     update {schema}.message m
        set (taken, step) = (select r.yes, case when r.yes then m.step end from {schema}.is_received(m) as r (yes))
-     where m.job_id = p_id and not m.taken and m.step is not null;
+     where m.job_id = any (p_ids) and not m.taken and m.step is not null;
 end
 $fn$;
 
 -- offer_messages: offer the first message of each topic to the first wait for which it came in time. Internal; called by
 -- await_steps.
 --
+-- Params   arrays of one length, with one wait per position.
 -- Index    step_pkey, message_waiting.
-create or replace function {schema}.offer_messages(p_id bigint, p_names text[], p_numbers integer[]) returns void
+create or replace function {schema}.offer_messages(p_jobs bigint[], p_names text[], p_numbers integer[]) returns void
 language plpgsql {pinned_joins} as $fn$
 declare
     r record;
 begin
-    perform {schema}.settle_offers(p_id);
+    perform {schema}.settle_offers(p_jobs);
     for r in
-        select distinct on (s.name) s.number, first.id
-          from unnest(p_names, p_numbers) as w (name, number)
+        select distinct on (w.job, s.name) w.job, s.number, first.id
+          from unnest(p_jobs, p_names, p_numbers) as w (job, name, number)
          cross join lateral (select x.name, x.number, x.kind, x.until, x.place from {schema}.step x
-                              where x.job_id = p_id and x.name = w.name collate "C" and x.number = w.number offset 0) s
+                              where x.job_id = w.job and x.name = w.name collate "C" and x.number = w.number offset 0) s
          cross join lateral (select x.id, x.sent_at from {schema}.message x
-                              where x.job_id = p_id and x.topic = s.name and not x.taken
+                              where x.job_id = w.job and x.topic = s.name and not x.taken
                               order by x.topic, x.id limit 1) first
          where s.kind = 'message' and first.sent_at <= coalesce(s.until, 'infinity')
-         order by s.name, s.place
+         order by w.job, s.name, s.place
     loop
-        update {schema}.message m set step = r.number where m.job_id = p_id and m.id = r.id;
+        update {schema}.message m set step = r.number where m.job_id = r.job and m.id = r.id;
     end loop;
 end
 $fn$;
@@ -67,7 +68,7 @@ $fn$;
 create or replace function {schema}.forget_received(p_id bigint) returns void
 language plpgsql {pinned_scans} as $fn$
 begin
-    perform {schema}.settle_offers(p_id);
+    perform {schema}.settle_offers(array[p_id]);
     update {schema}.message m set taken = false, step = null
      where m.job_id = p_id and m.taken
        and exists (select from {schema}.step s where s.job_id = p_id and s.name = m.topic and s.number = m.step and s.seen = 0 offset 0);

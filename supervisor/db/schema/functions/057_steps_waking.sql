@@ -8,23 +8,23 @@
 --                  it is handed to the waits for which it came in time (hand_signal).
 -- Rights           those of the caller, unless a function says otherwise.
 
--- waits_until: when a job that waits in its steps is due; null if it does not wait. Internal; called by move.
---
--- Notes    If it waits for more than a time, this leaves a note: one of these may have come before the job was
---          ready to go on.
-create or replace function {schema}.waits_until(p_id bigint) returns timestamptz
-language plpgsql {pinned_scans} as $fn$
-declare
-    v_until  timestamptz;
-    v_noted  boolean;
+-- first_wait_end: when a job that waits in its steps is due; null if it does not wait. Internal; PostgreSQL inlines it.
+create or replace function {schema}.first_wait_end(p_id bigint) returns table (at timestamptz)
+language sql stable as $fn$
+    select min(coalesce(s.until, {schema}.parked_at())) from {schema}.step s where s.job_id = p_id and s.state || '' = 'waiting'
+$fn$;
+
+-- note_waits: leave a note for each of these jobs that waits for more than a time. That may have come before the job was
+-- ready to go on. Internal; called by move_jobs.
+create or replace function {schema}.note_waits(p_ids bigint[]) returns void
+language plpgsql {pinned_joins} as $fn$
 begin
-    select min(coalesce(s.until, {schema}.parked_at())), bool_or(s.kind <> 'sleep') into v_until, v_noted
-      from {schema}.step s where s.job_id = p_id and s.state || '' = 'waiting';
-    if v_noted then
-        insert into {schema}.gate_note (gate, key) values ({step_gate}, 'j:' || p_id);
+    insert into {schema}.gate_note (gate, key)
+    select {step_gate}, 'j:' || i.id from unnest(p_ids) as i (id)
+     where exists (select from {schema}.step s where s.job_id = i.id and s.state || '' = 'waiting' and s.kind <> 'sleep' offset 0);
+    if found then
         perform {schema}.tell_gates(now());  -- one notification for all of a transaction
     end if;
-    return v_until;
 end
 $fn$;
 

@@ -168,6 +168,8 @@ declare
     v_kinds    text[];
     v_failures text[];
     v_waiting  bigint[];
+    v_limited  boolean;  -- by a concurrency_key or a rate_key
+    v_writes   boolean;  -- to a stream
     v_gated    bigint[];  -- with the run_at that they had
     v_due      timestamptz[];
 begin
@@ -256,7 +258,8 @@ begin
                             where l.queue = x.queue and l.priority = x.priority and (l.mark_at, l.mark_id) > (x.run_at, x.id)
                            ), j.run_at)
                        when x.ends in ('unavailable', 'held') then {parked_at}
-                       when x.ends = 'waiting' then greatest(v_now, least({schema}.waits_until(x.id), v_now + make_interval(secs => x.delay_s)))
+                       when x.ends = 'waiting' then greatest(v_now, least(
+                           (select w.at from {schema}.first_wait_end(x.id) w), v_now + make_interval(secs => x.delay_s)))
                        -- The time is never in the past, and at most ten years ahead. So a delay of any size can be stored, also NaN.
                        when x.delay_s is not null and not x.charged then v_now + make_interval(secs => least(greatest(x.delay_s, 0), 315360000))
                        when x.ends = 'failed' then v_now + {schema}.backoff(x.attempts, x.base_s, x.cap_s)
@@ -279,8 +282,15 @@ begin
         if r.gated then
             v_gated := v_gated || id;
             v_due := v_due || r.was_due;
-            perform {schema}.run_started(r.id, r.started_at);
-            perform {schema}.close_parts(r.id) where exists (select from {schema}.stream_part p where p.job_id = r.id and p.state = 'open');
+            select exists (select from {schema}.gated g where g.job_id = r.id and num_nonnulls(g.concurrency_key, g.rate_key) > 0),
+                   exists (select from {schema}.stream_part p where p.job_id = r.id and p.state = 'open')
+              into v_limited, v_writes;
+            if v_limited then
+                perform {schema}.run_started(r.id, r.started_at);
+            end if;
+            if v_writes then
+                perform {schema}.close_parts(r.id);
+            end if;
         end if;
         if r.over is not null then
             status := case when r.over in ('operator', 'expired') then 'cancelled' else 'dead' end;
@@ -302,7 +312,7 @@ begin
             v_kinds := v_kinds || r.kind;
             v_failures := v_failures || r.error;
         end if;
-        if r.gated then
+        if r.gated and v_limited then
             perform {schema}.go_back(r.id, r.run_at, r.ends not in ('released', 'interrupted', 'suspect'));
         end if;
         if r.ends = 'waiting' then
@@ -329,6 +339,7 @@ begin
         perform {schema}.bury_jobs(v_over, v_statuses, v_reasons, v_attempts, v_crashes, v_errors, v_entries);
     end if;
     if v_waiting is not null then
+        perform {schema}.note_waits(v_waiting);
         perform {schema}.drop_given_up(v_waiting);
     end if;
 end

@@ -186,3 +186,22 @@ create or replace function {schema}.prune(p_keep_history interval, p_keep_dead i
 language sql security definer set search_path = pg_catalog, pg_temp as $fn$
     select {schema}.prune(p_keep_history, p_keep_dead, p_keep_dead, null, p_limit)
 $fn$;
+
+-- waits_until: note_waits and first_wait_end, for one job.
+create or replace function {schema}.waits_until(p_id bigint) returns timestamptz
+language sql as $fn$
+    select {schema}.note_waits(array[p_id]);
+    select w.at from {schema}.first_wait_end(p_id) w
+$fn$;
+
+-- settle_offers, for one job.
+create or replace function {schema}.settle_offers(p_id bigint) returns void
+language sql as $fn$
+    select {schema}.settle_offers(array[p_id])
+$fn$;
+
+-- offer_messages, for one job.
+create or replace function {schema}.offer_messages(p_id bigint, p_names text[], p_numbers integer[]) returns void
+language sql as $fn$
+    select {schema}.offer_messages(array_fill(p_id, array[cardinality(p_names)]), p_names, p_numbers)
+$fn$;
