@@ -116,4 +116,9 @@ def switch_off(names: Iterable[str]) -> None:
 
 def switched_off() -> tuple[str, ...]:
     """The names in the settings, or else in the environment: an application that only adds jobs reads no settings."""
-    return _off or tuple(re.findall(r"\w+", os.environ.get(VARIABLE, "")))
+    return _off or _names_in(os.environ.get(VARIABLE, ""))
+
+
+@functools.cache
+def _names_in(text: str) -> tuple[str, ...]:
+    return tuple(re.findall(r"\w+", text))

@@ -341,7 +341,7 @@ class Conductor:
     async def _conduct(self) -> None:
         try:
             while self._has_work():
-                await self.rest.settle()
+                await self.rest.settle(replays=self.loaded and self.journal.wanted is not None)
                 try:
                     acted = await self._act()
                 except (asyncio.CancelledError, GeneratorExit):

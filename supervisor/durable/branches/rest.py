@@ -45,12 +45,18 @@ class Rest:
         """For how long the journal has not moved."""
         return time.monotonic() - self._since
 
-    async def settle(self) -> None:
-        """Let the tasks do what they can do at once."""
+    async def settle(self, *, replays: bool) -> None:
+        """Let the tasks do what they can do at once.
+
+        A handler without branches has done so when it waits in a call. But a run that *replays* may expect a step from
+        a task that it does not know yet.
+        """
         tree, quiet = self._tree, 0
         for _ in range(_MOST_TURNS):
             moves = tree.moves
             await asyncio.sleep(0)
+            if not (replays or tree.has_branched or tree.others) and _waits(tree.root.call):
+                return
             quiet = quiet + 1 if tree.moves == moves else 0
             if quiet >= (_TURNS if tree.others or tree.root.task else 1):
                 return
@@ -95,3 +101,7 @@ class Rest:
                 reason="this branch is busy outside of a step, so its job cannot leave the worker or go on",
                 remedy="do long work in a step, sleep by job.sleep, and cancel a heartbeat before the job waits",
             )
+
+
+def _waits(call: Call | None) -> bool:
+    return call is not None and call.future is not None and not call.future.done()
