@@ -245,10 +245,11 @@ class StepCaller:
     def _stranger(self, name: str, key: object) -> Branch:
         """The branch of the task or thread *key*, which the run does not know."""
         line = f"job.wait_all([job.spawn({name!r}, function, one) for one in items])"
+        is_async = self._tree.loop is not None
         self.refuse(
             name,
             "it is called in a task or a thread that `job` has not started. Write "
-            f"`{'await ' * (self._tree.loop is not None)}{line}`, or for a time limit `with job.timeout(seconds):`",
+            f"`{'await ' * is_async}{line}`, or for a time limit `{'async ' * is_async}with job.timeout(seconds):`",
         )
 
     def _cancelled(self, call: Call) -> None:
