@@ -22,3 +22,5 @@ def take_out(db: Database, size: Size) -> None:
     for table, column in _IDS.items():
         db.execute(f"delete from supervisor.{table} where {column} <= %s", [size.last_id])
         db.execute(f"vacuum (analyze, truncate off) supervisor.{table}")
+    # With an emptied index of that size, the view `jobs` would read the whole table for each job at a gate.
+    db.execute("reindex table concurrently supervisor.step")
