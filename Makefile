@@ -31,7 +31,7 @@ help: ## Show this list
 	@echo "make kubernetes CLUSTER=kubeconfig IMAGE=name:tag FROM_IMAGE=name:tag   upgrade the published chart under load, and roll back"
 	@echo "make chaos   half an hour of faults under load, then the mixer; ARGS='--seconds 60 --seed 7' for less"
 	@echo "make mixer   half an hour of random jobs, options, commands, kills and deploys; the same ARGS"
-	@echo "make bench   all benches against peers on this machine (an hour), docs/benchmarks.md and README's figures made of them"
+	@echo "make bench   all benches against peers on this machine (two hours), docs/benchmarks.md and README's figures made of them"
 	@echo "make deploy-tools   what tests/deploy checks the shipped files with (helm, kubectl, checkov, hadolint, ...)"
 	@echo "make manifests      write the kustomize base and components anew from the Helm chart"
 	@echo "make docs    write the pages that are made from the source anew: api, cli, sql, settings and metrics"

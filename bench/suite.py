@@ -6,7 +6,8 @@ Everything else on the page is generated. Targets are printed, and stay off the 
 
 Each section names its own commit and machine. So `--only` replaces some sections and keeps the others.
 
-Always true: a bench that fails is named on the page with its error, and the exit code says so.
+Always true: a bench that fails is named on the page with its error, and the exit code says so. The page is written
+after each bench, so a run that is interrupted keeps what it has measured.
 """
 
 import argparse
@@ -23,7 +24,7 @@ from bench.peers.registry import PEERS
 from bench.tools.chart import draw
 from bench.tools.report import Bench, Report, Say, as_dict, targets
 
-HELP: Final = "run all benches (about an hour) and write docs/benchmarks.md"
+HELP: Final = "run all benches (about two hours) and write docs/benchmarks.md"
 BEGIN: Final = "<!-- bench: begin -->"
 END: Final = "<!-- bench: end -->"
 _SECTION: Final = re.compile(r"^## ([a-z]+)$.*?(?=^## |\Z)", re.MULTILINE | re.DOTALL)
@@ -81,8 +82,8 @@ def run(options: argparse.Namespace, benches: Mapping[str, Bench], say: Say) -> 
             say(f"{name} failed: {failed[name]}")
         else:
             say(targets(reports[name]) + reports[name].line)
-    _write(options, plan, commands, reports, failed)
-    say(f"\nwritten: {options.out} ({(time.monotonic() - began) / 60:.1f} minutes)")
+        _write(options, plan, commands, reports, failed)
+        say(f"\nwritten: {options.out} ({(time.monotonic() - began) / 60:.1f} minutes)")
     return 1 if failed else 0
 
 

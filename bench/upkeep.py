@@ -23,6 +23,7 @@ HELP: Final = "how fast many jobs are woken, and many old rows are removed"
 _GATE_S: Final = 2.0
 _DEADLINE_S: Final = 3600.0
 _MOST_EMPTY: Final = 100_000
+_SLOTS: Final = 100  # of a worker during a burst; the jobs that run together share their commits
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -83,7 +84,7 @@ def _burst(ground: Ground, jobs: int, waiters: int, processes: int) -> tuple[flo
     with ground.database("burst") as url, psycopg.connect(url, autocommit=True) as conn:
         conn.execute(WAITING, size)
         conn.execute("analyze")
-        with BenchService(url, **SETTINGS, processes=processes, queues="default") as service:
+        with BenchService(url, concurrency=_SLOTS, processes=processes, queues="default") as service:
             conn.execute(SIGNAL_ALL, size)
             began, longest_s = time.monotonic(), 0.0
             while (asked := time.monotonic()) < began + _DEADLINE_S:

@@ -1,13 +1,13 @@
 """Compares this tree with other commits: `python -m bench.versus COMMIT ...`.
 
-Each tree runs single rounds of its own benches drain, latency, enqueue and steps, on a server of its own. The trees
-take turns after each round.
+Each tree runs single rounds of its own benches, on a server of its own. The trees take turns after each round.
 A figure is the geometric mean of the rounds' ratios, with a range of two standard errors.
 
 Always true: this file also runs inside the other trees, so it uses only what their benches have too.
 """
 
 import argparse
+import importlib
 import json
 import math
 import os
@@ -35,13 +35,15 @@ _ROOT: Final = Path(__file__).resolve().parents[1]
 _HERE: Final = "this tree"
 _SERVE: Final = "--serve"
 _JOBS: Final = {"drain": 50_000, "latency": 150, "enqueue": 2_000, "steps": 2_000}
+_WHOLE: Final = {"options": "--rounds 1 --no-trips", "pinned": "", "crash": "--kills 10", "idle": "--waiting 0"}
+"""A round of these is a whole run with such arguments. That takes long, so they run only if they are named."""
 
 
 def main() -> None:
     """Print each figure of each tree as a multiple of the first commit's."""
     parser = argparse.ArgumentParser(prog="python -m bench.versus", description="Compare this tree with commits.")
     parser.add_argument("commits", nargs="+", metavar="COMMIT", help="the first one is the base of the ratios")
-    parser.add_argument("--only", choices=_JOBS, action="append", help="run only this bench")
+    parser.add_argument("--only", choices=[*_JOBS, *_WHOLE], action="append", help="run only this bench")
     parser.add_argument("--rounds", type=int, default=30, metavar="N", help="rounds of each (default: %(default)s)")
     parser.add_argument("--jobs", type=int, metavar="N", help="jobs per round (default: depends on the bench)")
     parser.add_argument("--processes", type=int, default=4, metavar="N", help="workers (default: %(default)s)")
@@ -52,14 +54,14 @@ def main() -> None:
         trees = {commit: stack.enter_context(_checkout(commit)) for commit in options.commits} | {_HERE: _ROOT}
         runners = {name: stack.enter_context(_runner(tree)) for name, tree in trees.items()}
         for bench in options.only or _JOBS:
-            request = f"{bench} {options.jobs or _JOBS[bench]} {options.processes}"
+            request = f"{bench} {options.jobs or _JOBS.get(bench, 0)} {options.processes}"
             found = in_turns(list(trees), options.rounds, partial(_ask, runners, request))
             base = found[options.commits[0]]
             for figure in base[0]:
                 for name, rounds in found.items():
                     values = [one[figure] for one in rounds]
                     against = "" if rounds is base else ratio(values, [one[figure] for one in base])
-                    print(f"{figure:20} {name:12} {statistics.median(values):12,.2f}  {against}".rstrip(), flush=True)
+                    print(f"{figure:32} {name:12} {statistics.median(values):12,.2f}  {against}".rstrip(), flush=True)
 
 
 def ratio(values: list[float], base: list[float]) -> str:
@@ -109,6 +111,8 @@ def _serve() -> None:
 
 
 def _round(ground: Ground, bench: str, jobs: int, processes: int) -> dict[str, float]:
+    if bench in _WHOLE:
+        return {f"{bench}, {name}": value for name, value in _whole(bench, jobs, processes).items()}
     if bench == "drain":
         settings = {"processes": processes, "concurrency": 10}
         return {"drain, jobs/s": _service_round(drain)(ground, jobs, settings, True, "v").rate}
@@ -121,6 +125,20 @@ def _round(ground: Ground, bench: str, jobs: int, processes: int) -> dict[str, f
         return {"latency, p50 ms": _service_round(latency)(ground, producer, jobs, processes, "v").p50}
     single, bulk = enqueue._alone(ground, producer, jobs, 5 * jobs, "v")
     return {"enqueue, single/s": single, "enqueue, bulk/s": bulk}
+
+
+def _whole(bench: str, jobs: int, processes: int) -> dict[str, float]:
+    module, parser = importlib.import_module(f"bench.{bench}"), argparse.ArgumentParser()
+    module.arguments(parser)
+    parser.set_defaults(jobs=jobs or None, processes=processes)
+    found = module.run(parser.parse_args(_WHOLE[bench].split()), lambda _: None).figures
+    if bench == "options":
+        return {f"{row}/s": rounds[0]["rate"] for row, rounds in found["by_delay_ms"]["0"]["rounds"].items()}
+    if bench == "pinned":
+        return {"jobs/s": found["looks"][-1]["rate"], "claim p50 ms": found["looks"][-1]["p50_ms"]}
+    if bench == "crash":
+        return {f"{name} ms": 1000 * found[f"{name}_s"]["median"] for name in ("requeued", "claiming")}
+    return {"queries/s": found["queries_per_s"], "% of a core": 100 * sum(found["cpu_share"].values())}
 
 
 def _service_round(bench: ModuleType) -> Callable[..., Any]:
