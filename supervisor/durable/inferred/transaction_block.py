@@ -21,7 +21,6 @@ import inspect
 import json
 import sys
 import time
-from contextlib import nullcontext
 from types import FrameType, TracebackType
 from typing import Any, Final
 
@@ -29,6 +28,7 @@ from supervisor.db.connections.committed_step import AlreadyCommitted, AsyncComm
 from supervisor.db.queries.steps import StoredStep
 from supervisor.durable.calls.caller import StepCaller
 from supervisor.durable.calls.transaction import Writes, awaiting, blocking
+from supervisor.durable.inferred.block_probe import change_is_seen
 from supervisor.durable.inferred.block_timeout import BlockLimit
 from supervisor.durable.inferred.skipped_block import JUMP, BlockWatch, Unwatched, digest_of_block
 from supervisor.durable.journal.call import Call, Procedure
@@ -275,8 +275,4 @@ def lost_variable(steps: StepCaller, error: BaseException) -> InvalidStep:
 
 @patch.probe
 def _sees_a_change() -> bool:
-    values: list[int] = []
-    with nullcontext():
-        watch = BlockWatch(sys._getframe(), alone=True, handler=None)
-        values.append(1)
-    return "values" in watch.changes(failed=True) and bool(values)
+    return change_is_seen(lambda: BlockWatch(sys._getframe(1), alone=True, handler=None))
