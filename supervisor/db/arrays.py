@@ -2,15 +2,12 @@
 
 from collections.abc import Iterable, Sequence
 
+from pydantic_core import to_json
+
 
 def numbers(values: Iterable[float | None]) -> str:
     """An array literal of numbers. For long lists the driver's own conversion takes longer than the statement."""
-    return "{" + ",".join(map(repr, values)).replace("None", "NULL") + "}"
-
-
-def seconds(values: Iterable[float]) -> str:
-    """An array literal of durations, exact to the microsecond. Writing floats in full takes ten times as long."""
-    return "{" + ",".join([f"{int(value * 1e6)}e-6" for value in values]) + "}"
+    return f"{{{to_json(list(values), fallback=str).decode()[1:-1]}}}"
 
 
 def texts(values: Iterable[str | None]) -> list[str | None]:

@@ -61,11 +61,8 @@ def moment(text: str | None) -> datetime | None:
 
 def array(values: Iterable[str | None]) -> str:
     """The text of an array, for use as an argument."""
-    return "{" + ",".join("NULL" if value is None else _quoted(value) for value in values) + "}"
-
-
-def _quoted(value: str) -> str:
-    return '"' + value.replace("\\", "\\\\").replace('"', '\\"') + '"'
+    items = ["NULL" if one is None else '"' + one.replace("\\", "\\\\").replace('"', '\\"') + '"' for one in values]
+    return "{" + ",".join(items) + "}"
 
 
 def _sent(schema: str, instruction: Statement | Copy) -> Operation[Any]:

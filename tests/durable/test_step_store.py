@@ -80,6 +80,40 @@ async def test_runs_that_wait_together_each_get_their_own_first_message_of_each_
         assert link.calls == 1
 
 
+async def test_runs_that_ask_in_successive_turns_share_a_statement(db, monkeypatch):
+    monkeypatch.setattr("supervisor.worker.step_store._JOIN_S", 60)
+    async with held(db, 4) as (store, runs, link):
+
+        async def ask(turns, run):
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            await store.store(run, [StepNote(*run.key, StoredStep("s", 1, 1, "step", "done", "1", 0))])
+
+        await asyncio.gather(*map(ask, (0, 2, 4, 6), runs))
+        assert link.calls == 1
+
+
+async def test_a_request_is_sent_while_others_keep_coming(db):
+    async with held(db, 2) as (store, runs, _):
+        first, others = asyncio.create_task(store.load(runs[0])), []
+        async with asyncio.timeout(30):
+            while not first.done():
+                others.append(asyncio.create_task(store.load(runs[1])))
+                await asyncio.sleep(0)
+        assert await asyncio.gather(first, *others) == [[]] * (1 + len(others))
+
+
+async def test_of_jobs_that_are_read_together_only_those_of_release_0_2_are_marked(db):
+    async with held(db, 4) as (store, runs, _):
+        for run, origin in zip(runs, (None, "1 - - "), strict=False):
+            await store.store(run, [StepNote(*run.key, StoredStep("s", 1, 1, "step", "done", "1", 0, origin))])
+        db.execute("update supervisor.past_release set until = (select max(created_at) from supervisor.job)")
+        for _ in ("found out", "known by the header"):
+            journals = await asyncio.gather(*map(store.load, runs))
+            assert [[one.state for one in steps] for steps in journals] == [["done", "0.2"], ["done"], ["0.2"], []]
+            db.execute("delete from supervisor.past_release")
+
+
 async def test_a_run_that_is_lost_or_refused_harms_no_other(db):
     async with held(db, 3) as (store, runs, _):
         lost, refused, fine = (run.job.id for run in runs)

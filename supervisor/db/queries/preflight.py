@@ -34,7 +34,7 @@ select x.id, x.claims + 1, x.kind, x.queue, 0, x.payload::text, x.headers::text,
  where x.id > %(after)s and x.id <= %(last_id)s and (hashint8(x.id) & 1023) %% %(of)s = %(number)s and {_WANTED}
  order by x.id limit {_PAGE}
 """
-# As read_journal, but no wait has ended.
+# As read_journals, but no wait has ended.
 _STEPS: Final = """
 select s.job_id, s.name, s.number, s.place, s.kind, s.state,
        case when s.state not in ('waiting', 'woken') then s.value::text end, s.failures, s.origin, s.seen, s.again,

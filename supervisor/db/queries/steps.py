@@ -13,14 +13,14 @@ from psycopg import Connection
 from pydantic_core import from_json, to_json
 
 from supervisor.adapters.operation import Operation
-from supervisor.db.arrays import numbers, quoted, seconds
+from supervisor.db.arrays import numbers, quoted
 from supervisor.db.connections.service_connection import ServiceConnection, prepared
 from supervisor.db.fetch import FetchedRow, rows_sync
 from supervisor.db.sending import array, ask
 from supervisor.runtime.encryption import keyring, open_, seal
 
 PAST: Final = "past"
-"""The kind of the rows of a journal that are no steps any more (`read_journal`)."""
+"""The kind of the rows of a journal that are no steps any more (`read_journals`)."""
 
 _OF_ARGUMENTS: Final = re.compile(r"[0-9a-f]{12}")
 _OF_BRANCHES: Final = re.compile(r"(?<=~)[0-9a-f]{8,}|(?<=^/)[0-9a-f]{16}")
@@ -56,7 +56,7 @@ class Identity(TypedDict, total=False):
 
 
 class StoredStep(NamedTuple):
-    """One step that a job has begun. Migrations 0017, 0030 and 0044 and `read_journal` describe the fields."""
+    """One step that a job has begun. Migrations 0017, 0030 and 0044 and `read_journals` describe the fields."""
 
     name: str
     number: int
@@ -160,7 +160,7 @@ def noted(session: int, notes: Sequence[StepNote]) -> dict[str, object]:
         "vals": array(values if keyring() is None else [value and seal(value) for value in values]),
         "failures": numbers(failures),
         "errors": _rare(errors),
-        "ran_s": numbers(ran_s) if None in ran_s else seconds(ran_s),
+        "ran_s": numbers(ran_s),
         **_identified(steps),
         "seens": numbers(seens),
         "agains": _rare(agains),
@@ -191,7 +191,7 @@ def _sealed(origin: str | None, identity: Identity | None) -> tuple[str | None, 
 
 
 def read_step(row: Sequence[Any]) -> StoredStep:
-    """The step in a *row* of `read_journal`, decrypted. Raises CannotDecrypt."""
+    """The step in a *row* of `read_journals`, decrypted. Raises CannotDecrypt."""
     identity = None if row[-1] is None else from_json(open_(row[-1]))
     step = step_of(*row[:-1], identity=identity)
     if identity and "hidden" in identity and step.origin and "*" in step.origin:

@@ -11,9 +11,9 @@ select * from {schema}.store_steps(
 
 -- journal_of: the steps that jobs have begun, for each job in their order. See functions/057_steps.sql.
 --
--- Params   ids: ascending, since rows of jobs may be locked.
-select j.id, name, number, place, kind, state, value, failures, origin, seen, again, took_s, left_s, ends, ago_s, last_error, identity
-  from unnest(%(ids)s::bigint[]) as j (id) cross join lateral {schema}.read_journal(j.id)
+-- Params   ids: ascending.
+select id, name, number, place, kind, state, value, failures, origin, seen, again, took_s, left_s, ends, ago_s, last_error, identity
+  from {schema}.read_journals(%(ids)s::bigint[])
 
 
 -- await_steps: say in which steps running jobs wait, and learn which waits are over. See functions/057_steps.sql.

@@ -12,7 +12,7 @@ from typing import TypeAlias
 from psycopg import AsyncConnection
 from pydantic_core import from_json
 
-from supervisor.db.arrays import numbers, quoted, row_places, seconds
+from supervisor.db.arrays import numbers, quoted, row_places
 from supervisor.db.connections.service_connection import ServiceConnection, prepared
 from supervisor.db.fetch import rows
 from supervisor.model.claims import (
@@ -72,7 +72,7 @@ async def work(
             "session": session,
             "ids": numbers(ids),
             "claims": numbers(tokens),
-            "took": seconds(took),
+            "took": numbers(took),
             "keep": keep,
             "queues": quoted(lane.queue for lane in lanes),
             "priorities": numbers(lane.priority for lane in lanes),

@@ -365,7 +365,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "store_steps": _WORKER,
     "wait_end": _WORKER,
     "journal_of": _WORKER,
-    "read_journal": _WORKER,
+    "read_journals": _WORKER,
     "delete_steps": _WORKER,
     "leave_to_later": _WORKER,
     "begun_by_0_2": _WORKER,

@@ -1,6 +1,6 @@
 -- The journal of a durable job: what it has begun, what came of it, and in which order its handler has seen that.
 --
---   a run begins or ends a step --store_steps--> a later run reads it (read_journal)
+--   a run begins or ends a step --store_steps--> a later run reads it (read_journals)
 --   a run waits                 --await_steps--> waiting --settle, event 'waiting'--> queued (057_steps_waking.sql)
 --
 -- What must hold   Every write of a run checks the session and the token, as an acknowledgement does.
@@ -138,15 +138,16 @@ begin
 end
 $fn$;
 
--- read_journal: the steps that a job has begun, in their order. A run reads them before its first one.
+-- read_journals: the steps that jobs have begun, for each job in their order. A run reads them before its first one.
 --
+-- Params   p_ids: ascending, since rows of jobs may be locked.
 -- Returns  the columns of step, and for a step that has not ended: left_s, the seconds until its time is over, and how
 --          its wait has ended (ends, value) how many seconds ago (ago_s).
 --          Then rows of the kind past: the past steps that had keys, the oldest first. Their state is undone, superseded
 --          (by an undo), or repeated or renewed (by an operator).
 --          A last one with the state 0.2 says that this release began the job.
-create or replace function {schema}.read_journal(p_id bigint)
-returns table (name text, number integer, place integer, kind text, state text, value text, failures integer,
+create or replace function {schema}.read_journals(p_ids bigint[])
+returns table (id bigint, name text, number integer, place integer, kind text, state text, value text, failures integer,
                origin text, seen integer, again text, took_s float8, left_s float8, ends text, ago_s float8, last_error text,
                identity text)
 language plpgsql {pinned_joins} as $fn$
@@ -155,29 +156,28 @@ declare
     v_now constant timestamptz := clock_timestamp();
 begin
     return query
-    select s.name::text, s.number, s.place, s.kind, s.state,
+    select s.job_id, s.name::text, s.number, s.place, s.kind, s.state,
            (case when s.state in ('waiting', 'woken') then e.value else s.value end)::text, s.failures, s.origin, s.seen, s.again, s.took_s::float8,
            extract(epoch from s.until - v_now)::float8, e.state,
            extract(epoch from v_now - coalesce(e.at, case when s.origin is null then s.ended_at end))::float8,
            case when s.origin is null and s.state = 'begun' then s.last_error end, s.identity::text
       from {schema}.step s
       left join lateral (select * from {schema}.wait_end(s, v_now) where s.state in ('waiting', 'woken') offset 0) e on true
-     where s.job_id = p_id
+     where s.job_id = any (p_ids)
      order by s.place, s.name, s.number;
     kind := 'past';
     failures := 0;
-    for name, number, place, state, origin, identity in
-        select s.name, s.number, s.place,
+    for id, name, number, place, state, origin, identity in
+        select s.job_id, s.name, s.number, s.place,
                case when s.undone_at is not null then 'undone' when s.renewed then 'renewed'
                     when s.follow_up is null then 'repeated' else 'superseded' end, s.origin, s.identity
-          from {schema}.past_step s where s.job_id = p_id and s.kind in ('step', 'transaction') order by s.left_at, s.place
+          from {schema}.past_step s where s.job_id = any (p_ids) and s.kind in ('step', 'transaction') order by s.left_at, s.place
     loop
         return next;
     end loop;
-    if {schema}.begun_by_0_2(p_id) then
-        select '', 0, 0, '0.2', null, null into name, number, place, state, origin, identity;
+    for id, name, number, place, state, origin, identity in select {schema}.begun_by_0_2(p_ids), '', 0, 0, '0.2', null, null loop
         return next;
-    end if;
+    end loop;
 end
 $fn$;
 
@@ -188,7 +188,7 @@ $fn$;
 --          untils or fors_s: when the wait ends at the latest; both null: never. These two count only when a wait begins,
 --          or begins anew after it has failed.
 -- Others   Steps that are not named no longer wake their job.
--- Returns  for each wait its job, its position in the arrays, and ends, value, ago_s and left_s as in read_journal. A row
+-- Returns  for each wait its job, its position in the arrays, and ends, value, ago_s and left_s as in read_journals. A row
 --          with the position 0 says that a run holds its job; the others have no rows. The call may be repeated.
 -- Locks    the rows of the jobs, in the order of ids.
 create or replace function {schema}.await_steps(

@@ -57,7 +57,7 @@ language sql stable security definer set search_path = pg_catalog, pg_temp as $f
      where s.job_id = p_id
 $fn$;
 
--- journal_of: read_journal for release 0.3.0, whose digest of the code has 12 characters.
+-- journal_of: read_journals for release 0.3.0, whose digest of the code has 12 characters.
 --
 -- Moves    as steps_of does, if the caller could not follow the steps (beyond_0_3).
 create or replace function {schema}.journal_of(p_id bigint)
@@ -72,7 +72,7 @@ begin
         select s.name, s.number, s.place, s.kind, s.state, s.value, s.failures,
                regexp_replace(s.origin, '^([^ ]+ [^ ]+ [0-9a-f]{12})[0-9a-f]+', E'\\1'),
                s.seen, s.again, s.took_s, s.left_s, s.ends, s.ago_s, s.last_error
-          from {schema}.read_journal(p_id) s where s.kind <> 'past';
+          from {schema}.read_journals(array[p_id]) s where s.kind <> 'past';
     else
         perform {schema}.leave_to_later(p_id, '0.3', v_why);
         return next;
@@ -80,28 +80,34 @@ begin
 end
 $fn$;
 
--- begun_by_0_2: whether release 0.2.0 has begun the steps of a job that runs again. A header keeps a yes. Internal.
+-- begun_by_0_2: of these jobs, which run again, those whose steps release 0.2.0 has begun. A header keeps that. Internal.
 --
 -- That release stores nothing before it calls a step's function, so a job without steps counts if 0.2.0 can have run it.
 -- That is safe if a later release ran it instead: this stores a step before its call wherever the two keys would differ.
-create or replace function {schema}.begun_by_0_2(p_id bigint) returns boolean
+create or replace function {schema}.begun_by_0_2(p_ids bigint[]) returns setof bigint
 language plpgsql as $fn$
 declare
+    v_id    bigint;
     v_known boolean;
-    v_since timestamptz;
+    v_until constant timestamptz := greatest(
+        (select max(r.until) from {schema}.past_release r where r.release = '0.2'),
+        (select max(p.expires_at) from {schema}.parent p where {schema}.journal_release(p.version, p.detail) = '0.2'));
 begin
-    select j.headers ? {begun_by_header}, j.created_at into v_known, v_since from {schema}.job j
-     where j.id = p_id and not j.headers ? {round_header};
-    if v_known is not false
-       or not (exists (select from {schema}.past_release r where r.release = '0.2' and r.until > v_since)
-               or exists (select from {schema}.parent p where {schema}.journal_release(p.version, p.detail) = '0.2' and p.expires_at > v_since)) then
-        return v_known is true;
-    end if;
-    update {schema}.job j set headers = j.headers || jsonb_build_object({begun_by_header}, '0.2')
-     where j.id = p_id and (select bool_or(s.origin is null) is not false
-                              from (select job_id, origin from {schema}.step union all select job_id, origin from {schema}.past_step) s
-                             where s.job_id = p_id);
-    return found;
+    for v_id, v_known in
+        select i.id, j.headers ? {begun_by_header} from unnest(p_ids) as i (id)
+         cross join lateral (select x.headers, x.created_at from {schema}.job x where x.id = i.id offset 0) j
+         where not j.headers ? {round_header} and (j.headers ? {begun_by_header} or j.created_at < v_until)
+    loop
+        if not v_known then
+            update {schema}.job j set headers = j.headers || jsonb_build_object({begun_by_header}, '0.2')
+             where j.id = v_id
+               and (select bool_or(s.origin is null) is not false
+                      from (select job_id, origin from {schema}.step union all select job_id, origin from {schema}.past_step) s
+                     where s.job_id = v_id);
+            continue when not found;
+        end if;
+        return next v_id;
+    end loop;
 end
 $fn$;
 

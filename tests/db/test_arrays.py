@@ -1,0 +1,17 @@
+"""The server reads from an array literal what was put into it."""
+
+import math
+
+from supervisor.db.arrays import numbers
+from supervisor.db.sending import array
+
+
+def test_numbers_and_texts_arrive_unchanged(db):
+    for literal, kind, values in (
+        (numbers, "bigint", []),
+        (numbers, "bigint", [0, None, -(2**63), 2**63 - 1]),
+        (numbers, "float8", [1e-9, 0.1 + 0.2, 1e22, None, math.inf, -math.inf, math.nan]),
+        (array, "text", ["", None, "NULL", 'a "b", {c} \\', " é\n"]),
+    ):
+        [(read,)] = db.rows(f"select %s::{kind}[]", [literal(iter(values))])
+        assert repr(read) == repr(values)
