@@ -340,7 +340,7 @@ class Conductor:
 
     async def _conduct(self) -> None:
         try:
-            while self._has_work():
+            while self.has_work():
                 await self.rest.settle(replays=self.loaded and self.journal.wanted is not None)
                 try:
                     acted = await self._act()
@@ -351,12 +351,13 @@ class Conductor:
                     acted = True
                 if acted:
                     self.rest.moved()
-                elif self._has_work():
+                elif self.has_work():
                     await self._idle()
         finally:
             self.task = None
 
-    def _has_work(self) -> bool:
+    def has_work(self) -> bool:
+        """Whether the task is needed."""
         pending, unwinding = self.pending, self.unwinding
         if self.halted is not None:
             return bool(pending.ended or pending.fresh or self.notes or unwinding.is_needed or unwinding.has_threads)

@@ -93,7 +93,8 @@ async def end(steps: WorkerSteps, error: BaseException | None) -> BaseException 
 async def _until_still(conductor: Conductor) -> None:
     """Return when nothing of the run goes on."""
     tree, since = conductor.tree, time.monotonic()
-    conductor.poke()
+    if conductor.task is not None or tree.others or conductor.has_work():
+        conductor.poke()
     while True:
         if not conductor.unwinding.begun:
             since = time.monotonic()

@@ -52,7 +52,7 @@ class Interruptions:
         self._open: list[Interruption] = []
 
     def __bool__(self) -> bool:
-        return bool(self.waiting())
+        return bool(self._open and self.waiting())
 
     def waiting(self) -> list[Interruption]:
         """Those that have not landed, the oldest first."""

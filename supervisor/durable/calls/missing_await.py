@@ -51,7 +51,7 @@ class Unawaited:
     def error(self, *, at_the_end: bool = False) -> InvalidStep | None:
         """The error for a missing `await`, if there is one. *at_the_end* counts the coroutines that are kept, too."""
         call = self.thrown_away
-        if call is None and at_the_end:
+        if call is None and at_the_end and self._open:
             call = next((one for one, upsets, _ in list(self._open.values()) if upsets == self._upsets), None)
         if call is None:
             return None

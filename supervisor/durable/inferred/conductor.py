@@ -100,8 +100,9 @@ class InferredConductor(Conductor):
         catches_up = not self.loaded or self.journal.wanted is not None or bool(self._at_locks)
         return catches_up and self.halted is None and self.orders
 
-    def _has_work(self) -> bool:
-        return super()._has_work() or (self.halted is None and bool(self._at_locks))
+    def has_work(self) -> bool:
+        """It is also needed while a branch waits in front of a lock."""
+        return super().has_work() or (self.halted is None and bool(self._at_locks))
 
     def _hold(self, call: Hold) -> bool:
         if isinstance(call, AtLock):

@@ -76,9 +76,12 @@ class _Timers:
         if branch is None or len(given) < 2 or not isinstance(given[0], int | float):
             return self._before(*given, **options)
         when, callback, *args = given
+        module = name_of(callback, "__module__")
+        if module == "psycopg.waiting":  # each statement sets one, and it limits nothing
+            return self._before(*given, **options)
         tree, seconds, now = branch.tree, max(0.0, when - self._zero()), time.monotonic()
         name, own = name_of(callback, "__name__"), by_application(branch)
-        if name in _LIMITS and name_of(callback, "__module__").startswith("asyncio."):
+        if name in _LIMITS and module.startswith("asyncio."):
             timer = (LoopTimer if own else LibraryTimer)(branch, seconds, partial(callback, *args))
             timer.set(self._before(when, timer.passed, **options))
             return timer

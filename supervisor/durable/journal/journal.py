@@ -102,25 +102,19 @@ class Journal:
         self._code = code
         self.read_at = time.monotonic()
         self.size = len(steps)
-        self.count = max((max(step.place, step.seen or 0) for step in steps), default=0)
-        self.last_place = next((one.place for one in reversed(steps) if one.kind != "branch" and one.name != TIMER), 0)
+        self.count = 0
+        self.last_place = 0
         """The place of the latest step that the handler has asked for."""
         self._numbers: dict[str, int] = {}
-        for step in steps:
-            self._numbers[step.name] = max(step.number, self._numbers.get(step.name, 0))
-        self._entries = [Entry(step) for step in steps if step.origin not in self._without_entry]
-        self._by_origin = {(one.origin.branch, one.name, one.origin.turn): one for one in self._entries}
-        self._index_items()
+        self._entries: list[Entry] = []
+        self._by_origin: dict[tuple[str, str, int], Entry] = {}
         self._with_other_arguments: dict[tuple[str, str | None, str], StoredStep] = {}
-        known = [step.identity for step in steps if step.identity]
-        self._item_numbers = {
-            whole: number
-            for one in known
-            if "item" in one
-            for whole, number in zip(wholes_of(one["item"]), one["item_path"].split("."), strict=False)
-        }
-        self._in_clear = any(one.step.origin and one.step.identity is None for one in self._entries)
-        self._time = max((one.get("at", 0.0) for one in known), default=0.0)
+        self._item_numbers: dict[tuple[str, ...], str] = {}
+        self._in_clear = False
+        self._time = 0.0
+        for step in steps:
+            self._learn(step)
+        self._index_items()
         self.read_upto = self.count
         """The last event of earlier runs."""
         self.taken: set[tuple[str, int]] = set()
@@ -130,6 +124,21 @@ class Journal:
         self._renamed = 0  # how many of the tree's renames are applied
         self._first = 0  # no entry before this one is waited for
         self._due: list[tuple[float, int, int, Call]] = []
+
+    def _learn(self, step: StoredStep) -> None:
+        self.count = max(self.count, step.place, step.seen or 0)
+        if step.kind != "branch" and step.name != TIMER:
+            self.last_place = step.place
+        self._numbers[step.name] = max(step.number, self._numbers.get(step.name, 0))
+        if step.origin not in self._without_entry:
+            self._entries.append(entry := Entry(step))
+            self._by_origin[entry.origin.branch, entry.name, entry.origin.turn] = entry
+            if step.origin and step.identity is None:
+                self._in_clear = True
+        if known := step.identity:
+            self._time = max(self._time, known.get("at", 0.0))
+            if "item" in known:
+                self._item_numbers.update(zip(wholes_of(known["item"]), known["item_path"].split("."), strict=False))
 
     def keeps(self, point: str) -> bool:
         """Whether this job has the old behaviour in a *point* of compatibility.py."""
@@ -144,6 +153,8 @@ class Journal:
 
     def claim(self, call: Call) -> bool:
         """Give *call* its stored step, if that is certain now. Raises Unsure."""
+        if not self._entries:
+            return False
         if self._tree.renames is not None and len(self._tree.renames) > self._renamed:
             self._rename(dict(self._tree.renames))
         entry = self.entry_of(call)
@@ -226,12 +237,12 @@ class Journal:
 
     def _index_items(self) -> None:
         self._by_item: dict[tuple[str | None, ...], list[Entry]] = {}
-        self._item_uses = {(one.name, one.item, one.use) for one in self._entries if one.item is not None}
+        self._item_uses: set[tuple[str, str, int]] = set()
         for one in reversed(self._entries):
-            for alike in (
-                () if one.item is None else product((one.origin.digest, None), (_marks(one.origin.branch), None))
-            ):
-                self._by_item.setdefault((one.name, one.item, *alike), []).append(one)
+            if one.item is not None:
+                self._item_uses.add((one.name, one.item, one.use))
+                for alike in product((one.origin.digest, None), (_marks(one.origin.branch), None)):
+                    self._by_item.setdefault((one.name, one.item, *alike), []).append(one)
 
     def _take_item(self, call: Call, entry: Entry) -> bool:
         return self._take(call, entry)
