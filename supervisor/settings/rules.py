@@ -259,6 +259,13 @@ class Settings(Fields):
         }
 
     @property
+    def keep_level(self) -> int:
+        """What the table `history` keeps of finished jobs: 0 nothing, 1 rows without payload, 2 complete rows."""
+        if not any(self.kept_s["done"].values()):
+            return 0
+        return 2 if self.keep_payload else 1
+
+    @property
     def most_slots(self) -> int:
         """The most slots that a worker can get while it runs."""
         return max(50, 2 * self.concurrency + self.most_prefetched)

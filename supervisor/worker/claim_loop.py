@@ -34,7 +34,7 @@ from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.lane_marks import LaneMarks
 from supervisor.worker.needs import KnownNeeds
-from supervisor.worker.result_writer import ResultWriter, keep_level
+from supervisor.worker.result_writer import ResultWriter
 from supervisor.worker.run import Run, RunKey
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
@@ -93,7 +93,7 @@ class ClaimLoop:
         self._session = session
         self._marks = marks
         self._schema = settings.schema_
-        self._keep = keep_level(settings)
+        self._keep = settings.keep_level
         self._unknown_limit_s = settings.unknown_kind_limit_s
         self._max_unacked = settings.max_unacked
         self._board = board

@@ -27,7 +27,6 @@ import signal
 import socket
 import time
 from collections.abc import Callable, Coroutine, Mapping
-from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
@@ -43,7 +42,6 @@ from supervisor.runtime import exit_codes, log
 from supervisor.runtime.clock import jitter, remaining
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform.this_process import resident_bytes
-from supervisor.settings import Settings
 from supervisor.wire.channel import Channel
 from supervisor.wire.messages import (
     CancelJob,
@@ -63,6 +61,7 @@ from supervisor.wire.messages import (
     Wake,
 )
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
+from supervisor.wire.worker_config import WorkerConfig
 from supervisor.worker import tracing
 from supervisor.worker.claim_loop import ClaimLoop
 from supervisor.worker.executor import Executor
@@ -76,7 +75,6 @@ from supervisor.worker.main_thread_executor import MainThreadExecutor
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.orphan import keep_alive
 from supervisor.worker.progress import Progress
-from supervisor.worker.result_writer import keep_level
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
 from supervisor.worker.stack_answers import answer_questions
@@ -98,19 +96,6 @@ _LEAST_EXPORT_S: Final = 0.2
 _LINK_NAME: Final = "pg-supervisor worker"
 
 logger = get_logger("worker")
-
-
-@dataclass(frozen=True, slots=True)
-class WorkerConfig:
-    """What the parent passes to a new worker."""
-
-    number: int
-    name: str
-    parent: int
-    settings: Settings
-    database_url: str
-    metrics_dir: str
-    as_release: str
 
 
 class Worker:
@@ -214,9 +199,7 @@ class Worker:
             counts=counts,
             handlers=self._handlers,
             offers=Offers(
-                Transactions(
-                    pools, settings.schema_, keep_level(settings), lambda: self._session.id, counts.step_ended
-                ),
+                Transactions(pools, settings.schema_, settings.keep_level, lambda: self._session.id, counts.step_ended),
                 self._progress.report,
                 steps,
                 self._handlers,

@@ -73,7 +73,7 @@ class ResultWriter:
         self._link = link
         self._session = session
         self._schema = settings.schema_
-        self._keep_level = keep_level(settings)
+        self._keep_level = settings.keep_level
         self._default = Backoff(settings.retry_base_s, settings.retry_cap_s)
         self._unknown_limit_s = settings.unknown_kind_limit_s
         self._board = board
@@ -487,10 +487,3 @@ def settlement_of(run: Run, default: Backoff) -> Settlement:
         delay, _ = evaluate(backoff, run.job.attempt)
         chosen = default if delay is None else Backoff(delay, delay)
     return Settlement(run.job.id, run.job.token, outcome, chosen.base, chosen.cap)
-
-
-def keep_level(settings: Settings) -> int:
-    """What the table `history` keeps of finished jobs: 0 nothing, 1 rows without payload, 2 complete rows."""
-    if not any(settings.kept_s["done"].values()):
-        return 0
-    return 2 if settings.keep_payload else 1

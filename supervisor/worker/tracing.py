@@ -49,8 +49,6 @@ if TYPE_CHECKING:
     from opentelemetry.sdk.trace import TracerProvider
     from opentelemetry.trace import Span, Tracer
 
-#: The fork server imports these, so that workers need not.
-LIBRARIES: Final = ("opentelemetry.sdk.trace.export",)
 _MAX_FRAMES: Final = 20
 _MAX_HEADER: Final = 512  # characters; the limit of the W3C recommendation
 _EXPORTERS: Final = "opentelemetry_traces_exporter"

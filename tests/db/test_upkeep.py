@@ -11,7 +11,6 @@ from supervisor.db.queries import retention as retention_sql
 from supervisor.errors import SettingsInvalid
 from supervisor.metrics import metrics
 from supervisor.settings import Settings
-from supervisor.worker.result_writer import keep_level
 from tests.support.gates import at_gate, bring_notes, gated, look
 from tests.support.jobs import dead, enqueue
 from tests.support.upkeep import keeping_gates, linked, retain
@@ -193,8 +192,8 @@ async def test_a_thinned_day_is_read_again_only_when_due_and_gives_its_space_bac
 
 
 def test_a_rule_keeps_its_jobs_although_no_other_history_is_kept():
-    assert keep_level(Settings.load(keep_history_days=0, keep_history_by="kind:a:b=1d")) == 1
-    assert keep_level(Settings.load(keep_history_days=0, keep_history_by="kind:a=0")) == 0
+    assert Settings.load(keep_history_days=0, keep_history_by="kind:a:b=1d").keep_level == 1
+    assert Settings.load(keep_history_days=0, keep_history_by="kind:a=0").keep_level == 0
 
 
 @pytest.mark.parametrize(

@@ -38,7 +38,6 @@ from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Phase, ScoreboardSnapshot
 from supervisor.wire.scoreboard_layout import NAMED
-from supervisor.worker.result_writer import keep_level
 
 _PAUSE_S: Final = (0.05, 2.0)
 
@@ -156,7 +155,7 @@ class CrashRecovery:
                         settings.schema_,
                         session=session,
                         settlements=settlements,
-                        keep=keep_level(settings),
+                        keep=settings.keep_level,
                         unknown_limit_s=settings.unknown_kind_limit_s,
                     )
                 await sessions_sql.close_session(conn, settings.schema_, session=session)

@@ -48,7 +48,7 @@ from supervisor.settings import Settings
 from supervisor.wire import program_marks
 from supervisor.wire.messages import BootFailed, Drained, Hungry, Isolated, Message, More, Ready, Starting
 from supervisor.wire.scoreboard import WorkerState
-from supervisor.worker.main import WorkerConfig
+from supervisor.wire.worker_config import WorkerConfig
 
 _SPAWN_RETRY_S: Final = 1.0
 _BOARD_SLACK: Final = 64 + MAX_BATCH

@@ -32,8 +32,8 @@ from supervisor.parent.workers.spawning import Spawned, Spawner, start
 from supervisor.patches.worker_processes import fork_server_pid
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform import processes
-from supervisor.worker.main import WorkerConfig
-from supervisor.worker.starting.boot import run_worker
+from supervisor.wire.worker_config import WorkerConfig
+from supervisor.worker.starting.entry import enter
 from supervisor.worker.starting.preload_names import (
     LATER_NAME,
     REPORT_NAME,
@@ -89,7 +89,7 @@ class ForkServer(Spawner):
 
     def _fork(self, config: WorkerConfig, entries: int) -> Spawned:
         name = f"worker-{config.number}"
-        return start(lambda *ends: self._context.Process(target=run_worker, args=(config, *ends), name=name), entries)
+        return start(lambda *ends: self._context.Process(target=enter, args=(config, *ends), name=name), entries)
 
     @property
     def pid(self) -> int | None:

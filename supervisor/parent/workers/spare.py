@@ -19,7 +19,7 @@ from multiprocessing.connection import Connection
 from typing import NamedTuple
 
 from supervisor.parent.workers.spawning import SPAWN_TIMEOUT_S, Spawned, Spawner, start
-from supervisor.worker.main import WorkerConfig
+from supervisor.wire.worker_config import WorkerConfig
 from supervisor.worker.starting.from_spare import wait_and_run
 from supervisor.worker.starting.preload_names import HELD_SIGNALS
 

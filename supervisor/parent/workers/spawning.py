@@ -27,7 +27,7 @@ from supervisor.runtime.platform.packets import open_pair
 from supervisor.runtime.platform.process_handle import ProcessHandle
 from supervisor.wire import program_marks
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.main import WorkerConfig
+from supervisor.wire.worker_config import WorkerConfig
 from supervisor.worker.starting.preload_names import (
     LIBRARIES_VARIABLE,
     METRICS_VARIABLE,

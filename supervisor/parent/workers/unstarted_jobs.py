@@ -33,7 +33,6 @@ from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import VISIBLE_AFTER_S, Phase
-from supervisor.worker.result_writer import keep_level
 
 _AGAIN_S: Final = 0.5
 _GONE: Final = (ProcessState.KILLED, ProcessState.EXITED)
@@ -101,7 +100,7 @@ class UnstartedJobs:
                     schema,
                     session=session,
                     settlements=[Settlement(job_id, token, _RELEASED) for job_id, token in sorted(unstarted)],
-                    keep=keep_level(self._settings),
+                    keep=self._settings.keep_level,
                     unknown_limit_s=self._settings.unknown_kind_limit_s,
                 )
             )

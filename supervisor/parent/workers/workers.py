@@ -11,6 +11,7 @@ Elsewhere: which worker looks for jobs, and when (parent/dispatch).
 
 import asyncio
 from collections.abc import Callable
+from typing import Final
 
 from supervisor import compatibility
 from supervisor.parent.common import Common
@@ -33,9 +34,10 @@ from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.platform import has_proc
 from supervisor.wire.messages import Wake
-from supervisor.worker import tracing
-from supervisor.worker.main import WorkerConfig
+from supervisor.wire.worker_config import WorkerConfig
 from supervisor.worker.starting.fork_hazards import breaks_fork_server
+
+_FOR_TRACES: Final = ("opentelemetry.sdk.trace.export",)  # imported once, before the fork
 
 
 class Workers:
@@ -53,7 +55,7 @@ class Workers:
             settings=settings,
             config=self._config,
             spawner=(ForkServer if has_proc() and not breaks_fork_server() else Spare)(
-                settings.modules, str(common.metrics_dir), () if settings.traces == "off" else tracing.LIBRARIES
+                settings.modules, str(common.metrics_dir), () if settings.traces == "off" else _FOR_TRACES
             ),
             link=common.lease_link,
             metrics_dir=common.metrics_dir,

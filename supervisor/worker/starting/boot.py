@@ -20,7 +20,7 @@ from typing import Final, NoReturn
 
 import uvloop
 
-from supervisor import compatibility, metrics
+from supervisor import compatibility, metrics, patches
 from supervisor.model import replay
 from supervisor.model.handler import Handler, registry
 from supervisor.patches import exit_functions, uncaught_errors
@@ -34,8 +34,9 @@ from supervisor.wire.messages import (
     BootFailed,
 )
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
+from supervisor.wire.worker_config import WorkerConfig
 from supervisor.worker.leftovers import forks, programs
-from supervisor.worker.main import Worker, WorkerConfig
+from supervisor.worker.main import Worker
 from supervisor.worker.main_thread import MainThread
 
 _LEAST_EXIT_S: Final = 0.5
@@ -67,6 +68,7 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, que
         if preload is None:
             raise RuntimeError("the fork server did not preload the worker's code")
         preload.adopt_handlers(board)
+        patches.fix_switches()
         log.adopt_logging()
         uncaught_errors.install()
         failure = preload.failure

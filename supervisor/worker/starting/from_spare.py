@@ -11,7 +11,7 @@ from multiprocessing.connection import Connection
 
 from supervisor.runtime import exit_codes
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.starting.boot import run_worker
+from supervisor.worker.starting.entry import enter
 
 
 def wait_and_run(pipe: Connection, sock: socket.socket, board: Scoreboard, questions: socket.socket) -> None:
@@ -24,4 +24,4 @@ def wait_and_run(pipe: Connection, sock: socket.socket, board: Scoreboard, quest
     except EOFError:  # the parent is gone
         os._exit(exit_codes.OK)
     multiprocessing.current_process().name = f"worker-{config.number}"
-    run_worker(config, sock, board, questions)
+    enter(config, sock, board, questions)

@@ -8,7 +8,8 @@ import gc
 gc.disable()
 try:
     import pg_supervisor  # handlers need the public names, whatever supervisord has overwritten
-    import supervisor.worker.starting.boot  # noqa: F401
+    import supervisor.worker.starting.boot
+    import supervisor.worker.starting.entry  # noqa: F401
 
     dir(pg_supervisor)  # load all public names before the fork
     gc.freeze()

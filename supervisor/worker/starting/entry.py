@@ -1,0 +1,16 @@
+"""The function that the parent names for a new worker.
+
+Always true: the import of this module loads none of the code that runs jobs. The parent would only start later for it.
+"""
+
+import socket
+
+from supervisor.wire.scoreboard import Scoreboard
+from supervisor.wire.worker_config import WorkerConfig
+
+
+def enter(config: WorkerConfig, sock: socket.socket, board: Scoreboard, questions: socket.socket) -> None:
+    """Become a worker. It never returns."""
+    from supervisor.worker.starting.boot import run_worker
+
+    run_worker(config, sock, board, questions)
