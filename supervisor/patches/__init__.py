@@ -36,7 +36,6 @@ Probe = Callable[[], bool | Awaitable[bool]]
 
 applied: Final[list["Patch"]] = []
 _off: tuple[str, ...] = ()
-_is_fixed = False
 
 
 class Patch:
@@ -112,19 +111,12 @@ def declared() -> dict[str, str]:
 def switch_off(names: Iterable[str]) -> None:
     """Take the switches from the settings of this process."""
     global _off
-    if not _is_fixed:
-        _off = tuple(names)
-
-
-def fix_switches() -> None:
-    """Keep the switches as they are now. A worker asks several times in each job, and the environment is slow."""
-    global _off, _is_fixed
-    _off, _is_fixed = switched_off(), True
+    _off = tuple(names)
 
 
 def switched_off() -> tuple[str, ...]:
     """The names in the settings, or else in the environment: an application that only adds jobs reads no settings."""
-    return _off if _off or _is_fixed else _names_in(os.environ.get(VARIABLE, ""))
+    return _off or _names_in(os.environ.get(VARIABLE, ""))
 
 
 @functools.cache

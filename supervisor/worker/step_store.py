@@ -40,8 +40,6 @@ T = TypeVar("T")
 
 _MOST: Final = 500
 _MOST_CHARS: Final = 64 * 1024 * 1024
-_JOIN_S: Final = 0.01
-_QUIET_TURNS: Final = 2  # a job ends in one turn, and the next one comes to its first step in another
 _AGAIN_S: Final = 0.1
 _MOVED_S: Final = 0.02
 _FOR_GOOD: Final = ("42", "3F", "XX")
@@ -153,7 +151,9 @@ class StepStore:
         batch: list[_Request] = []
         try:
             while self._waiting:
-                await self._let_others_join()
+                # Runs that are ready now join this statement: a commit costs more than one turn of the loop.
+                # More turns would let new jobs begin first, and if one kills the worker, these steps run again.
+                await asyncio.sleep(0)
                 batch = self._next_batch()
                 await self._send_batch(batch)
         finally:
@@ -163,14 +163,6 @@ class StepStore:
                 if not one.answered:  # a handler has cancelled all tasks of the worker
                     stopped = DatabaseUnavailable("the worker stopped while it stored a step", unsure=True)
                     one.answer(stopped)
-
-    async def _let_others_join(self) -> None:
-        """Let the event loop turn while more requests come, for a moment: a commit costs more than that."""
-        until, quiet = time.monotonic() + _JOIN_S, 0
-        while quiet < _QUIET_TURNS and time.monotonic() < until:
-            before = len(self._waiting)
-            await asyncio.sleep(0)
-            quiet = quiet + 1 if len(self._waiting) == before else 0
 
     def _next_batch(self) -> list[_Request]:
         """The requests of the next statement. Each is the first of its job: one statement cannot write a row twice."""

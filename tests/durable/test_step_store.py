@@ -80,27 +80,15 @@ async def test_runs_that_wait_together_each_get_their_own_first_message_of_each_
         assert link.calls == 1
 
 
-async def test_runs_that_ask_in_successive_turns_share_a_statement(db, monkeypatch):
-    monkeypatch.setattr("supervisor.worker.step_store._JOIN_S", 60)
-    async with held(db, 4) as (store, runs, link):
-
-        async def ask(turns, run):
-            for _ in range(turns):
-                await asyncio.sleep(0)
-            await store.store(run, [StepNote(*run.key, StoredStep("s", 1, 1, "step", "done", "1", 0))])
-
-        await asyncio.gather(*map(ask, (0, 2, 4, 6), runs))
-        assert link.calls == 1
-
-
-async def test_a_request_is_sent_while_others_keep_coming(db):
-    async with held(db, 2) as (store, runs, _):
-        first, others = asyncio.create_task(store.load(runs[0])), []
-        async with asyncio.timeout(30):
-            while not first.done():
-                others.append(asyncio.create_task(store.load(runs[1])))
-                await asyncio.sleep(0)
-        assert await asyncio.gather(first, *others) == [[]] * (1 + len(others))
+async def test_a_finished_step_is_sent_after_one_turn_for_others(db):
+    async with held(db, 1) as (store, [run], link):
+        note = StepNote(*run.key, StoredStep("s", 1, 1, "step", "done", "1", 0))
+        storing = asyncio.create_task(store.store(run, [note]))
+        for _ in ("it asks", "the sender begins", "others have joined"):
+            await asyncio.sleep(0)
+        calls = link.calls
+        await storing
+        assert calls == 1
 
 
 async def test_of_jobs_that_are_read_together_only_those_of_release_0_2_are_marked(db):

@@ -20,7 +20,7 @@ from typing import Final, NoReturn
 
 import uvloop
 
-from supervisor import compatibility, metrics, patches
+from supervisor import compatibility, metrics
 from supervisor.model import replay
 from supervisor.model.handler import Handler, registry
 from supervisor.patches import exit_functions, uncaught_errors
@@ -68,7 +68,6 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, que
         if preload is None:
             raise RuntimeError("the fork server did not preload the worker's code")
         preload.adopt_handlers(board)
-        patches.fix_switches()
         log.adopt_logging()
         uncaught_errors.install()
         failure = preload.failure
