@@ -126,9 +126,11 @@ def _report(
             rows.append((f"{rate}/s, {title}", f"{delay_ms:g}", *map(readable, one), f"{p50.low:.2f}-{p50.high:.2f}"))
             figures.append({"asked": rate, "delay_ms": delay_ms, "system": name, **one._asdict()})
         ours = usual.pop(_OWN)
-        said.setdefault(rate, f"{ours.p50:.1f} ms at {rate:,} jobs a second")
+        if rate not in said or not delay_ms:
+            said[rate] = f"{ours.p50:.1f} ms at {rate:,} jobs a second"
         if usual and not delay_ms:
             name, best = min(usual.items(), key=lambda item: item[1].p50)
+            said[rate] += f" ({name}: {best.p50:.1f})"
             shown.append(
                 Shown(
                     f"arrivals-{rate}", f"{rate} a second: p50; processor",
@@ -139,5 +141,6 @@ def _report(
     columns = ("", "ms away", "added/s", "p50 ms", "p99 ms", "p50 from the call", "processor ms", "spread of p50")
     table = Table("arrivals", columns, rows)
     say(table.markdown())
-    line = f"arrivals: from commit to handler start, {', '.join(said.values())} ({ground.where()})"
-    return Report(line, {**ground.facts(), "rows": figures}, [table], shown=shown)
+    line = f"from commit to handler start, {', '.join(said.values())}"
+    facts = {**ground.facts(), "rows": figures}
+    return Report(f"arrivals: {line} ({ground.where()})", facts, [table], shown=shown, headline=f"{line}.")

@@ -304,7 +304,10 @@ def _report(
         "rounds": {name: [asdict(one) for one in found] for name, found in rounds.items()},
         "parts_us": {"worker": made_of.worker, "server": made_of.server},
     }
-    return Report(line, figures, [table, profile], chart, _shown(ratios, cpu, wal))
+    best = max(others.keys() - {"bare"} or {"bare"}, key=lambda name: rates[name].median)
+    each = [f"{ratios[name][best].median:.2f} x {'with' if name == KEEPING else 'without'} a history" for name in ours]
+    headline = f"compared with the fastest peer ({best}), the rate is {' and '.join(each)}."
+    return Report(line, figures, [table, profile], chart, _shown(ratios, cpu, wal), headline)
 
 
 def _parts(found: parts.Found) -> Table:
