@@ -153,8 +153,6 @@ class Journal:
 
     def claim(self, call: Call) -> bool:
         """Give *call* its stored step, if that is certain now. Raises Unsure."""
-        if not self._entries:
-            return False
         if self._tree.renames is not None and len(self._tree.renames) > self._renamed:
             self._rename(dict(self._tree.renames))
         entry = self.entry_of(call)
