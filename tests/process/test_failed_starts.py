@@ -39,6 +39,19 @@ def test_a_service_whose_workers_all_die_at_birth_ends_and_says_why(db: Database
 
 
 @pytest.mark.timeout(120)
+def test_a_start_without_an_exit_code_does_not_hide_the_last_known_one(db, tmp_path):
+    """Settings that fill a pipe make each fork but the first end while the parent still writes to it."""
+    queues = ",".join(f"q{number:099}" for number in range(900))
+    env = {"STILLBORN": str(tmp_path / "ends"), "STILLBORN_AFTER_HOOK": "1"}
+    handlers = "tests.process.stillborn_handlers"
+    with Service(db, processes=1, handlers=handlers, queues=queues, restart_backoff_cap_s=1, env=env) as one:
+        assert one.wait_exit(90) == exit_codes.SOFTWARE
+        [told] = one.events("workers.none")
+        assert "ended before it had read the settings" in told["reason"]
+        assert "exited with code 3" in told["reason"]
+
+
+@pytest.mark.timeout(120)
 def test_all_slots_are_filled_as_soon_as_one_worker_lives(db: Database, service: Start, tmp_path: Path) -> None:
     """A service that has had workers keeps trying. When one starts, the others skip the rest of their pauses."""
     ends = tmp_path / "ends"

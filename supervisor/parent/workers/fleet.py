@@ -107,6 +107,7 @@ class Fleet:
         self._workers: dict[int, WorkerProcess] = {}
         self._spawning = 0
         self._births = FailedStarts(settings)
+        self._last_exit = ""
         self._overdue = StuckWorkers(settings)
         self._forking_since: float | None = None
         self._budgets = [RestartBudget(settings) for _ in range(settings.processes)]
@@ -202,7 +203,7 @@ class Fleet:
             self._repeats.tell(
                 log.error, "worker.spawn_failed", slot=number, reason=str(error), again_in_s=round(delay_s, 2)
             )
-            if not self._gave_up(str(error)):
+            if not self._gave_up(f"{error}; before that, {self._last_exit}" if self._last_exit else str(error)):
                 await self._births.wait(delay_s)
 
     def _gave_up(self, why: str) -> bool:
@@ -327,6 +328,7 @@ class Fleet:
             **({"traceback": trace} if trace else {}),
         )
         metrics().restarts.labels(death.caused or ("crash" if what is Restart.WITHIN_BUDGET else "exit")).inc()
+        self._last_exit = death.why
         if not (at_birth and self._gave_up(death.why)):
             self._later(self._spawn(worker.number, delay, at_birth=at_birth))
 

@@ -168,6 +168,8 @@ class Spawner(abc.ABC):
             except asyncio.CancelledError:
                 forked.add_done_callback(_discard)
                 raise
+            except BrokenPipeError as error:  # multiprocessing then gives neither a pid nor an exit code
+                raise SpawnFailed(f"the new worker or {self._WHO} ended before it had read the settings") from error
             except Exception as error:
                 raise SpawnFailed(f"{self._WHO} failed: {error!r}") from error
             self._proven = self.pid
