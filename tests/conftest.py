@@ -15,6 +15,7 @@ An `async def` test runs on a fresh uvloop, as the service does.
 import asyncio
 import gc
 import inspect
+import logging
 import os
 import tempfile
 from collections.abc import Callable, Generator, Iterator
@@ -22,9 +23,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import structlog
 import uvloop
 
 from supervisor.runtime import log, secrets
+from supervisor.runtime.application_log import leave_root_logger
 from tests.support import once, order, proc
 from tests.support.database import Database
 from tests.support.roles import Roles
@@ -123,10 +126,18 @@ def _own_passwords() -> Iterator[None]:
 
 
 @pytest.fixture(autouse=True)
-def _own_log_fields() -> Iterator[None]:
-    """A command that a test has run in this process does not name its database in the lines of later tests."""
+def _own_log() -> Iterator[None]:
+    """A command that a test has run in this process leaves neither its fields nor its log to later tests."""
+    root = logging.getLogger()
+    level = root.level
     yield
     log._process.clear()
+    if log._lines is not None:
+        log._lines.close()
+        log._lines, log._least, log._renderer = None, logging.INFO, log._as_json
+        structlog.reset_defaults()
+        leave_root_logger()
+        root.setLevel(level)
 
 
 @pytest.fixture(scope="session")

@@ -24,6 +24,7 @@ Elsewhere: the writer thread (log_writer.py); limits on repeated events (log_thr
 from __future__ import annotations
 
 import atexit
+import io
 import json
 import logging
 import multiprocessing.util
@@ -170,7 +171,11 @@ def configure(
         _renderer = ShortLine(colors=terminal and not os.environ.get("NO_COLOR"))
     else:
         _renderer = ConsoleLine(colors=terminal)
-    _lines = LogWriter(out.fileno(), notice=_dropped_notice)
+    try:
+        descriptor = out.fileno()
+    except io.UnsupportedOperation:  # a test runner has put a buffer in the place of stderr
+        descriptor = 2
+    _lines = LogWriter(descriptor, notice=_dropped_notice)
     _least = getattr(logging, level.upper())
     if adopt:
         adopt_logging()

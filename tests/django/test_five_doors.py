@@ -74,7 +74,6 @@ def test_all_five_have_the_same_filters_and_commands(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     monkeypatch.setenv("SUPERVISOR_DATABASE_URL", db.conninfo)
-    monkeypatch.setattr("supervisor.cli.common.set_up_log", lambda settings: None)  # it would stay for later tests
     admin, conn = Client(), db.connect()
     admin.force_login(User.objects.create_superuser("ann"))
     of_mcp = {tool.command: tool for tool in tools(app, READS + CHANGES)}
