@@ -28,7 +28,7 @@ HELP: Final = "run all benches (about two hours) and write docs/benchmarks.md"
 BEGIN: Final = "<!-- bench: begin -->"
 END: Final = "<!-- bench: end -->"
 _SECTION: Final = re.compile(r"^## ([a-z]+)$.*?(?=^## |\Z)", re.MULTILINE | re.DOTALL)
-_HEADLINE: Final = re.compile(r"^\* \[\w+\]\([^#]*#([a-z]+)\).*?(?=^\* |\Z)", re.MULTILINE | re.DOTALL)
+_HEADLINE: Final = re.compile(r"^\* \[[^]]+\]\([^#]*#([a-z]+)\).*?(?=^\* |\Z)", re.MULTILINE | re.DOTALL)
 _HERE: Final = Path(__file__).resolve().parent
 
 
