@@ -51,9 +51,7 @@ def pipe() -> Iterator[Pipe]:
     os.set_blocking(pipe.read_fd, True)
     os.close(pipe.read_fd)
     log.flush(5)
-    log._lines = None
     pipe.stream.close()
-    structlog.reset_defaults()
     root.handlers[:], root.level = before
 
 
