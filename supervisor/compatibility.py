@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from supervisor.errors import SettingsInvalid
 
 VARIABLE: Final = "SUPERVISOR_AS_RELEASE"
-RELEASES: Final = ("0.1", "0.2", "0.3", "0.4")
+RELEASES: Final = ("0.1", "0.2", "0.3", "0.4", "0.5")
 
 
 class Point(NamedTuple):
