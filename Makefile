@@ -36,7 +36,7 @@ help: ## Show this list
 	@echo "make manifests      write the kustomize base and components anew from the Helm chart"
 	@echo "make docs    write the pages that are made from the source anew: api, cli, sql, settings and metrics"
 	@echo "make site    build the manual as a site with search, into build/site; a dead link fails it"
-	@echo "make words   count the words of each page, and compare the sums with their limits"
+	@echo "make words   count the words of each written page"
 	@echo "make pictures   make docs/pictures anew from the running product (needs Chromium)"
 	@echo "make lock    write constraints.txt anew"
 	@echo "make release VERSION=1.4.0   commit, tag, wheel, images and chart of one version; publishes nothing"

@@ -2,12 +2,12 @@
 
     python -m manual reference    writes docs/api.md, docs/cli.md, docs/patches.md and docs/sql.md (`make docs`)
     python -m manual site         builds the site into build/site (`make site`)
-    python -m manual words        prints how long the manual is, and may be (`make words`)
+    python -m manual words        prints the word count of each written page (`make words`)
 
     pages.py      the pages and their parts
     reference/    makes the pages of the reference from the source
     site/         builds the site
-    words.py      the limits of length
+    words.py      counts the words
 
 Elsewhere: the pages of settings and metrics (supervisor/settings/document.py, supervisor/metrics/__main__.py); the
 tests (tests/manual/).

@@ -1,20 +1,22 @@
-"""The manual stays short. `make words` prints the figures, and CONTRIBUTING.md says how to make room."""
+"""Generated pages name their source, the glossaries agree, and `make words` counts the written pages."""
 
 import re
 
 import pytest
 
 from manual.pages import DOCS, GENERATED, ROOT, anchor
-from manual.words import Length, lengths
+from manual.words import report
 
 
-@pytest.mark.parametrize("length", lengths(), ids=lambda length: length.what)
-def test_the_manual_keeps_to_its_length(length: Length) -> None:
-    assert 0 < length.now <= length.most
+def test_the_word_count_covers_the_written_pages_only() -> None:
+    counts = {name: int(count.replace(",", "")) for count, name in re.findall(r"([\d,]+) (.+)", report())}
+    assert counts.pop("in total") == sum(counts.values())
+    assert counts["README.md"] == len((ROOT / "README.md").read_text(encoding="utf-8").split())
+    assert not counts.keys() & set(GENERATED)
 
 
 @pytest.mark.parametrize("name", GENERATED)
-def test_a_page_that_is_not_counted_says_what_writes_it(name: str) -> None:
+def test_a_generated_page_says_what_writes_it(name: str) -> None:
     assert re.search(r"`(make|python -m) [^`]+`[^.]* (writes|wrote)", (DOCS / name).read_text(encoding="utf-8"))
 
 
