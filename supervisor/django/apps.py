@@ -23,8 +23,10 @@ class SupervisorConfig(AppConfig):
 
     def __init__(self, app_name: str, app_module: Any) -> None:
         super().__init__(app_name, app_module)
-        from supervisor.django.settings import export
+        from supervisor.django.settings import at_setup, current, export
+        from supervisor.django.settings_changes import copied
 
+        at_setup.update(copied(current()))
         export()  # before the models are imported: the name of the schema is part of their tables' names
 
     def ready(self) -> None:

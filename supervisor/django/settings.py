@@ -18,6 +18,14 @@ PREFIX: Final = "SUPERVISOR_"  # not imported from supervisor.settings, which we
 
 exported: Final[set[str]] = set()
 """The variables that `export` has set in this process."""
+at_setup: Final[dict[str, Any]] = {}
+"""All of Django's settings as they were before the apps could change them."""
+
+
+def current() -> dict[str, Any]:
+    """All of Django's settings, as they were given: reading MEDIA_URL from `settings` would cache a script prefix."""
+    wrapped = settings._wrapped
+    return {name: getattr(wrapped, name) for name in dir(settings) if name.isupper() and name != "SETTINGS_MODULE"}
 
 
 def given() -> dict[str, str]:

@@ -5,11 +5,17 @@ With a package, its direct submodules are imported too. So `handlers` finds ever
 """
 
 import importlib
+import os
 import pkgutil
+import sys
 import traceback
 from collections.abc import Iterable
+from typing import Final
 
 from supervisor.errors import HandlersFailed
+from supervisor.worker.starting.preload_names import DJANGO_VARIABLE
+
+_LAUNCHER: Final = "supervisor.django.launcher"
 
 
 def import_handlers(modules: Iterable[str]) -> None:
@@ -20,12 +26,23 @@ def import_handlers(modules: Iterable[str]) -> None:
     """
     for name in modules:
         try:
-            if name.startswith("celery:"):
-                importlib.import_module("supervisor.celery.handlers").declare(name.removeprefix("celery:"))
-                continue
-            module = importlib.import_module(name)
-            for found in pkgutil.iter_modules(getattr(module, "__path__", ())):
-                if not found.name.startswith("_"):
-                    importlib.import_module(f"{name}.{found.name}")
+            _adopt_django_settings()
+            _import(name)
+            _adopt_django_settings()
         except BaseException as error:
             raise HandlersFailed(name, traceback.format_exc()) from error
+
+
+def _import(name: str) -> None:
+    if name.startswith("celery:"):
+        importlib.import_module("supervisor.celery.handlers").declare(name.removeprefix("celery:"))
+        return
+    module = importlib.import_module(name)
+    for found in pkgutil.iter_modules(getattr(module, "__path__", ())):
+        if not found.name.startswith("_"):
+            importlib.import_module(f"{name}.{found.name}")
+
+
+def _adopt_django_settings() -> None:
+    if DJANGO_VARIABLE in os.environ or _LAUNCHER in sys.modules:
+        importlib.import_module(_LAUNCHER).adopt()

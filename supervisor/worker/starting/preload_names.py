@@ -12,6 +12,8 @@ PATH_VARIABLE: Final = "_SUPERVISOR_SYS_PATH"
 MODULES_VARIABLE: Final = "_SUPERVISOR_HANDLERS"
 LIBRARIES_VARIABLE: Final = "_SUPERVISOR_LIBRARIES"
 METRICS_VARIABLE: Final = "_SUPERVISOR_METRICS_DIR"
+DJANGO_VARIABLE: Final = "_SUPERVISOR_DJANGO_SETTINGS"
+"""What a custom manage.py has changed (django/launcher.py)."""
 REPORT_NAME: Final = "open-after-import.json"
 LATER_NAME: Final = "import-after-fork"
 HELD_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)

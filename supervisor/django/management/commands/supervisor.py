@@ -26,6 +26,7 @@ from supervisor.cli import env_files
 from supervisor.cli.app import main, run
 from supervisor.cli.common import before_leaving
 from supervisor.cli.error_report import report, say
+from supervisor.django import launcher
 from supervisor.django.aliases import SHARING_REMEDY, queues, sharing
 from supervisor.django.checks import check_address
 from supervisor.django.database import (
@@ -41,13 +42,23 @@ from supervisor.django.settings import exported, names_database
 from supervisor.errors import SettingsInvalid
 from supervisor.runtime import exit_codes
 from supervisor.runtime.address_setting import note_copied_from
+from supervisor.worker.starting.preload_names import DJANGO_VARIABLE
 
 _OF_DJANGO = ("--settings", "--pythonpath")
 _DATABASES = "Django's DATABASES"
 _ON_ALL = ("status", "check", "doctor")
 _ON_ONE = ("migrate", "dashboard")
 _LISTEN = "SUPERVISOR_LISTEN_DATABASE_URL"
-_CHANGED = (NAME_VARIABLE, "SUPERVISOR_DATABASE_URL", "SUPERVISOR_DATABASES", _LISTEN, "SUPERVISOR_LISTEN_DATABASES")
+_IMPORTING = frozenset({"run", "check", "doctor", "dashboard", "mcp", "correct", "retry"})
+"""The commands that may import the handlers in another process."""
+_CHANGED = (
+    DJANGO_VARIABLE,
+    NAME_VARIABLE,
+    "SUPERVISOR_DATABASE_URL",
+    "SUPERVISOR_DATABASES",
+    _LISTEN,
+    "SUPERVISOR_LISTEN_DATABASES",
+)
 
 
 class Command(BaseCommand):
@@ -60,6 +71,7 @@ class Command(BaseCommand):
         """Pass the words of the command line on as they are: the options are not Django's."""
         words = without_django(argv[2:])
         start_again_with_env_files(words)
+        pass_settings_on(words)
         try:
             words = choose_database(words)
         except CommandError as error:
@@ -82,7 +94,9 @@ class Command(BaseCommand):
         """Run the command of call_command in this process."""
         before = {name: os.environ.get(name) for name in _CHANGED}
         try:
-            words = choose_database([*args, *options["words"]])
+            words = [*args, *options["words"]]
+            pass_settings_on(words)
+            words = choose_database(words)
             choose_all(words)
             prepare()
             code = run(words, "manage.py supervisor")
@@ -170,6 +184,12 @@ def prepare() -> None:
     known = os.environ.get("PYTHONPATH", "").split(os.pathsep)
     if place not in known:
         os.environ["PYTHONPATH"] = os.pathsep.join([place, *filter(None, known)])
+
+
+def pass_settings_on(words: list[str]) -> None:
+    """If the command of *words* needs that, let its subprocesses get the settings that manage.py has made."""
+    if "--help" not in words and _IMPORTING.intersection(words):
+        launcher.hand_over()
 
 
 def without_django(words: list[str]) -> list[str]:

@@ -1,0 +1,193 @@
+"""Passes the settings that a custom manage.py has made to the processes that import the handlers.
+
+Workers are new interpreters, so they would see only what the settings module itself defines. A launcher may load that
+module from a file, change it, or call `settings.configure`.
+
+    the command    imports the plain module in a subprocess, and puts the differences into an environment variable
+    a worker       removes the variable, imports the module, applies the differences, and sets Django up
+
+Changes that were made after Django began to load its apps are applied after the setup, and only if the worker's own
+setup has not made them. Otherwise an app that appends to a setting in `ready` would append twice.
+
+Always true: the launcher runs once. No value is written to a file, a command line or the log.
+
+Elsewhere: comparing and applying (settings_changes.py).
+"""
+
+from __future__ import annotations
+
+import base64
+import importlib
+import importlib.util
+import os
+import pickle
+import subprocess
+import sys
+import zlib
+from importlib.machinery import PathFinder, SourceFileLoader
+from types import ModuleType
+from typing import Any, Final, NamedTuple
+
+import django
+from django.apps import apps
+from django.conf import ENVIRONMENT_VARIABLE, global_settings, settings
+
+from supervisor.django.settings import at_setup, current
+from supervisor.django.settings_changes import Change, Outline, apply, changes, copied, outline
+from supervisor.runtime.log import get_logger
+from supervisor.worker.starting.preload_names import DJANGO_VARIABLE
+
+_IMPORT_S: Final = 120.0
+_MOST_CHARACTERS: Final = 30_000 if sys.platform == "win32" else 120_000  # of one environment variable
+_PROGRAM: Final = "import pg_supervisor.django.launcher as launcher; launcher.answer()"
+_ANSWER: Final = b"\nsettings: "
+
+log = get_logger("handlers")
+
+
+class _Source(NamedTuple):
+    """Where settings come from. Without a *module*, the launcher has made all of them.
+
+    Attributes:
+        file: Set if the module cannot be imported by its name.
+        path: The launcher's `sys.path`.
+    """
+
+    module: str | None
+    file: str | None
+    path: list[str]
+
+
+class _Launched(NamedTuple):
+    source: _Source
+    before_setup: list[Change]
+    after_setup: list[Change]
+
+
+_after_setup: list[Change] = []
+
+
+def hand_over() -> None:
+    """In the command: let the processes that it starts get this process's settings."""
+    source = _source()
+    base = _outline_in_subprocess(source) if source.module else None
+    if base is None:
+        source, base = source._replace(module=None, file=None), _outlines(_values(global_settings))
+    early, late = list(changes(base, at_setup)), list(changes(_outlines(at_setup), current()))
+    while len(text := _packed(_Launched(source, early, late))) > _MOST_CHARACTERS:
+        largest = max((*early, *late), key=lambda change: len(pickle.dumps(change)))
+        (early if largest in early else late).remove(largest)
+        _warn(largest, "its value is too large for an environment variable")
+    os.environ[DJANGO_VARIABLE] = text
+
+
+def adopt() -> None:
+    """Before and after an import of handlers: apply the changes that are due."""
+    if not settings.configured and (text := os.environ.pop(DJANGO_VARIABLE, None)):
+        source, early, _after_setup[:] = _unpacked(text)
+        if early or source.file or source.module is None:
+            _configure(source, early)
+            django.setup()  # as the launcher has done before any handler was imported
+    if apps.ready and _after_setup:
+        _change(settings, current(), _after_setup)
+        _after_setup.clear()
+
+
+def _source() -> _Source:
+    name, path = settings.SETTINGS_MODULE, [os.path.abspath(entry) for entry in sys.path]
+    file = getattr(sys.modules.get(name or ""), "__file__", None)
+    if file is None or name == "__main__":
+        return _Source(None, None, path)
+    package = name.rpartition(".")[0]
+    found = PathFinder.find_spec(name, getattr(sys.modules.get(package), "__path__", None))
+    return _Source(name, None if found is not None and found.origin == file else os.path.abspath(file), path)
+
+
+def _load(source: _Source) -> ModuleType:
+    sys.path += [entry for entry in source.path if entry not in sys.path]
+    if source.module is None:
+        return ModuleType("settings")
+    os.environ[ENVIRONMENT_VARIABLE] = source.module
+    if source.file is None:
+        return importlib.import_module(source.module)
+    loader = SourceFileLoader(source.module, source.file)
+    spec = importlib.util.spec_from_file_location(source.module, source.file, loader=loader)
+    assert spec is not None
+    module = sys.modules[source.module] = importlib.util.module_from_spec(spec)
+    loader.exec_module(module)
+    return module
+
+
+def _configure(source: _Source, early: list[Change]) -> None:
+    module = _load(source)
+    _change(module, copied(_values(global_settings)) | _values(module), early)
+    if source.module is None:
+        settings.configure(**_values(module))
+    elif settings.configured:  # the import of the module has read a setting
+        _change(settings, current(), early)
+
+
+def _change(target: object, values: dict[str, Any], wanted: list[Change]) -> None:
+    """Apply the *wanted* changes to *values*, and set each changed setting on *target*."""
+    for change in wanted:
+        try:
+            apply(change, values)
+        except Exception as error:  # its text may contain the value
+            _warn(change, f"its value cannot be copied to another process with pickle ({type(error).__name__})")
+    for name in {change.path[0] for change in wanted}:
+        if name in values:
+            setattr(target, name, values[name])
+        elif hasattr(target, name):
+            delattr(target, name)
+
+
+def _warn(change: Change, reason: str) -> None:
+    log.warning(
+        "setting.not_passed",
+        setting=".".join(change.path),
+        reason=f"the script that started the command has changed this Django setting, but {reason}",
+        did="workers run without this change",
+        remedy="set it in the settings module",
+    )
+
+
+def _values(module: object) -> dict[str, Any]:
+    return {name: getattr(module, name) for name in dir(module) if name.isupper()}
+
+
+def _outlines(values: dict[str, Any]) -> dict[str, Outline]:
+    return {name: outline(value) for name, value in values.items()}
+
+
+def _outline_in_subprocess(source: _Source) -> dict[str, Outline] | None:
+    """The settings as a worker would find them. None if the module cannot be imported without the launcher."""
+    try:
+        done = subprocess.run(
+            [sys.executable, "-P", "-c", _PROGRAM],
+            input=_packed(source).encode(),
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,  # the launcher's own import has shown its warnings
+            env={**os.environ, "PYTHONPATH": os.pathsep.join(source.path)},
+            timeout=_IMPORT_S,
+            check=False,
+        )
+    except subprocess.TimeoutExpired:
+        return None
+    _, found, answer = done.stdout.rpartition(_ANSWER)
+    return _unpacked(answer.split()[0].decode()) if found else None
+
+
+def _packed(value: object) -> str:
+    return base64.b64encode(zlib.compress(pickle.dumps(value))).decode()
+
+
+def _unpacked(text: str) -> Any:
+    return pickle.loads(zlib.decompress(base64.b64decode(text)))  # noqa: S301 - it comes from this module
+
+
+def answer() -> None:
+    """In the subprocess: print the outline of the settings."""
+    found = _outlines(_values(global_settings) | _values(_load(_unpacked(sys.stdin.read()))))
+    with open(1, "wb", closefd=False) as out:
+        out.write(_ANSWER + _packed(found).encode() + b"\n")
+    os._exit(0)  # threads and exit functions of the module must not delay the command or remove its files

@@ -1,0 +1,99 @@
+"""Finds the differences between two sets of Django settings, and applies them in another process.
+
+    outline(base), values --changes--> list of Change --apply--> the base in another process
+
+Dictionaries are compared key by key. So a launcher can add a handler to LOGGING even if LOGGING has a filter that
+cannot be pickled. Any other value is replaced as a whole.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import pickle
+from collections.abc import Iterator
+from types import FunctionType
+from typing import Any, NamedTuple
+
+from django.utils.functional import LazyObject
+
+Outline = bytes | dict[str, "Outline"]
+"""A digest of a value, or the outlines of a dictionary's values. Equal values have equal outlines in all processes."""
+
+
+class Change(NamedTuple):
+    """A value at a *path* of keys. Without an *outline* it was removed. Without *pickled* it cannot be passed on."""
+
+    path: tuple[str, ...]
+    outline: Outline | None
+    pickled: bytes | None
+
+
+def copied(value: Any) -> Any:
+    """Copy the containers in *value*, and nothing else. Lazy objects are not evaluated."""
+    if type(value) is dict:
+        return {key: copied(item) for key, item in value.items()}
+    return type(value)(map(copied, value)) if type(value) in (list, tuple, set) else value
+
+
+def outline(value: Any) -> Outline:
+    """The outline of *value*. A value that cannot be pickled is known only by its name or its type."""
+    if type(value) is dict and all(isinstance(key, str) for key in value):
+        return {key: outline(item) for key, item in value.items()}
+    if type(value) in (list, tuple, set, frozenset):
+        items = [repr(outline(item)) for item in value]
+        data = repr((type(value), items if isinstance(value, list | tuple) else sorted(items))).encode()
+    else:
+        named = value if type(value) is FunctionType else type(value)
+        data = _pickled(value, comparable=True) or f"{named.__module__} {named.__qualname__}".encode()
+    return hashlib.sha256(data).digest()
+
+
+def changes(base: dict[str, Outline], values: dict[str, Any], path: tuple[str, ...] = ()) -> Iterator[Change]:
+    """What turns the settings with the outline *base* into *values*."""
+    yield from (Change((*path, key), None, None) for key in base if key not in values)
+    for key, value in values.items():
+        old, new = base.get(key), outline(value)
+        if old == new:
+            continue
+        if isinstance(old, dict) and isinstance(new, dict):
+            yield from changes(old, value, (*path, key))
+        elif (pickled := _pickled(value)) is None and isinstance(new, dict):  # pass on as much as possible
+            yield Change((*path, key), {}, _pickled({}))
+            yield from changes({}, value, (*path, key))
+        else:
+            yield Change((*path, key), new, pickled)
+
+
+def apply(change: Change, values: dict[str, Any]) -> None:
+    """Make *change* in *values*, unless it is there already. Raises an Exception if the value cannot be restored."""
+    *outer, last = change.path
+    for key in outer:
+        values = values.setdefault(key, {})
+    if change.outline is None:
+        values.pop(last, None)
+    elif change.outline == {} and isinstance(values.get(last), dict):
+        return
+    elif last not in values or outline(values[last]) != change.outline:
+        if change.pickled is None:
+            raise pickle.PicklingError
+        values[last] = pickle.loads(change.pickled)  # noqa: S301 - it comes from the command that started this process
+
+
+class _Pickler(pickle.Pickler):
+    def reducer_override(self, value: Any) -> Any:
+        """Refuse lazy objects, which pickling would evaluate, and what only the launcher's script defines."""
+        kind = type(value)
+        if issubclass(kind, LazyObject) or (issubclass(kind, type | FunctionType) and value.__module__ == "__main__"):
+            raise pickle.PicklingError
+        return NotImplemented
+
+
+def _pickled(value: Any, *, comparable: bool = False) -> bytes | None:
+    pickler = _Pickler(written := io.BytesIO())
+    pickler.fast = comparable  # otherwise the bytes depend on which equal strings are one object
+    try:
+        pickler.dump(value)
+    except Exception:  # a class may raise anything to refuse it
+        return None
+    return written.getvalue()
