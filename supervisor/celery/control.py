@@ -1,6 +1,8 @@
-"""The commands of Celery's remote control that the database can answer: revoke and ping.
+"""The commands of Celery's remote control that change something. Only those that revoke are supported.
 
 A revoke cancels jobs, and remembers ids and stamps for the tasks that are sent later.
+
+Elsewhere: the commands that only read (inspection.py).
 """
 
 from __future__ import annotations
@@ -24,16 +26,13 @@ _ANSWER_FOR_S: Final = 0.02
 _answers: Final[dict[str, tuple[bool, float, float]]] = {}
 
 
-def obey(method: str, arguments: Mapping[str, Any], destination: Sequence[str] | None) -> list[dict[str, Any]]:
+def obey(method: str, arguments: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Carry out a command, and return the replies. Raises NotImplementedError for all other commands."""
-    if method == "ping":
-        nodes = [f"celery@{name}" for [name] in store.ask("celery_supervisors")]
-        return [{node: {"ok": "pong"}} for node in nodes if not destination or node in destination]
     if method == "revoke":
         _revoke([str(one) for one in _listed(arguments["task_id"])], kill=bool(arguments.get("terminate")))
     elif method != "revoke_by_stamped_headers":
         raise NotImplementedError(
-            f"pg-supervisor has no remote control, so {method!r} reaches no worker: see `supervisor status`, "
+            f"pg-supervisor does not support the remote control command {method!r}: see `supervisor status`, "
             "`supervisor jobs` and `supervisor queues`"
         )
     elif arguments.get("terminate"):

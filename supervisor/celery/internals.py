@@ -38,6 +38,22 @@ def task_named(name: str) -> Any:
     return next((app._tasks[name] for app in applications() if name in app._tasks), None)
 
 
+def declared_queues() -> dict[str, Any]:
+    """The queues of the applications that send to this package, by name."""
+    return {name: queue for app in _senders() for name, queue in list(app.amqp.queues.items())}
+
+
+def declared_tasks() -> dict[str, Any]:
+    """The tasks of the applications that send to this package, by name."""
+    return {name: task for app in _senders() if app.autofinalize for name, task in list(app.tasks.items())}
+
+
+def _senders() -> list[Any]:
+    """The current application comes last, so that its entries win."""
+    apps = [app for app in reversed(applications()) if app.configured]
+    return [app for app in apps if "supervisor" in f"{app.conf.broker_transport} {app.conf.broker_write_url}"]
+
+
 def unregistered_task(app: Any, name: str) -> Any:
     """A task that *app* does not have. It cannot run, but its end can be announced."""
     task = type("Unregistered", (Task,), {"name": name})()

@@ -6,24 +6,23 @@ first message, so tests with `task_always_eager` need no database.
 
 from __future__ import annotations
 
-import json
 import warnings
 from functools import cached_property
-from queue import Empty
 from typing import Any, Final
 
-from kombu import Connection, Exchange, Queue, serialization
+from amqp.protocol import queue_declare_ok_t
+from kombu import Queue
 from kombu.exceptions import OperationalError
-from kombu.transport import virtual
+from kombu.transport import base, virtual
 
-from supervisor.celery import control, internals, sending
+from supervisor.celery import inspection, internals, queues, remote, sending
 from supervisor.celery.message import TaskMessage
+from supervisor.celery.old_broker import OldBroker
 from supervisor.errors import DatabaseUnavailable, InvalidJob
 from supervisor.model.options import MAX_PRIORITY, MIN_PRIORITY
 from supervisor.runtime.version import VERSION
 
 _CONTROL: Final = ".pidbox"
-_replies: Final[dict[str, list[Any]]] = {}  # to commands, by the queue at which the caller waits
 
 
 def moved_queues(options: dict[str, Any]) -> list[str] | None:
@@ -45,7 +44,7 @@ class JobChannel(virtual.Channel):
         """Send *message* where it belongs."""
         try:
             if exchange.endswith(_CONTROL):
-                self._control(message, exchange)
+                remote.carry_out(self.connection, message, exchange)
             elif "hostname" in message["headers"] and "task" not in message["headers"]:
                 warnings.warn("pg-supervisor drops Celery's events: use its dashboard", RuntimeWarning, stacklevel=1)
             else:
@@ -71,9 +70,9 @@ class JobChannel(virtual.Channel):
     def _send(self, message: dict[str, Any], queue: str, route: dict[str, str]) -> None:
         transport = self.connection
         declared = transport.queues.get(queue, {})
-        if transport.moved is not None and queue not in transport.moved:
+        if not transport.has_moved(queue):
             there = Queue(queue, durable=declared.get("durable", True), queue_arguments=declared.get("arguments"))
-            transport.forward(message, routing_key=queue, declare=[there])
+            transport.old.publish(message, routing_key=queue, declare=[there])
             return
         message["properties"]["delivery_info"] = route
         priority = max(MIN_PRIORITY, min(int(message["properties"]["priority"] or 0), MAX_PRIORITY))
@@ -81,47 +80,43 @@ class JobChannel(virtual.Channel):
             priority = -priority
         sending.sender.get()(sending.SentTask(TaskMessage.sent(message), queue, priority))
 
-    def _control(self, message: dict[str, Any], exchange: str) -> None:
-        kind = message["content-type"]
-        command = serialization.loads(message["body"], kind, message["content-encoding"], accept=[kind])
-        replies = control.obey(command["method"], command["arguments"], command["destination"])
-        if self.connection.moved is not None and command["method"] != "ping":
-            workers = Exchange(exchange, "fanout", durable=False)
-            self.connection.forward(message, exchange=workers, declare=[workers])
-        if ticket := command.get("ticket"):
-            _replies["{routing_key}.{exchange}".format(**command["reply_to"])] = [
-                self.prepare_message(
-                    json.dumps(one), 0, "application/json", "utf-8", {"ticket": ticket}, {"delivery_tag": ticket}
-                )
-                for one in replies
-            ]
-
     def basic_consume(self, queue: str, *args: Any, **options: Any) -> None:
         """Refuse a worker of Celery. Only replies to commands can be consumed."""
-        if queue not in _replies:
+        if queue not in remote.pending:
             raise NotImplementedError(
                 "only `supervisor run --celery` runs the tasks of this transport. To empty the old broker, start "
                 "Celery's workers without the setting broker_transport"
             )
         super().basic_consume(queue, *args, **options)
 
-    def _get(self, queue: str, timeout: float | None = None) -> Any:
-        if not _replies.get(queue):
-            raise Empty
-        return _replies[queue].pop()
+    def prepare_queue_arguments(self, arguments: dict[str, Any], **keywords: Any) -> Any:
+        """Write the keywords of a Queue, such as `max_priority`, as the arguments that RabbitMQ has for them."""
+        return base.to_rabbitmq_queue_arguments(arguments, **keywords)
+
+    def queue_declare(self, queue: str | None = None, passive: bool = False, **declared: Any) -> Any:
+        """Note how *queue* is declared. Only a *passive* call, as monitoring makes it, counts tasks and workers."""
+        if not passive or not queue:
+            return super().queue_declare(queue, **declared)
+        if not self.connection.has_moved(queue):
+            return self.connection.old.declare_passively(queue)
+        workers = sum(node.works_on(queue) for node in inspection.running_nodes())
+        return queue_declare_ok_t(queue, queues.length(queue), workers)
+
+    def after_reply_message_received(self, queue: str) -> None:
+        """Forget a command."""
+        super().after_reply_message_received(queue)
+        remote.forget(queue)
 
     def _new_queue(self, queue: str, **declared: Any) -> None:
-        self.connection.queues[queue] = declared
+        (remote.reply_queues if queue.endswith(_CONTROL) else self.connection.queues)[queue] = declared
 
     def _delete(self, queue: str, *_: Any, **__: Any) -> None:
         self.connection.queues.pop(queue, None)
-        _replies.pop(queue, None)
-
-    def _has_queue(self, queue: str, **_: Any) -> bool:
-        raise NotImplementedError(f"this transport does not count the jobs of {queue!r}: see `supervisor status`")
 
     def _purge(self, queue: str) -> int:
-        raise NotImplementedError(f"this transport purges nothing: use `supervisor jobs cancel --queue {queue}`")
+        if not self.connection.has_moved(queue):
+            return int(self.connection.old.purge(queue))
+        return queues.purge(queue)
 
 
 class Transport(virtual.Transport):
@@ -136,8 +131,8 @@ class Transport(virtual.Transport):
 
     A task's job has the unique key `celery:` and the task's id. `revoke` cancels it. With `terminate` its worker is
     killed, whatever signal you name. A task that is sent with a revoked id or stamp is cancelled if it is to start
-    within three hours. A retry with another queue, priority or time limit is a new job. `ping` lists the supervisors
-    that the database knows as running.
+    within three hours. A retry with another queue, priority or time limit is a new job. `inspect` is answered from
+    the database, and `purge` cancels the queued tasks.
     """
 
     Channel = JobChannel
@@ -157,27 +152,24 @@ class Transport(virtual.Transport):
         """The release of pg-supervisor."""
         return VERSION
 
-    def forward(self, message: dict[str, Any], **route: Any) -> None:
-        """Publish *message* to the old broker."""
-        properties = {name: value for name, value in message["properties"].items() if name != "delivery_info"}
-        if "expiration" in properties:
-            properties["expiration"] = int(properties["expiration"]) / 1000
-        self._old.Producer().publish(
-            message["body"], content_type=message["content-type"], content_encoding=message["content-encoding"],
-            headers=message["headers"], retry=True, retry_policy={"max_retries": 3}, **{**properties, **route},
-        )  # fmt: skip
+    def has_moved(self, queue: str) -> bool:
+        """Whether the tasks of *queue* become jobs."""
+        return self.moved is None or queue in self.moved
+
+    @cached_property
+    def old(self) -> OldBroker:
+        """The broker of the other queues."""
+        return OldBroker(self.client)
+
+    def drain_events(self, connection: Any, timeout: float | None = None) -> None:
+        """Deliver the next reply to a command. Raises TimeoutError after the last one."""
+        for queue, deliver in self._callbacks.items():
+            deliver(remote.pending[queue].next(timeout))
+            return
+        super().drain_events(connection, timeout)
 
     def close_connection(self, connection: Any) -> None:
         """Close the connection to the old broker too."""
-        if (old := self.__dict__.pop("_old", None)) is not None:
-            old.release()
+        if (old := self.__dict__.pop("old", None)) is not None:
+            old.close()
         super().close_connection(connection)
-
-    @cached_property
-    def _old(self) -> Any:
-        client = self.client
-        if client.hostname.startswith("supervisor:"):
-            raise InvalidJob("broker_url", "must name the old broker while broker_transport_options has `queues`")
-        options = {name: value for name, value in client.transport_options.items() if name not in ("queues", "beat")}
-        login = {"userid": client.userid, "password": client.password, "login_method": client.login_method}
-        return Connection(client.alt or client.hostname, ssl=client.ssl, transport_options=options, **login)

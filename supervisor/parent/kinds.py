@@ -46,6 +46,8 @@ class Kinds:
         self._periodic = periodic
         self.on_foreign: Callbacks[[]] = Callbacks()
         """Called when the foreign kinds are first known, and each time they change."""
+        self.on_stored: Callbacks[[str]] = Callbacks()
+        """Called with the digest of the kinds each time they are stored."""
         self._kinds: Mapping[str, str] | None = None
         self._waiting: list[Callable[[], object]] = []
         self._now = asyncio.Event()
@@ -98,9 +100,10 @@ class Kinds:
 
     async def _store(self) -> None:
         own = self._kinds or {}
-        found, is_new = await self._link.call(
+        found, is_new, digest = await self._link.call(
             lambda conn: kinds_sql.declare(conn, self._schema, own, ttl_s=self._ttl_s)
         )
+        self.on_stored(digest)
         self.stored.set()
         self._new = self._new or is_new
         self._learn(found)

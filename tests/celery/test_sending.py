@@ -150,7 +150,7 @@ def test_what_cannot_work_is_refused(db):
         shop.add.apply_async((1, 1), exchange="news", routing_key="nowhere")
     with pytest.raises(InvalidJob, match="task_protocol"):
         application(task_protocol=1).send_task("add")
-    for call in (shop.app.control.inspect().active, shop.app.control.shutdown, shop.app.control.purge):
+    for call in (shop.app.control.pool_grow, shop.app.control.shutdown):
         with pytest.raises(NotImplementedError, match="supervisor"):
             call()
     assert shop.app.control.ping(timeout=0.01) == []

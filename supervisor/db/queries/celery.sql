@@ -1,4 +1,4 @@
--- celery_put: store a value. This and the next eight call functions/130_celery.sql.
+-- celery_put: store a value. This and the next seven call functions/130_celery.sql.
 select {schema}.celery_put(%(key)s, %(value)s::json, %(final)s, %(keep_s)s::float8)
 
 
@@ -30,8 +30,24 @@ select {schema}.celery_cancel(%(keys)s::text[], %(kill)s)
 select {schema}.celery_uncommitted(%(keys)s::text[])
 
 
--- celery_supervisors: who answers a ping.
-select {schema}.celery_supervisors()
+-- celery_nodes: the supervisors that have Celery tasks. This and the next four call functions/131_celery_inspect.sql.
+select to_json(n)::text from {schema}.celery_nodes() n
+
+
+-- celery_queues: the queues that are in use.
+select {schema}.celery_queues()
+
+
+-- celery_requests: the tasks that workers hold, or those that are due later.
+select to_json(r)::text from {schema}.celery_requests(%(which)s, %(keys)s::text[], %(most)s::int) r
+
+
+-- celery_revoked: the ids that were revoked lately.
+select {schema}.celery_revoked(%(most)s::int)
+
+
+-- celery_backlog: count or purge the next tasks of a queue.
+select b.tasks, b.after::text from {schema}.celery_backlog(%(queue)s, %(purge)s, %(cursor)s::jsonb, %(most)s::int) b
 
 
 -- celery_resume: make the running attempt of a job its last one, and read what has happened to the job.

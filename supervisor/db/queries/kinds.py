@@ -14,15 +14,16 @@ from supervisor.db.fetch import rows, rows_sync, value
 
 async def declare(
     conn: AsyncConnection, schema: str, kinds: Mapping[str, str], *, ttl_s: float
-) -> tuple[tuple[str, ...], bool]:
+) -> tuple[tuple[str, ...], bool, str]:
     """Declare which kinds this supervisor runs. *kinds* has the options of each kind as JSON text.
 
     Returns:
-        The kinds that only other supervisors run, and whether this exact set is new among the running supervisors.
+        The kinds that only other supervisors run, whether this exact set is new among the running supervisors, and the
+        digest under which the set is stored.
     """
     document = "{" + ",".join(f"{json.dumps(kind)}:{options}" for kind, options in kinds.items()) + "}"
-    [(others, is_new)] = await rows(conn, schema, "declare_kinds", kinds=document, ttl_s=ttl_s)
-    return tuple(others), is_new
+    [(others, is_new, digest)] = await rows(conn, schema, "declare_kinds", kinds=document, ttl_s=ttl_s)
+    return tuple(others), is_new, digest
 
 
 async def catch_up_follow_ups(conn: AsyncConnection, schema: str, kinds: Iterable[str], seconds: float) -> None:

@@ -1,6 +1,6 @@
 -- declare_kinds: declare the kinds of this supervisor with their handlers' options, and learn which kinds only others
 -- have. See functions/025_kinds.sql.
-select others, is_new from {schema}.declare_kinds(%(kinds)s::jsonb, %(ttl_s)s)
+select others, is_new, md5(%(kinds)s::jsonb::text) from {schema}.declare_kinds(%(kinds)s::jsonb, %(ttl_s)s)
 
 
 -- catch_up_follow_ups: add the follow-ups of the jobs that have ended in the last seconds. See functions/062_follow_ups.sql.

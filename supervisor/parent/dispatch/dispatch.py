@@ -91,6 +91,7 @@ class Dispatch:
             slots=workers.slots,
         )
         flood_changed.add(self.heartbeat.beat_now)
+        common.kinds.on_stored.add(self.heartbeat.name_handlers)
         self._cancellations = Cancellations(
             links, settings, periodic=periodic, workers=workers.fleet.living, health=common.health
         )

@@ -68,6 +68,7 @@ class Heartbeat:
         self._on_wanted = on_wanted
         self._slots = slots
         self._slots_set: int | None = None
+        self._handlers: str | None = None
         self._now = asyncio.Event()
         self._idle_at = 0.0
         self._wanted = False
@@ -78,6 +79,12 @@ class Heartbeat:
     def beat_now(self) -> None:
         """Write the row at once: something has changed that people or producers must see."""
         self._now.set()
+
+    def name_handlers(self, digest: str) -> None:
+        """Report which row of `handler_version` has the kinds of this supervisor."""
+        if digest != self._handlers:
+            self._handlers = digest
+            self._now.set()
 
     def worker_idle(self) -> None:
         """Note that some worker has nothing to do."""
@@ -128,6 +135,8 @@ class Heartbeat:
                         "slots_set": self._slots_set,
                         "journal": "0.4",  # the form of steps that its workers read (`journal_release` in SQL)
                         "keys": ring.ids if (ring := keyring()) else (),
+                        "handlers": self._handlers,
+                        "queues": [queue.name for queue in settings.queues],
                     }
                 ),
                 ttl_s=settings.heard_for_s,

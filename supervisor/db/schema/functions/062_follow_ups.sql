@@ -128,6 +128,7 @@ $fn$;
 -- Headers  The follow-up gets those of the job, apart from the queue's own. It gets its tags too.
 -- Permits  If the job has run, its follow-up takes over its concurrency_key, unless it has one, and is first in line. As
 --          any job, it gives the permit up while it waits. So failing follow-ups cannot use up a key that many jobs share.
+-- Celery   The follow-up of a task goes to the task's queue, and a purged task gets none (131_celery_inspect.sql).
 -- Rights   those of its owner: a worker may not add rows to job.
 create or replace function {schema}.follow_up_jobs(p_ids bigint[]) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
@@ -136,7 +137,8 @@ declare
     v_jobs  jsonb;
     v_added bigint[];
 begin
-    select array_agg(d.id order by d.id), jsonb_agg(jsonb_set(f.job, array['job'], (f.job -> 'job') || coalesce(k.permit, '{}')) order by d.id)
+    select array_agg(d.id order by d.id),
+           jsonb_agg(jsonb_set(f.job, array['job'], {schema}.celery_follow_up(f.job -> 'job', d.queue) || coalesce(k.permit, '{}')) order by d.id)
       into v_ended, v_jobs
       from {schema}.dead_letter d join {schema}.follow_up f on f.kind = d.kind
       left join lateral (
@@ -144,7 +146,7 @@ begin
              from {schema}.gated g
             where g.job_id = d.id and g.concurrency_key is not null and d.claims > 0
               and f.job -> 'job' ->> 'concurrency_key' is null offset 0) k on true
-     where d.id = any (p_ids)
+     where d.id = any (p_ids) and (d.errors -> -1 ? 'purged') is not true
        and (d.headers -> {follow_up_header} -> 'claims' = to_jsonb(d.claims) and {schema}.pending_follow_up(d.headers) is not null) is not true;
     if v_ended is null then
         return;

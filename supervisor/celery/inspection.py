@@ -1,0 +1,270 @@
+"""Answers the read-only commands of Celery's `inspect` from the tables, in the form that Celery's workers use.
+
+Each running supervisor with Celery tasks is a node named `celery@NAME`. Supervisors with the same name are one node.
+A command that only the worker's own process could answer, such as `conf`, gets no reply.
+"""
+
+from __future__ import annotations
+
+import json
+import warnings
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from typing import Any, Final, NamedTuple
+
+from celery.utils.saferepr import saferepr
+from kombu import Exchange, Queue
+from kombu.exceptions import DecodeError
+from kombu.matcher import match
+from kombu.utils import json as typed_json
+
+from supervisor.celery import internals, store
+from supervisor.celery.message import TaskMessage, label_of
+from supervisor.db.sending import array
+from supervisor.errors import CannotDecrypt
+from supervisor.runtime.encryption import open_
+
+MOST_TASKS: Final = 10_000
+_MOST_REVOKED: Final = 50_000  # as many as a Celery worker remembers
+_TASK_INFO: Final = ("exchange", "routing_key", "rate_limit")
+_TIMER_PRIORITY: Final = 6  # Celery reports this for each scheduled task, whatever its own priority
+
+
+@dataclass(slots=True)
+class Node:
+    """The running supervisors of one name. *tasks* has the usual queue of each task."""
+
+    name: str
+    pid: int
+    uptime_s: float
+    aliases: set[str] = field(default_factory=set)
+    ids: set[int] = field(default_factory=set)
+    queues: set[str] = field(default_factory=set)
+    tasks: dict[str, str] = field(default_factory=dict)
+    processes: list[int] = field(default_factory=list)
+    threads: int = 1
+
+    def works_on(self, queue: str) -> bool:
+        """Whether it takes tasks from *queue*."""
+        return bool(self.queues & {"*", queue})
+
+
+class Question(NamedTuple):
+    """A command's arguments, with all *nodes*. *moved* has the only queues that have moved, or is None."""
+
+    arguments: Mapping[str, Any]
+    nodes: list[Node]
+    moved: Sequence[str] | None
+
+
+def running_nodes() -> list[Node]:
+    """The nodes, in the order of their names."""
+    nodes: dict[str, Node] = {}
+    for [text] in store.ask("celery_nodes"):
+        row = json.loads(text)
+        node = nodes.setdefault(row["name"], Node(f"celery@{row['name']}", row["pid"], row["uptime_s"]))
+        node.aliases |= {f"celery@{row['host']}", row["name"]}
+        node.ids.add(row["id"])
+        node.queues.update(() if row["state"] == "draining" else row["queues"])
+        node.tasks |= row["tasks"]
+        node.processes += [worker["pid"] for worker in row["detail"].get("workers", ())]
+        node.threads = max(node.threads, row["detail"].get("threads", 1))
+    return list(nodes.values())
+
+
+def is_question(method: str) -> bool:
+    """Whether the command *method* only reads."""
+    return method in _ANSWERS or method in _UNANSWERED
+
+
+def replies(command: Mapping[str, Any], moved: Sequence[str] | None) -> list[dict[str, Any]]:
+    """The reply of each node that the *command* addresses."""
+    if command["method"] in _UNANSWERED:
+        return []
+    nodes = running_nodes()
+    if not (addressed := _addressed(nodes, command)):
+        return []
+    answer = _ANSWERS[command["method"]](Question(command["arguments"] or {}, nodes, moved))
+    return [{name: answer(node)} for name, node in addressed.items()]
+
+
+def _addressed(nodes: list[Node], command: Mapping[str, Any]) -> dict[str, Node]:
+    """A health check asks for `celery@$HOSTNAME`, so a node also answers to the name of its host."""
+    by_name = {node.name: node for node in nodes}
+    if destination := command.get("destination"):
+        known = {alias: node for node in nodes for alias in node.aliases} | by_name
+        return {name: known[name] for name in destination if name in known}
+    if command.get("pattern") and command.get("matcher"):
+        return {name: node for name, node in by_name.items() if match(name, command["pattern"], command["matcher"])}
+    return by_name
+
+
+# ---- nodes
+
+
+def _stats(node: Node) -> dict[str, Any]:
+    """The tables have no counts of tasks and no use of resources for a supervisor, so those parts are empty."""
+    concurrency = len(node.processes) * node.threads
+    return {
+        "pid": node.pid,
+        "uptime": round(node.uptime_s),
+        "clock": "0",
+        "total": {},
+        "rusage": {},
+        "prefetch_count": concurrency,
+        "broker": {"transport": "supervisor", "hostname": "supervisor://", "alternates": [], "transport_options": {}},
+        "pool": {"implementation": "supervisor", "max-concurrency": concurrency, "processes": node.processes},
+    }
+
+
+def _registered(question: Question) -> Callable[[Node], Any]:
+    attributes = [one for one in question.arguments.get("taskinfoitems") or _TASK_INFO if not one.startswith("_")]
+    tasks = internals.declared_tasks()
+
+    def described(name: str) -> str:
+        task = tasks.get(name)
+        info = [f"{one}={value}" for one in attributes if (value := getattr(task, one, None)) is not None]
+        return f"{name} [{' '.join(info)}]" if info else name
+
+    builtins = question.arguments.get("builtins")
+    return lambda node: [described(name) for name in sorted(node.tasks) if builtins or not name.startswith("celery.")]
+
+
+def _active_queues(question: Question) -> Callable[[Node], Any]:
+    """A supervisor that works on all queues lists each one that the application, its tasks or the database know."""
+    declared = internals.declared_queues()
+    known = {*declared, *(name for [name] in store.ask("celery_queues"))}
+
+    def answer(node: Node) -> list[Any]:
+        names = node.queues - {"*"} | ({*known, *node.tasks.values()} if "*" in node.queues else set())
+        if question.moved is not None:
+            names = {name for name in question.moved if node.works_on(name)}
+        queues = [declared.get(name) or Queue(name, Exchange(name), name) for name in sorted(names)]
+        return [_as_json(queue.as_dict(recurse=True)) for queue in queues]
+
+    return answer
+
+
+def _as_json(value: Any) -> Any:
+    return json.loads(json.dumps(value, default=lambda one: list(one) if isinstance(one, set) else repr(one)))
+
+
+def _revoked(_: Question) -> Callable[[Node], Any]:
+    ids = [one for [one] in store.ask("celery_revoked", most=_MOST_REVOKED)]
+    return lambda _: list(ids)
+
+
+# ---- tasks
+
+
+class _Request(NamedTuple):
+    state: str
+    at: float
+    info: dict[str, Any]
+
+
+def _requests(question: Question, which: str, ids: Sequence[str] = ()) -> dict[str, list[_Request]]:
+    """The tasks of each node. No supervisor holds a scheduled task, so the first node that could run it lists it."""
+    rows = store.ask("celery_requests", which=which, keys=array(map(label_of, ids)), most=MOST_TASKS)
+    if len(rows) == MOST_TASKS:
+        warnings.warn(f"inspect lists only {MOST_TASKS} tasks: use `supervisor jobs`", RuntimeWarning, stacklevel=1)
+    found: dict[str, list[_Request]] = defaultdict(list)
+    held: Counter[int] = Counter()
+    for row in sorted((json.loads(text) for [text] in rows), key=lambda row: not _is_reported(row)):
+        if (node := next(_nodes_of(row, question.nodes), None)) is None:
+            continue
+        state = "scheduled"
+        if row["worker"] is not None:  # a worker starts its jobs in the order of their claims
+            held[row["worker"]] += 1
+            state = "active" if _is_reported(row) or held[row["worker"]] <= node.threads else "reserved"
+        info = _info(row, safe=bool(question.arguments.get("safe"))) | {"hostname": node.name}
+        if state == "active":
+            info |= {"time_start": row["at"], "acknowledged": True, "worker_pid": (row["doing"] or {}).get("pid")}
+        found[node.name].append(_Request(state, row["at"], info))
+    return found
+
+
+def _is_reported(row: Mapping[str, Any]) -> bool:
+    """Whether the last report of its worker says that the job has started."""
+    return any(job["id"] == row["id"] for job in (row["doing"] or {}).get("jobs", ()))
+
+
+def _nodes_of(row: Mapping[str, Any], nodes: list[Node]) -> Iterator[Node]:
+    if row["worker"] is not None:
+        return (node for node in nodes if row["parent"] in node.ids)
+    return (node for node in nodes if node.works_on(row["queue"]) and row["kind"] in node.tasks)
+
+
+def _info(row: Mapping[str, Any], *, safe: bool) -> dict[str, Any]:
+    message, args, kwargs = _content(row)
+    if safe:
+        args = message.headers.get("argsrepr") or saferepr(tuple(args))
+        kwargs = message.headers.get("kwargsrepr") or saferepr(kwargs)
+    route = message.properties.get("delivery_info") or {}
+    route = route if route.get("exchange") else {"exchange": "", "routing_key": row["queue"]}
+    return {
+        "id": message.headers["id"],
+        "name": message.headers.get("shadow") or row["kind"],
+        "type": row["kind"],
+        "args": args,
+        "kwargs": kwargs,
+        "time_start": None,
+        "acknowledged": False,
+        "worker_pid": None,
+        "delivery_info": {**route, "priority": message.properties.get("priority"), "redelivered": False},
+    }
+
+
+def _content(row: Mapping[str, Any]) -> tuple[TaskMessage, Any, Any]:
+    """The message of a job, and its arguments. They are empty if this process cannot decrypt or decode them."""
+    headers = {"id": row["label"].removeprefix("celery:")} if row["label"] else {}
+    message = TaskMessage.of_job(row["id"], row["kind"], celery=typed_json.dumps({"headers": headers}))
+    try:
+        if row["payload"] is not None:
+            payload = json.loads(open_(row["payload"]))
+            parts = {name: payload[name] for name in ("args", "kwargs", "celery") if name in payload}
+            message = TaskMessage.of_job(row["id"], row["kind"], **parts)
+        args, kwargs, _ = message.decoded(None)
+    except (CannotDecrypt, DecodeError, ValueError):
+        return message, [], {}
+    return message, args if isinstance(args, list | tuple) else [], kwargs
+
+
+def _held(state: str) -> Callable[[Question], Callable[[Node], Any]]:
+    def read(question: Question) -> Callable[[Node], Any]:
+        found = _requests(question, "held")
+        return lambda node: [one.info for one in found[node.name] if one.state == state]
+
+    return read
+
+
+def _scheduled(question: Question) -> Callable[[Node], Any]:
+    found = _requests(question, "scheduled")
+    return lambda node: [
+        {"eta": datetime.fromtimestamp(one.at, UTC).isoformat(), "priority": _TIMER_PRIORITY, "request": one.info}
+        for one in sorted(found[node.name], key=lambda one: one.at)
+    ]
+
+
+def _query_task(question: Question) -> Callable[[Node], Any]:
+    given = question.arguments["ids"]
+    ids = [given] if isinstance(given, str) else [str(one) for one in given]
+    found = _requests(question, "named", ids)
+    return lambda node: {one.info["id"]: [one.state, one.info] for one in found[node.name] if one.info["id"] in ids}
+
+
+_ANSWERS: Final[dict[str, Callable[[Question], Callable[[Node], Any]]]] = {
+    "ping": lambda _: lambda _: {"ok": "pong"},
+    "stats": lambda _: _stats,
+    "active_queues": _active_queues,
+    "query_task": _query_task,
+    **dict.fromkeys(("registered", "dump_tasks"), _registered),
+    **dict.fromkeys(("revoked", "dump_revoked"), _revoked),
+    **dict.fromkeys(("active", "dump_active"), _held("active")),
+    **dict.fromkeys(("reserved", "dump_reserved"), _held("reserved")),
+    **dict.fromkeys(("scheduled", "dump_schedule"), _scheduled),
+}
+"""Each command reads the tables once, and returns the function that makes a node's reply."""
+_UNANSWERED: Final = ("conf", "dump_conf", "report", "clock", "hello", "memsample", "memdump", "objgraph")
