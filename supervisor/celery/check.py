@@ -56,7 +56,7 @@ def remarks(app: Any) -> Iterator[tuple[str, str]]:
     if (scheduler := beat.scheduler_of(app)) is not None:
         here = f"supervisors fire the schedules with {scheduler}: stop `celery beat`, or they fire twice"
         yield "differs", here if beat.is_ours(app) else "supervisors fire no schedules yet: keep `celery beat` running"
-    yield "differs", "remote control: only revoke and ping work; inspect, purge and the other commands raise an error"
+    yield "differs", "remote control: revoke, purge and inspect work; the other commands raise an error"
 
 
 def _of_sending(app: Any) -> Iterator[tuple[str, str]]:
