@@ -62,7 +62,7 @@ groups:
           runbook: docs/operations.md#supervisorfiguresstale
       - alert: SupervisorPartFailing
         expr: >-
-          supervisor_part_trying_seconds{part!~"listen|vacuum|rebuild"} > 120
+          supervisor_part_trying_seconds{part!~"listen|vacuum|rebuild|celery_beat"} > 120
           or supervisor_part_trying_seconds{part=~"vacuum|rebuild"} > 10800
         for: 1m
         labels:
@@ -71,6 +71,15 @@ groups:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}Part {{ $labels.part }} of {{ $labels.instance }} has not succeeded for {{ $value | humanizeDuration }}.'
           description: 'It keeps trying, but fails or gets no answer. The log gives the reason, under the name of the part.'
           runbook: docs/operations.md#supervisorpartfailing
+      - alert: SupervisorCeleryBeatFailing
+        expr: supervisor_part_trying_seconds{part="celery_beat"} > 120
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ with $labels.database }}{{ . }}: {{ end }}Celery beat in {{ $labels.instance }} has not worked for {{ $value | humanizeDuration }}.'
+          description: 'Its scheduler keeps failing or is blocked, so scheduled tasks may not be sent. `supervisor doctor` gives the reason.'
+          runbook: docs/operations.md#supervisorcelerybeatfailing
       - alert: SupervisorPolling
         expr: supervisor_listening == 0
         for: 5m

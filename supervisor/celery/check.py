@@ -36,7 +36,7 @@ _INSTEAD: Final = {
 }
 _HOLD: Final = ("worker_disable_rate_limits", "worker_deduplicate_successful_tasks", "worker_hijack_root_logger")
 _UNSENT: Final = (
-    "setup_logging", "after_setup_logger", "after_setup_task_logger", "heartbeat_sent", "task_unknown", "task_rejected",
+    "heartbeat_sent", "task_unknown", "task_rejected",
     "worker_before_create_process",
 )  # fmt: skip
 

@@ -104,6 +104,22 @@ class WorkerStandIn:
     def __init__(self, app: Any) -> None:
         self.app, self.hostname, self.controller = app, hostname(), self
 
+    @property
+    def task_consumer(self) -> SimpleNamespace:
+        """Receivers of `worker_ready` read the queues here."""
+        return SimpleNamespace(queues=list(self.app.amqp.queues.consume_from.values()))
+
+
+def sync_if_due(scheduler: Any) -> None:
+    """Do what `celery beat` does after each sleep."""
+    if scheduler.should_sync():
+        scheduler._do_sync()
+
+
+def has_default_format(formatter: Any) -> bool:
+    """Whether one of Celery's formatters has a format that the application has not chosen."""
+    return formatter._fmt in (defaults.DEFAULT_PROCESS_LOG_FMT, defaults.DEFAULT_TASK_LOG_FMT)
+
 
 @cache
 def _tracer(task: Any) -> Callable[..., Any]:

@@ -1,60 +1,81 @@
-"""Sends Celery's worker signals.
+"""Sends Celery's worker signals, each in the process that stands for Celery's own.
 
-    the import, before the fork     celeryd_init, worker_init, celeryd_after_setup
-    each worker                     worker_process_init ... worker_process_shutdown
-    the first worker                worker_ready, beat ... worker_shutting_down, worker_shutdown
+    the fork server, once    celeryd_init, worker_init, the logging signals (logs.py), celeryd_after_setup
+    each worker              worker_process_init ... worker_process_shutdown
+    the companion process    worker_ready, beat ... worker_shutting_down, worker_shutdown
+
+Workers and the companion are forks of the fork server, so they have what the first signals have set up. Where each
+process imports the application itself (worker/starting/preload.py), each sends the first signals too.
 
 Always true: commands and tests that import the handlers send none of these.
 """
 
-import logging
 import os
 from collections.abc import Iterator
-from contextlib import contextmanager, nullcontext
-from pathlib import Path
 from typing import Any
 
 from celery import signals
 
-from supervisor.celery import beat, internals
+from supervisor.celery import beat, internals, logs
 from supervisor.celery.check import remarks
+from supervisor.model.handler import registry
 from supervisor.model.hooks import on_worker_start
 from supervisor.runtime import this_worker
 from supervisor.runtime.log import get_logger
+from supervisor.worker.companion import Companion, wait_until_announced
+from supervisor.worker.frameworks import close_all_connections
 
 log = get_logger("celery")
 
 
+class _Lifecycle:
+    """The `this_worker.Integration` of one application."""
+
+    def __init__(self, app: Any) -> None:
+        self._app = app
+        self._worker = internals.WorkerStandIn(app)
+
+    def is_alone(self) -> bool:
+        return all(one.module.startswith("supervisor.celery.") for one in registry().values())
+
+    def prepare(self, log_level: str) -> None:
+        app, worker = self._app, self._worker
+        signals.celeryd_init.send(sender=worker.hostname, instance=worker, conf=app.conf, options={})
+        signals.worker_init.send(sender=worker)
+        with logs.set_up(app, log_level):
+            signals.celeryd_after_setup.send(sender=worker.hostname, instance=worker, conf=app.conf)
+
+    def run_companion(self, companion: Companion) -> None:
+        app, worker = self._app, self._worker
+        logs.redirect_print(app, only_in_tasks=False)
+        with beat.running(app, companion):
+            for rule, text in remarks(app):
+                (log.info if rule == "differs" else log.warning)("celery.setting", check=rule, reason=text)
+            signals.worker_ready.send(sender=worker)
+            close_all_connections()  # this thread now rests until the stop
+            companion.say_ready()
+            companion.draining.wait()
+            if not companion.orphaned:
+                signals.worker_shutting_down.send(sender=worker.hostname, sig="SIGTERM", how="Warm", exitcode=0)
+                companion.say_draining()
+        companion.drained.wait()
+        if not companion.orphaned:
+            app.loader.shutdown_worker()
+            signals.worker_shutdown.send(sender=worker)
+
+
 def prepare_workers(app: Any) -> None:
-    worker = internals.WorkerStandIn(app)
-    if not (tracer_log := logging.getLogger("celery.app.trace")).level:
-        tracer_log.setLevel(logging.WARNING)  # Celery's default; below it, each result would be logged
-    signals.celeryd_init.send(sender=worker.hostname, instance=worker, conf=app.conf, options={})
-    signals.worker_init.send(sender=worker)
-    signals.celeryd_after_setup.send(sender=worker.hostname, instance=worker, conf=app.conf)
+    """Let the processes of this supervisor send the signals of *app*."""
+    lifecycle = this_worker.integration = _Lifecycle(app)
 
     @on_worker_start
     def celery_worker() -> Iterator[None]:
         facts = this_worker.facts
         assert facts is not None
         internals.number_process(facts.number)
+        logs.redirect_print(app, only_in_tasks=not lifecycle.is_alone())
         app.loader.init_worker_process()
         signals.worker_process_init.send(sender=None)
-        with _as_first(worker, Path(facts.shared_dir, "celery-ready")) if facts.number == 0 else nullcontext():
-            yield
-            signals.worker_process_shutdown.send(sender=None, pid=os.getpid(), exitcode=0)
-
-
-@contextmanager
-def _as_first(worker: internals.WorkerStandIn, ready: Path) -> Iterator[None]:
-    """Do what happens once in a supervisor. The file *ready* keeps the successor of a killed worker from that."""
-    if not ready.exists():
-        ready.touch()
-        for rule, text in remarks(worker.app):
-            (log.info if rule == "differs" else log.warning)("celery.setting", check=rule, reason=text)
-        signals.worker_ready.send(sender=worker)
-    with beat.running(worker.app):
         yield
-    ready.unlink(missing_ok=True)
-    signals.worker_shutting_down.send(sender=worker.hostname, sig="SIGTERM", how="Warm", exitcode=0)
-    signals.worker_shutdown.send(sender=worker)
+        wait_until_announced(facts.shared_dir)
+        signals.worker_process_shutdown.send(sender=None, pid=os.getpid(), exitcode=0)

@@ -39,6 +39,7 @@ def fleet(conn: Conn, schema: str) -> list[dict[str, Any]]:
             "gone": not one.alive and one.expires_in_s < -_GONE_S,
             "started_at": one.started_at,
             "listening": _listens(one.detail),
+            "beat_problem": one.beat_problem and one.beat_problem[0],
             "workers": workers.pop(one.id, []),
         }
         for one in status_sql.parents(conn, schema)
@@ -56,6 +57,7 @@ def fleet(conn: Conn, schema: str) -> list[dict[str, Any]]:
                 "gone": True,
                 "started_at": None,
                 "listening": False,
+                "beat_problem": None,
                 "workers": orphans,
             }
         )

@@ -63,6 +63,7 @@ LIMITS: Final = {
     "cron": Limit(15.0, "due cron entries have not been looked for (the log says why)"),
 }
 """The limits of the parts that jobs need. The keys are the names of these parts in the log and in metrics."""
+BEAT_PART: Final = "celery_beat"
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +86,8 @@ class HealthState:
         self._facts = HealthFacts()
         self.listening = False
         """Whether notifications arrive."""
+        self.beat_problem = ""
+        """Why Celery's beat does not work in this supervisor. Empty if it does, or is not needed."""
         self.lateness = Lateness(LIMITS, now=now)
         """When each part of the service last succeeded."""
 

@@ -18,7 +18,7 @@ import logging
 import signal
 import sys
 import weakref
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from typing import Any, Final
 
@@ -78,8 +78,8 @@ def places() -> list[str]:
     return list(_of_import.values())
 
 
-def adopt() -> None:
-    """Keep of all that this worker has inherited only the functions of the import."""
+def adopt(leaving_out: Collection[str] = ()) -> None:
+    """Keep of all that this worker has inherited only the functions of the import, except those of some places."""
     if not patch.on:
         return
     atexit._clear()
@@ -87,8 +87,9 @@ def adopt() -> None:
     for inherited in list(finalize._registry):
         inherited.atexit = False
     finalize._registered_with_atexit = False
-    for register_again in _of_import:
-        register_again()
+    for register_again, place in _of_import.items():
+        if place not in leaving_out:
+            register_again()
 
 
 def flush_logging() -> None:

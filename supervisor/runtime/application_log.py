@@ -27,6 +27,7 @@ _NOT_CHOSEN: Final = logging.WARNING - 1
 _PRINTING: Final = (structlog.PrintLoggerFactory, structlog.WriteLoggerFactory, structlog.BytesLoggerFactory)
 _LAYOUTS: Final = (structlog.dev.ConsoleRenderer, structlog.processors.KeyValueRenderer)
 _LEVELS: Final = {"msg": "info", "warn": "warning", "exception": "error", "fatal": "critical"}
+_apart: Final[list[logging.Logger]] = []
 
 
 class LineLogger:
@@ -57,17 +58,34 @@ def adopt_structlog(write: Write) -> None:
 def adopt_root_logger(write: Write, least: int) -> None:
     """Call *write* with the records of the root logger, from the level *least* on."""
     root = logging.getLogger()
-    ours = next((one for one in root.handlers if isinstance(one, _Records)), None) or _Records(write)
-    for handler in [one for one in root.handlers if _is_terminal(getattr(one, "stream", None))]:
-        root.removeHandler(handler)
-        ours.terminals.append(handler)
+    ours = _take_terminals(root, write)
     untouched = root.level == ours.level and not ours.terminals and not any(map(_has_output, root.handlers))
     if untouched or root.level == _NOT_CHOSEN:
         root.setLevel(least)
+    _install(root, ours, least)
+    for logger in _apart:
+        if not logger.propagate:
+            _install(logger, _take_terminals(logger, write), least)
+
+
+def adopt_too(logger: logging.Logger) -> None:
+    """Treat *logger* like the root logger, if it does not pass its records on."""
+    _apart.append(logger)
+
+
+def _take_terminals(logger: logging.Logger, write: Write) -> "_Records":
+    ours = next((one for one in logger.handlers if isinstance(one, _Records)), None) or _Records(write)
+    for handler in [one for one in logger.handlers if _is_terminal(getattr(one, "stream", None))]:
+        logger.removeHandler(handler)
+        ours.terminals.append(handler)
+    return ours
+
+
+def _install(logger: logging.Logger, ours: "_Records", least: int) -> None:
     ours.setLevel(least)
-    others = [one for one in root.handlers if one is not ours]
+    others = [one for one in logger.handlers if one is not ours]
     # A filter may change the record, so it has to come first.
-    root.handlers[:] = sorted([ours, *others], key=lambda one: one is ours or not one.filters)
+    logger.handlers[:] = sorted([ours, *others], key=lambda one: one is ours or not one.filters)
 
 
 def leave_root_logger() -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 
 class WorkerFacts(NamedTuple):
@@ -14,6 +14,20 @@ class WorkerFacts(NamedTuple):
     shared_dir: str
 
 
+class Integration(Protocol):
+    """A framework whose applications expect a main process that forks its workers: Celery."""
+
+    def is_alone(self) -> bool:
+        """Whether all handlers are its own."""
+
+    def prepare(self, log_level: str) -> None:
+        """Called after the import of all handlers: before the first fork, or in each process that imports them."""
+
+    def run_companion(self, companion: Any) -> None:
+        """The work of the companion process (worker/companion.py). It returns when the supervisor stops."""
+
+
+integration: Integration | None = None
 imports_handlers = False
 """Whether this process imports the handlers for workers, and not for a command or a test."""
 facts: WorkerFacts | None = None

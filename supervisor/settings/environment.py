@@ -66,7 +66,7 @@ _OF_OTHERS: Final = re.compile(
     r"|SUPERVISOR_(ENABLED|PROCESS_NAME|GROUP_NAME|SERVER_URL)"
 )
 # What the service passes to its own processes (worker/starting/preload_names.py).
-_OF_THE_SERVICE: Final = re.compile(r"_SUPERVISOR_(SYS_PATH|HANDLERS|LIBRARIES|METRICS_DIR)")
+_OF_THE_SERVICE: Final = re.compile(r"_SUPERVISOR_(SYS_PATH|HANDLERS|LIBRARIES|METRICS_DIR|LOG_LEVEL|DJANGO_SETTINGS)")
 
 
 def strangers(environ: Mapping[str, str], fields: Collection[str]) -> list[str]:

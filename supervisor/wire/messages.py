@@ -1,7 +1,7 @@
 """The messages between parent and worker.
 
     parent -> worker   Lanes, Foreign, NeedStates, Slots, Wake, Isolate, HandBack, CancelJob, Drain, Stop
-    worker -> parent   Starting, Ready, Hungry, More, Isolated, Drained, BootFailed
+    worker -> parent   Starting, CompanionWanted, Ready, Hungry, More, Isolated, Drained, BootFailed
 
 Every message must still be right if it arrives late. A later message replaces a
 pending one with the same `key`; several Wake or Lanes messages are merged into
@@ -181,6 +181,17 @@ class Stop:
 
 
 @dataclass(frozen=True, slots=True)
+class CompanionWanted:
+    """The handlers need a companion process (worker/companion.py)."""
+
+    t: Literal["companion_wanted"] = "companion_wanted"
+
+    @property
+    def key(self) -> Hashable:
+        return self.t
+
+
+@dataclass(frozen=True, slots=True)
 class Starting:
     """The worker calls a start hook of the application, which may take *limit_s*; None: the last one has ended."""
 
@@ -283,7 +294,7 @@ class BootFailed:
 
 
 ToWorker = Wake | Lanes | Foreign | NeedStates | Slots | Isolate | HandBack | Drain | CancelJob | Stop
-ToParent = Starting | Ready | Hungry | More | Isolated | Drained | BootFailed
+ToParent = Starting | CompanionWanted | Ready | Hungry | More | Isolated | Drained | BootFailed
 Message = ToWorker | ToParent
 
 

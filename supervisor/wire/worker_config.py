@@ -1,8 +1,12 @@
 """What a worker knows from its start."""
 
 from dataclasses import dataclass
+from typing import Final
 
 from supervisor.settings import Settings
+
+COMPANION: Final = "companion"
+"""The name of the companion process in logs and metrics files."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -16,3 +20,5 @@ class WorkerConfig:
     database_url: str
     metrics_dir: str
     as_release: str
+    is_companion: bool = False
+    """Whether it is the companion process (worker/companion.py), which runs no jobs."""

@@ -105,6 +105,19 @@ def give_back_connections() -> None:
     _for_each_open(lambda wrapper: wrapper.close() if _pooled(wrapper) else wrapper.close_if_unusable_or_obsolete())
 
 
+def close_all_connections() -> None:
+    """Close this thread's connections. They open again when they are used."""
+    _for_each_open(lambda wrapper: wrapper.close())
+
+
+def close_pools() -> None:
+    """Close Django's pools of connections, whose threads a fork would lack."""
+    found = _connections()
+    for wrapper in () if found is None else found.all(initialized_only=True):
+        if _pooled(wrapper):
+            wrapper.close_pool()
+
+
 def atomic_blocks() -> list[tuple[Any, Any]]:
     """The `atomic()` blocks that this thread is in, each after its connection."""
     found = _connections()

@@ -62,7 +62,7 @@ from supervisor.wire.messages import (
 )
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
 from supervisor.wire.worker_config import WorkerConfig
-from supervisor.worker import tracing
+from supervisor.worker import companion, tracing
 from supervisor.worker.claim_loop import ClaimLoop
 from supervisor.worker.executor import Executor
 from supervisor.worker.hooks import RunningHooks, in_one_context
@@ -225,6 +225,7 @@ class Worker:
             log.adopt_logging()
         answer_questions(self._questions, self._executor.running)
         await probe_patches()
+        await companion.wait_until_ready(config.metrics_dir, self._channel.send, self._draining)
         ticker = loop.create_task(self._tick(pools))
         claim_loop = loop.create_task(self._claim_loop.run())
         claim_loop.add_done_callback(self._claim_loop_ended)

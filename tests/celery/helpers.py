@@ -1,5 +1,6 @@
 """What the tests of Celery share."""
 
+import json
 import subprocess
 import sys
 
@@ -26,3 +27,9 @@ def command(db, *words, **env):
     return subprocess.run(
         [sys.executable, "-m", "supervisor", *words], cwd=ROOT, env=env, capture_output=True, text=True
     )
+
+
+def plant(parts, *, signals="", settings=None, handlers="", **env):
+    """The options of a service with one worker that runs plant.py with these *parts*, and notes these *signals*."""
+    env |= {"PLANT": parts, "SHOP_SIGNALS": signals, "SHOP_SETTINGS": json.dumps(settings or {})}
+    return {"celery": "tests.celery.plant:app", "handlers": handlers, "processes": 1, "env": env}

@@ -14,7 +14,7 @@ from tests.celery.helpers import APP, PATIENCE_S, command, job_of, noted
 from tests.support.waiting import wait_until
 
 SIGNALS = """celeryd_init worker_init worker_process_init worker_ready task_received task_prerun task_success
-task_postrun worker_process_shutdown worker_shutting_down worker_shutdown"""
+task_postrun worker_shutting_down worker_process_shutdown worker_shutdown"""
 
 
 def test_signals_come_in_order_beside_native_handlers_and_all_is_encrypted(db, service, monkeypatch):

@@ -181,6 +181,34 @@ tests:
       - eval_time: 30m
         alertname: SupervisorPartFailing
         exp_alerts: []
+  - name: SupervisorCeleryBeatFailing fires
+    interval: 1m
+    input_series:
+      - series: 'supervisor_part_trying_seconds{job="s",instance="a",part="celery_beat"}'
+        values: '0+60x60'
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SupervisorCeleryBeatFailing
+        exp_alerts:
+          - exp_labels: {job: s, instance: a, part: celery_beat, severity: warning}
+            exp_annotations:
+              summary: 'Celery beat in a has not worked for 30m 0s.'
+              description: 'Its scheduler keeps failing or is blocked, so scheduled tasks may not be sent. `supervisor doctor` gives the reason.'
+              runbook: 'docs/operations.md#supervisorcelerybeatfailing'
+      - eval_time: 30m
+        alertname: SupervisorPartFailing
+        exp_alerts: []
+  - name: SupervisorCeleryBeatFailing is silent
+    interval: 1m
+    input_series:
+      - series: 'supervisor_part_trying_seconds{job="s",instance="a",part="celery_beat"}'
+        values: '0x28 20 20 0x30'
+      - series: 'supervisor_part_trying_seconds{job="s",instance="a",part="tend"}'
+        values: '0+60x60'
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SupervisorCeleryBeatFailing
+        exp_alerts: []
   - name: SupervisorPolling fires
     interval: 1m
     input_series:

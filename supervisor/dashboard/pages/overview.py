@@ -73,6 +73,9 @@ def _remarks(data: dict[str, Any]) -> Any:
             text = f"Supervisor {one['name']} on {one['host']} (pid {one['pid']}) has not reported in time."
             yield {"level": "bad", "text": text, "path": ""}
     for one in living:
+        if one["beat_problem"]:
+            text = f"Celery's beat in supervisor {one['name']} does not work: {one['beat_problem']}."
+            yield {"level": "bad", "text": text, "path": "/health"}
         if not one["listening"]:
             text = f"Supervisor {one['name']} finds jobs by polling: notifications do not reach it."
             yield {"level": "warn", "text": text, "path": "/health"}

@@ -29,6 +29,7 @@ from supervisor.db.queries import database_health as health_sql
 from supervisor.db.queries.debezium import DebeziumState
 from supervisor.db.queries.outbox import MOST_PER_PART, OutboxState
 from supervisor.db.queries.schedules import Schedule, read_schedules
+from supervisor.db.queries.status import ParentRow
 from supervisor.db.schema import expected_release, naming
 from supervisor.db.schema.migrate import Installed
 from supervisor.db.schema.rights import TABLES
@@ -247,6 +248,10 @@ class Asker:
     async def schedules(self) -> list[Schedule]:
         """Every cron entry."""
         return read_schedules(await self._rows("schedules", prefix=None, most=None))
+
+    async def supervisors(self) -> list[ParentRow]:
+        """The supervisors, as they last reported."""
+        return [ParentRow(*row) for row in await self._rows("parents")]
 
     async def role_prefix(self) -> str | None:
         """The prefix of the roles that `migrate --roles` has created. None if it has created none."""

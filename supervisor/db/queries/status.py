@@ -77,6 +77,14 @@ class ParentRow(NamedTuple):
     id: int
     slots_set: int | None = None
 
+    @property
+    def beat_problem(self) -> tuple[str, float] | None:
+        """Why its Celery beat does not work, and for how many seconds. None if it works, or has none."""
+        match self.detail:
+            case {"celery_beat": {"problem": str(problem), "for_s": int(seconds)}} if self.alive:
+                return problem, seconds
+        return None
+
 
 @dataclass(frozen=True, slots=True)
 class DeadJob:

@@ -9,13 +9,14 @@ from supervisor.model.timetable import Timetable, misleading_step
 from supervisor.runtime.formatting import count, length
 
 _MOST_NAMES = 5
+_BEAT_FAILING_S = 30.0  # a single failure is reported for less
 
 
 async def schedules(context: Context) -> Iterable[Verdict]:
     """Finds entries that are overdue, that have no next time, or that no running supervisor defines."""
     entries = await context.db.schedules()
     live = [one for one in entries if one.retired_at is None]
-    found = []
+    found = await _of_celery_beat(context)
     late = [one for one in live if one.overdue_s > context.limits.waited_s and one.state == "open"]
     if late:
         longest = max(one.overdue_s for one in late)
@@ -65,6 +66,21 @@ async def schedules(context: Context) -> Iterable[Verdict]:
         )
     if not found:
         found.append(ok(f"{count(len(live))} cron entries, none overdue"))
+    return found
+
+
+async def _of_celery_beat(context: Context) -> list[Verdict]:
+    """Celery's schedules are no cron entries. Each supervisor reports whether its beat works."""
+    found = []
+    for one in await context.db.supervisors():
+        if one.beat_problem is not None:
+            why, seconds = one.beat_problem
+            found.append(
+                (problem if seconds > _BEAT_FAILING_S else warning)(
+                    f"Celery's beat in supervisor {one.name} on {one.host} has not worked for {length(seconds)}: {why}",
+                    "see celery.beat_failed, celery.beat_blocked or companion.exited in the log of that supervisor",
+                )
+            )
     return found
 
 

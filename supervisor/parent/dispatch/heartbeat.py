@@ -20,7 +20,7 @@ from typing import Final
 
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
-from supervisor.parent.health import HealthState
+from supervisor.parent.health import BEAT_PART, HealthState
 from supervisor.parent.periodic import Periodic, wait_at_most
 from supervisor.parent.workers.fleet import Fleet
 from supervisor.parent.workers.slots import WorkerSlots
@@ -131,6 +131,7 @@ class Heartbeat:
                     {
                         "workers": workers,
                         "listening": self._health.listening,
+                        **self._of_celery_beat(),
                         "slots": self._slots.count,
                         "slots_set": self._slots_set,
                         "journal": "0.4",  # the form of steps that its workers read (`journal_release` in SQL)
@@ -154,6 +155,11 @@ class Heartbeat:
         self._clock.observe(now, sent, time.monotonic())
         if turned_on:
             self._on_wanted()
+
+    def _of_celery_beat(self) -> dict[str, object]:
+        if not (problem := self._health.beat_problem):
+            return {}
+        return {"celery_beat": {"problem": problem, "for_s": round(self._health.lateness.trying()[BEAT_PART])}}
 
     async def gone(self) -> None:
         """Delete the row, after a write that is under way."""

@@ -46,7 +46,17 @@ from supervisor.runtime.platform.cgroup import oom_kills
 from supervisor.runtime.stop_budget import KILL_AFTER_DRAIN_S
 from supervisor.settings import Settings
 from supervisor.wire import program_marks
-from supervisor.wire.messages import BootFailed, Drained, Hungry, Isolated, Message, More, Ready, Starting
+from supervisor.wire.messages import (
+    BootFailed,
+    CompanionWanted,
+    Drained,
+    Hungry,
+    Isolated,
+    Message,
+    More,
+    Ready,
+    Starting,
+)
 from supervisor.wire.scoreboard import WorkerState
 from supervisor.wire.worker_config import WorkerConfig
 
@@ -103,7 +113,9 @@ class Fleet:
         """Called when the handlers cannot be imported, so that no worker can run."""
         self.on_hopeless: Callbacks[[str]] = Callbacks()
         """Called with the reason if no worker has ever become ready and the fleet gives up."""
-        self._entries = settings.most_slots + settings.most_prefetched + settings.max_unacked + _BOARD_SLACK
+        self.on_companion_wanted: Callbacks[[]] = Callbacks()
+        """Called by each new worker whose handlers need a companion process."""
+        self.entries = settings.most_slots + settings.most_prefetched + settings.max_unacked + _BOARD_SLACK
         self._workers: dict[int, WorkerProcess] = {}
         self._spawning = 0
         self._births = FailedStarts(settings)
@@ -183,7 +195,7 @@ class Fleet:
             counted = self._recovery.counted_by(number)
             self._forking_since = self._forking_since or time.monotonic()
             try:
-                spawned = await self._spawner.spawn(self._config(number), self._entries)
+                spawned = await self._spawner.spawn(self._config(number), self.entries)
             except SpawnFailed as error:
                 self._forking_since = None
                 await self._spawn_failed(number, error)
@@ -224,6 +236,8 @@ class Fleet:
         match message:
             case Starting():
                 worker.start_hook = message
+            case CompanionWanted():
+                self.on_companion_wanted()
             case Ready():
                 worker.happened(Happened.READY)
                 self._births.lived()

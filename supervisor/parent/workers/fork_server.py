@@ -32,7 +32,8 @@ from supervisor.parent.workers.spawning import Spawned, Spawner, start
 from supervisor.patches.worker_processes import fork_server_pid
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform import processes
-from supervisor.wire.worker_config import WorkerConfig
+from supervisor.runtime.platform.process_handle import ProcessHandle
+from supervisor.wire.worker_config import COMPANION, WorkerConfig
 from supervisor.worker.starting.entry import enter
 from supervisor.worker.starting.preload_names import (
     LATER_NAME,
@@ -47,11 +48,14 @@ class ForkServer(Spawner):
 
     _WHO = "the fork server"
 
-    def __init__(self, handlers: tuple[str, ...], metrics_dir: str, libraries: tuple[str, ...] = ()) -> None:
-        super().__init__(handlers, metrics_dir, libraries)
+    def __init__(
+        self, handlers: tuple[str, ...], metrics_dir: str, libraries: tuple[str, ...] = (), log_level: str = "info"
+    ) -> None:
+        super().__init__(handlers, metrics_dir, libraries, log_level)
         self._context = multiprocessing.get_context("forkserver")
         self._context.set_forkserver_preload(["pg_supervisor.worker.starting.preload"])
         self._metrics_dir = metrics_dir
+        self._children: list[ProcessHandle] = []  # what a Celery application has started in the fork server
         self._report = Path(metrics_dir, REPORT_NAME)
         processes.adopt_orphans()  # workers of a dead fork server, and processes that handlers have left
 
@@ -76,6 +80,7 @@ class ForkServer(Spawner):
         found = json.loads(self._report.read_text(encoding="utf-8"))
         self._report.unlink()
         _log_open(found)
+        self._children = [] if found["replaced"] else [ProcessHandle(pid) for pid in found["children"]]
         return bool(found["replaced"])
 
     def _replace(self) -> None:
@@ -88,7 +93,7 @@ class ForkServer(Spawner):
         Path(self._metrics_dir, LATER_NAME).touch()
 
     def _fork(self, config: WorkerConfig, entries: int) -> Spawned:
-        name = f"worker-{config.number}"
+        name = COMPANION if config.is_companion else f"worker-{config.number}"
         return start(lambda *ends: self._context.Process(target=enter, args=(config, *ends), name=name), entries)
 
     @property
@@ -102,6 +107,10 @@ class ForkServer(Spawner):
         if pid is not None:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
+        children, self._children = self._children, []
+        for child in children:
+            child.signal(signal.SIGKILL)  # it has inherited that SIGTERM is ignored
+            child.close()
 
 
 def _log_open(found: dict[str, Any]) -> None:
@@ -114,6 +123,14 @@ def _log_open(found: dict[str, Any]) -> None:
             did="each worker imports the handlers itself",
             costs=f"each worker takes about {found['grown_mb']:.0f} MiB more, and {found['took_s']:.1f} s to start",
             remedy="open it in a function with @on_worker_start, which each worker calls after the fork",
+        )
+    elif found["as_celery"]:
+        (log.warning if found["has_clients"] else log.info)(
+            "handlers.left_open",
+            open=found["open"],
+            reason="the Celery application has left this open before the fork",
+            did="forks the workers as Celery does: they share its connections, and do not have its threads",
+            remedy="if tasks use it and it does not notice a fork, open it in a receiver of worker_process_init",
         )
     else:
         log.warning(

@@ -18,6 +18,7 @@ from typing import Final
 
 from supervisor.metrics import metrics
 from supervisor.parent.health import Degraded, HealthState
+from supervisor.parent.workers.companion import CompanionProcess
 from supervisor.parent.workers.fleet import Fleet
 from supervisor.parent.workers.leases import Leases
 from supervisor.parent.workers.side_process import SideProcess
@@ -45,6 +46,7 @@ class Housekeeping:
         fleet: Fleet,
         health: HealthState,
         side_processes: Sequence[SideProcess],
+        companion: CompanionProcess,
         leases: Leases,
         on_idle: Callable[[], None],
     ) -> None:
@@ -52,6 +54,7 @@ class Housekeeping:
         self._fleet = fleet
         self._health = health
         self._side_processes = side_processes
+        self._companion = companion
         self._leases = leases
         self._on_idle = on_idle
         self._turned_at = time.monotonic()
@@ -75,7 +78,7 @@ class Housekeeping:
             self._on_idle()
         self._fleet.recycle()
         self._fleet.keep_limits(database_away=Degraded.DATABASE_UNREACHABLE in self._health.facts.degraded)
-        others = (self._fleet.spawner_pid, *(process.pid for process in self._side_processes))
+        others = (self._fleet.spawner_pid, self._companion.pid, *(process.pid for process in self._side_processes))
         reap_strangers({worker.pid for worker in self._fleet.living()} | {pid for pid in others if pid})
         marks.way().forget_ended()
         missing = dropped_lines() - self._dropped

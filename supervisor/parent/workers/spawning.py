@@ -29,6 +29,7 @@ from supervisor.wire import program_marks
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.wire.worker_config import WorkerConfig
 from supervisor.worker.starting.preload_names import (
+    LEVEL_VARIABLE,
     LIBRARIES_VARIABLE,
     METRICS_VARIABLE,
     MODULES_VARIABLE,
@@ -127,11 +128,14 @@ class Spawner(abc.ABC):
     _WHO: ClassVar[str]
     """The process from which workers come, in messages."""
 
-    def __init__(self, handlers: tuple[str, ...], metrics_dir: str, libraries: tuple[str, ...] = ()) -> None:
+    def __init__(
+        self, handlers: tuple[str, ...], metrics_dir: str, libraries: tuple[str, ...] = (), log_level: str = "info"
+    ) -> None:
         # worker/starting/preload.py reads these. They are set now because there are no threads yet: setting a variable
         # while another thread reads one, as each host look-up does, can end the process with a segmentation fault.
         os.environ.update(
             {
+                LEVEL_VARIABLE: log_level,
                 LIBRARIES_VARIABLE: json.dumps(libraries),
                 METRICS_VARIABLE: metrics_dir,
                 MODULES_VARIABLE: json.dumps(handlers),

@@ -4,6 +4,7 @@
     leases            renews their leases
     suspects          lets jobs run alone that may have killed a worker
     unstarted_jobs, deadlines, stuck_workers, memory_pressure      take jobs from a worker that is in trouble, or end it
+    companion         the process of Celery's beat and of its signals for the main process
     side_process      the dashboard, the relay and the consumer
 
 Elsewhere: which worker looks for jobs, and when (parent/dispatch).
@@ -11,12 +12,14 @@ Elsewhere: which worker looks for jobs, and when (parent/dispatch).
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
 from supervisor import compatibility
 from supervisor.parent.common import Common
 from supervisor.parent.health import Degraded
 from supervisor.parent.parts import Parts
+from supervisor.parent.workers.companion import CompanionProcess
 from supervisor.parent.workers.deadlines import Deadlines
 from supervisor.parent.workers.fleet import Fleet
 from supervisor.parent.workers.fork_server import ForkServer
@@ -51,12 +54,16 @@ class Workers:
         self._parts = Parts()
         self.on_idle: Callbacks[[]] = Callbacks()
         """Called regularly while some worker has nothing to do."""
+        spawner = (ForkServer if has_proc() and not breaks_fork_server() else Spare)(
+            settings.modules,
+            str(common.metrics_dir),
+            () if settings.traces == "off" else _FOR_TRACES,
+            settings.log_level,
+        )
         self.fleet = Fleet(
             settings=settings,
             config=self._config,
-            spawner=(ForkServer if has_proc() and not breaks_fork_server() else Spare)(
-                settings.modules, str(common.metrics_dir), () if settings.traces == "off" else _FOR_TRACES
-            ),
+            spawner=spawner,
             link=common.lease_link,
             metrics_dir=common.metrics_dir,
             once_declared=common.kinds.once_known,
@@ -74,6 +81,8 @@ class Workers:
         self.slots = WorkerSlots(settings, self.fleet)
         self.lost_claims = LostClaims(common.lease_link, settings, common.id)
         self.dashboard, self.roles = side_processes(settings, common.database_url, str(common.metrics_dir))
+        self._companion = CompanionProcess(spawner, self.fleet.entries, common.health)
+        self.fleet.on_companion_wanted.add(self._start_companion)
         self.fleet.on_suspects.add(self.suspects.recovered)
         self.fleet.on_isolated.add(self.suspects.answered)
         self.fleet.on_gone.add(self._gone)
@@ -89,6 +98,7 @@ class Workers:
             fleet=fleet,
             health=common.health,
             side_processes=self._beside(),
+            companion=self._companion,
             leases=self.leases,
             on_idle=self.on_idle,
         )
@@ -107,7 +117,9 @@ class Workers:
     async def drain(self, deadline: Callable[[], float]) -> None:
         """Let running jobs finish until *deadline* (monotonic), which may move nearer. Returns when all workers are
         gone."""
+        self._companion.draining()
         await asyncio.gather(self.fleet.drain(deadline, "drain"), *(role.stop() for role in self.roles))
+        await self._companion.drained(deadline)
 
     async def stop(self) -> None:
         """Stop looking after the processes. Recoveries of dead workers go on."""
@@ -115,8 +127,8 @@ class Workers:
         await self._parts.stop()
 
     async def stop_beside(self) -> None:
-        """End the dashboard, the relay and the consumer."""
-        await asyncio.gather(*(process.stop() for process in self._beside()))
+        """End the companion, the dashboard, the relay and the consumer."""
+        await asyncio.gather(self._companion.stop(), *(process.stop() for process in self._beside()))
 
     def _beside(self) -> list[SideProcess]:
         return [*self.roles, *([self.dashboard] if self.dashboard else [])]
@@ -134,6 +146,9 @@ class Workers:
             str(common.metrics_dir),
             self.as_release,
         )
+
+    def _start_companion(self) -> None:
+        self._companion.start(replace(self._config(self._common.settings.processes), is_companion=True))
 
     def _gone(self, worker: WorkerProcess) -> None:
         self.suspects.gone(worker)

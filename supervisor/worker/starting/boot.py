@@ -7,6 +7,7 @@ Elsewhere: importing the handlers (preload.py); what the loop runs (main.py).
 """
 
 import asyncio
+import contextvars
 import faulthandler
 import os
 import signal
@@ -34,7 +35,8 @@ from supervisor.wire.messages import (
     BootFailed,
 )
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
-from supervisor.wire.worker_config import WorkerConfig
+from supervisor.wire.worker_config import COMPANION, WorkerConfig
+from supervisor.worker import companion
 from supervisor.worker.leftovers import forks, programs
 from supervisor.worker.main import Worker
 from supervisor.worker.main_thread import MainThread
@@ -50,30 +52,38 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, que
     with _exit_if_failed(config, board):
         forks.ignore_signals()
         log.configure(settings.log_format, settings.log_level, adopt=False)
-        log.bind_process(worker=f"{config.name}/{config.number}", slot=config.number, **settings.log_fields)
+        if config.is_companion:
+            log.bind_process(worker=f"{config.name}/{COMPANION}", **settings.log_fields)
+        else:
+            log.bind_process(worker=f"{config.name}/{config.number}", slot=config.number, **settings.log_fields)
         compatibility.expect(config.as_release)
         replay.use(config.settings.replay)
         this_worker.facts = this_worker.WorkerFacts(
             config.number, config.database_url, settings.schema_, config.metrics_dir
         )
-        metrics.setup(config.metrics_dir, f"w{config.number}")
+        metrics.setup(config.metrics_dir, COMPANION if config.is_companion else f"w{config.number}")
         if faulthandler.is_enabled() or not handles(signal.SIGSEGV):  # some runtimes use it in their normal work
             faulthandler.enable(board.fault_fd())
         board.set_header(pid=os.getpid(), rss=resident_bytes(), state=WorkerState.STARTING)
         forks.keep_from_forks([sock.fileno(), questions.fileno(), *hold_on(settings.run_dir, config.parent)])
         forks.prepare(board)
         program_marks.share_through(config.metrics_dir)
-        programs.follow(program_marks.of_worker(config.parent, config.number))
+        if marks := program_marks.of_worker(config.parent, config.number):  # none is left beside 1024 workers
+            programs.follow(marks)
         preload = sys.modules.get("supervisor.worker.starting.preload")
         if preload is None:
             raise RuntimeError("the fork server did not preload the worker's code")
-        preload.adopt_handlers(board)
+        as_companion = companion.watch_parent(questions, config.metrics_dir) if config.is_companion else None
+        preload.adopt_handlers(board, is_companion=config.is_companion)
         log.adopt_logging()
         uncaught_errors.install()
         failure = preload.failure
         if failure is not None:
             send_blocking(sock, BootFailed(failure.traceback_text), timeout=2.0)
             _exit(exit_codes.CONFIG)
+        if as_companion is not None:
+            companion.run(as_companion)
+            _exit(exit_codes.OK)
         _run_loop(config, sock, board, questions, registry())
 
 
@@ -109,14 +119,15 @@ def _run_loop(
     programs.use_loop(loop)
     main_thread = MainThread(loop) if any(handler.main_thread for handler in handlers.values()) else None
     worker = Worker(config, sock, board, questions, handlers, main_thread)
-    main = loop.create_task(worker.main())
+    context = contextvars.copy_context()
     code: int = exit_codes.SOFTWARE
 
     def run() -> None:
         nonlocal code
         with _exit_if_failed(config, board):
             asyncio.set_event_loop(loop)
-            code = _run_until_done(loop, main)
+            # Python 3.14 does not list a task that was made in another thread than the one that runs it.
+            code = _run_until_done(loop, loop.create_task(worker.main(), context=context))
 
     def leave() -> NoReturn:
         with _exit_if_failed(config, board):

@@ -76,13 +76,13 @@ class BeforeImport:
         return cls(_files(), frozenset(this_process.threads()), frozenset(this_process.children()))
 
 
-def hazards(before: BeforeImport, exit_functions: Iterable[str] = ()) -> list[Hazard]:
+def hazards(before: BeforeImport, exit_functions: Iterable[str] = (), settle_s: float = SETTLE_S) -> list[Hazard]:
     """What was opened after *before* and would break in a fork.
 
     *exit_functions* are the places that have called `atexit.register`. Libraries flush their buffers there, which is
     right in each worker. The application may remove what its import has made, while other workers still use it.
     """
-    deadline, is_last = time.monotonic() + SETTLE_S, False
+    deadline, is_last = time.monotonic() + settle_s, False
     while True:
         found = [*_open_files(before), *_threads(before), *_child_processes(before)]
         if not found or is_last or time.monotonic() > deadline:
@@ -92,10 +92,15 @@ def hazards(before: BeforeImport, exit_functions: Iterable[str] = ()) -> list[Ha
         gc.collect()  # this closes objects that are no longer referenced
         if not is_last:
             time.sleep(0.05)
-    own = [f"{place}: function for atexit" for place in exit_functions if not _LIBRARIES.search(place)]
+    own = [f"{place}: function for atexit" for place in of_application(exit_functions)]
     if breaks_fork_server():
         own.append("sockets that do not block (gevent, or a default timeout)")
     return [*(found or _native_threads(before)), *(Hazard(what, HazardRole.PART) for what in own)]
+
+
+def of_application(places: Iterable[str]) -> list[str]:
+    """Those of the *places* in the source that are in no library."""
+    return [place for place in places if not _LIBRARIES.search(place)]
 
 
 def breaks_fork_server() -> bool:

@@ -12,11 +12,11 @@ A spare process (from_spare.py) imports this module too. It always imports the h
 If the handlers cannot be imported, the service must stop with the traceback. Python's fork server would lose the error,
 or die. So this module keeps the error, and the first worker reports it.
 
-Always true: the import of this module succeeds whatever the handlers do, and starts no thread that remains. No worker
-runs a job with a client that was opened before its fork.
+Always true: the import of this module succeeds whatever the handlers do. No worker runs a job with a client that was
+opened before its fork, unless a Celery application expects that.
 
-Elsewhere: what cannot be shared (fork_hazards.py); replacing the fork server (parent/workers/fork_server.py); files
-that have changed since the start (changed_code.py).
+Elsewhere: what cannot be shared (fork_hazards.py), and Celery's exceptions (sharing.py); replacing the fork server
+(parent/workers/fork_server.py); files that have changed since the start (changed_code.py).
 """
 
 import contextlib
@@ -30,6 +30,7 @@ import signal
 import sys
 import time
 import traceback
+from collections.abc import Callable
 from pathlib import Path
 
 import supervisor.worker.starting.own_code  # noqa: F401  (the point of preloading)
@@ -43,16 +44,25 @@ from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
 from supervisor.worker.registry import import_handlers
 from supervisor.worker.starting import changed_code, green_threads
-from supervisor.worker.starting.fork_hazards import BeforeImport, Hazard, described, hazards, needs_one_process
+from supervisor.worker.starting.fork_hazards import (
+    BeforeImport,
+    Hazard,
+    HazardRole,
+    described,
+    needs_one_process,
+    of_application,
+)
 from supervisor.worker.starting.preload_names import (
     HELD_SIGNALS,
     LATER_NAME,
+    LEVEL_VARIABLE,
     LIBRARIES_VARIABLE,
     METRICS_VARIABLE,
     MODULES_VARIABLE,
     PATH_VARIABLE,
     REPORT_NAME,
 )
+from supervisor.worker.starting.sharing import Sharing, end_with_main_thread
 
 _in_spare = multiprocessing.parent_process() is not None
 
@@ -69,6 +79,7 @@ replaced = False  # the parent replaces this fork server, because the import lef
 
 _libraries = os.environ.pop(LIBRARIES_VARIABLE, "[]")
 _modules: list[str] = json.loads(os.environ.pop(MODULES_VARIABLE, "[]"))
+_log_level = os.environ.pop(LEVEL_VARIABLE, "info")
 _python_path = os.environ.pop(PATH_VARIABLE, None)
 _metrics_dir = os.environ.pop(METRICS_VARIABLE, None)
 _later = _in_spare or (_metrics_dir is not None and Path(_metrics_dir, LATER_NAME).exists())
@@ -84,7 +95,7 @@ for _library in json.loads(_libraries):
         importlib.import_module(_library)
 
 
-def _import_here() -> None:
+def _import_here(after_each: Callable[[str], None] = lambda _: None) -> None:
     """Import the handlers in this process, and keep the error if that fails."""
     global failure
     if isinstance(sys.stdout, io.TextIOWrapper):
@@ -96,30 +107,50 @@ def _import_here() -> None:
             import_handlers([module])
             if patched := green_threads.problem():
                 raise HandlersFailed(module, patched)
+            after_each(module)
     except HandlersFailed as error:
         failure = error
+
+
+def _prepare_integration() -> None:
+    """Send Celery's first signals, and keep the error if that fails."""
+    global failure
+    if failure is None and this_worker.integration is not None:
+        try:
+            this_worker.integration.prepare(_log_level)
+        except BaseException:
+            failure = HandlersFailed(", ".join(_modules), traceback.format_exc())
 
 
 def _import_and_check() -> None:
     """Import the handlers before any fork, and check whether workers may share the result."""
     global replaced
     before, began, size = BeforeImport.take(), time.monotonic(), resident_bytes()
+    sharing = Sharing(before)
     with seeds.noting_unseeded(), exit_functions.noting_registered():
-        _import_here()
+        _import_here(sharing.imported)
+        if failure is None and this_worker.integration is not None and sharing.decide_early():
+            _prepare_integration()
     took_s, grown_mb = time.monotonic() - began, (resident_bytes() - size) / 2**20
+    if failure is not None or _metrics_dir is None:
+        return
     found: list[Hazard] = []
-    if failure is None:
-        try:
-            found = hazards(before, exit_functions.places())
-            lines = described(found)
-        except Exception:  # it is always safe to let each worker import the handlers itself
-            lines = [f"the check failed: {traceback.format_exc()}"]
-        if lines and _metrics_dir is not None:
-            replaced = not needs_one_process(found)
-            if replaced:
-                _end_children(found)
-            report = {"open": lines, "replaced": replaced, "took_s": took_s, "grown_mb": max(0.0, grown_mb)}
-            Path(_metrics_dir, REPORT_NAME).write_text(json.dumps(report), encoding="utf-8")
+    try:
+        found, allowed = sharing.decide()
+        lines, replaced = described(found), not allowed
+    except Exception:  # it is always safe to let each worker import the handlers itself
+        lines, replaced = [f"the check failed: {traceback.format_exc()}"], True
+    if not lines:
+        return
+    if replaced:
+        _end_children(found)
+    else:
+        end_with_main_thread()
+    report = {"open": lines, "replaced": replaced, "took_s": took_s, "grown_mb": max(0.0, grown_mb)}
+    report["as_celery"] = this_worker.integration is not None and not needs_one_process(found)
+    report["has_clients"] = any(one.role is HazardRole.CLIENT for one in found)
+    report["children"] = [one.pid for one in found if one.pid is not None]
+    Path(_metrics_dir, REPORT_NAME).write_text(json.dumps(report), encoding="utf-8")
 
 
 def _end_children(found: list[Hazard]) -> None:
@@ -130,14 +161,15 @@ def _end_children(found: list[Hazard]) -> None:
                 os.kill(pid, signal.SIGKILL)  # they have inherited that SIGTERM is ignored
 
 
-def adopt_handlers(board: Scoreboard) -> None:
+def adopt_handlers(board: Scoreboard, *, is_companion: bool = False) -> None:
     """Import the handlers in this worker, unless the fork server has done it. Set up logging and metrics first.
 
     The worker has no job yet, so SIGTERM ends it during the import. If that fails, `failure` is set.
     """
     if replaced:
         os._exit(exit_codes.OK)  # the parent has already replaced the fork server and this worker
-    exit_functions.adopt()
+    leaves_exit = this_worker.integration is not None and not is_companion  # Celery's children do not run them either
+    exit_functions.adopt(of_application(exit_functions.places()) if leaves_exit else ())
     usual = "forkserver" if compatibility.is_kept("start_method") else None
     multiprocessing.set_start_method(_start_method or usual, force=True)  # the start of a worker has set our own
     if not _later:
@@ -152,6 +184,7 @@ def adopt_handlers(board: Scoreboard) -> None:
     signal.pthread_sigmask(signal.SIG_UNBLOCK, HELD_SIGNALS)
     with changed_code.watching(_metrics_dir) if _in_spare and _metrics_dir else contextlib.nullcontext():
         _import_here()
+    _prepare_integration()
     signal.signal(signal.SIGTERM, signal.SIG_IGN)  # until the event loop sets its own signal handler
     _freeze()
 

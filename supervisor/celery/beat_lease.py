@@ -1,0 +1,54 @@
+"""The lease that lets one supervisor of an application run beat. It is a key in `celery_state`."""
+
+from __future__ import annotations
+
+import threading
+import time
+import uuid
+from typing import Final
+
+from supervisor.celery import store
+
+LEASE_S: Final = 10.0
+RENEW_S: Final = 2.0
+
+
+class BeatLease:
+    """The lease of the application *name*. Any thread may use it. Its methods raise DatabaseUnavailable."""
+
+    def __init__(self, name: str) -> None:
+        self._key, self._holder = f"beat of {name}", uuid.uuid4().hex
+        self._until = 0.0
+        self._lock = threading.Lock()
+
+    @property
+    def is_held(self) -> bool:
+        """Whether this process has held it without a gap since `take`."""
+        return time.monotonic() < self._until
+
+    def take(self) -> bool:
+        """Take it. False if another supervisor has it."""
+        with self._lock:
+            return self._hold()
+
+    def renew(self) -> None:
+        """Extend it, unless it has expired: another supervisor may have fired schedules since."""
+        with self._lock:
+            if self.is_held:
+                self._hold()
+
+    def release(self) -> None:
+        """Let another supervisor take it at once."""
+        with self._lock:
+            if self.is_held:
+                self._until = 0.0
+                store.hold(self._key, self._holder, 0)
+
+    def is_with_peer(self) -> bool:
+        """Whether another supervisor has it."""
+        return any(holder != self._holder for _, holder in store.read([self._key]))
+
+    def _hold(self) -> bool:
+        asked = time.monotonic()
+        self._until = asked + LEASE_S if store.hold(self._key, self._holder, LEASE_S) else 0.0
+        return self.is_held

@@ -1,0 +1,168 @@
+"""Runs a scheduler while this supervisor has the lease, as `celery beat` would.
+
+    standby --takes the lease--> makes the scheduler, sends beat_init --> ticks --> closes it, releases the lease
+       ^------------------------- after a failure, or when the lease is lost --------------------------'
+
+One thread runs the scheduler, which may block: RedBeat waits for its lock in `beat_init`. A second thread renews the
+lease meanwhile. It gives up after a minute, so that another supervisor can try.
+
+Always true: only the holder of the lease ticks. A new holder reads the schedule anew.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from contextlib import suppress
+from typing import Any, Final
+
+from celery import signals
+from celery.beat import Service
+
+from supervisor.celery import database, internals
+from supervisor.celery.beat_lease import LEASE_S, RENEW_S, BeatLease
+from supervisor.celery.beat_sending import SendingOnce
+from supervisor.errors import DatabaseUnavailable
+from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.worker.frameworks import close_stale_connections
+
+_BLOCKED_S: Final = LEASE_S
+"""A call that takes longer is reported."""
+_PATIENCE_S: Final = 60.0
+_STEADY_S: Final = 2 * LEASE_S
+"""After a failure, beat counts as failing for so long. Supervisors that fail in turns then never look healthy."""
+_STOP_S: Final = 1.0
+
+log = get_logger("celery")
+
+
+class _Deposed(BaseException):
+    """The lease has expired, or the supervisor stops. A scheduler would swallow an Exception."""
+
+
+class BeatLoop:
+    """The beat of *app* in one supervisor. It ends when *stopping* is set."""
+
+    def __init__(self, app: Any, scheduler: Any, stopping: threading.Event) -> None:
+        self._app, self._scheduler_class, self._stopping = app, scheduler, stopping
+        self._lease = BeatLease(app.main)
+        self._repeats = LogThrottle(60.0)
+        self._scheduler: Any = None
+        self._sends: SendingOnce | None = None
+        self._call: tuple[str, float] | None = None  # what the scheduler does now, and since when
+        self._failure = ("", -_STEADY_S)
+        self._patience_s = _PATIENCE_S
+        self._peer_leads = False
+
+    def run(self) -> None:
+        """Run the scheduler in another thread, and renew the lease in this one. Returns soon after the stop begins."""
+        ticking = threading.Thread(target=self._compete, name="celery beat", daemon=True)
+        ticking.start()
+        while not self._stopping.wait(RENEW_S):
+            try:
+                self._keep_lease()
+            except DatabaseUnavailable:  # the parent reports an outage
+                pass
+            except Exception as error:
+                self._failed(error)
+        ticking.join(_STOP_S)
+        if ticking.is_alive():  # Celery too closes a scheduler in the middle of a call, from its signal handler
+            self._resign()
+
+    def problem(self) -> str:
+        """Why this beat does not work. Empty if it does, or if another supervisor leads."""
+        what, blocked_s = self._blocked()
+        if blocked_s > _BLOCKED_S:
+            return "" if self._peer_leads else f"it is blocked in {what}"
+        failure, at = self._failure
+        if time.monotonic() - at < _STEADY_S:
+            return f"its scheduler fails with {failure}"
+        sends = self._sends
+        names = [] if sends is None else sends.failing_entries()
+        return f"the task of the entry {names[0][:100]!r} cannot be sent" if names else ""
+
+    def _blocked(self) -> tuple[str, float]:
+        what, since = self._call or ("", time.monotonic())
+        return what, time.monotonic() - since
+
+    def _keep_lease(self) -> None:
+        what, blocked_s = self._blocked()
+        if blocked_s < self._patience_s:
+            self._lease.renew()
+        self._peer_leads = blocked_s > _BLOCKED_S and self._lease.is_with_peer()
+        if blocked_s > _BLOCKED_S and not self._peer_leads:
+            remedy = "check what the scheduler waits for, such as RedBeat's lock after a kill"
+            self._repeats.tell(log.warning, "celery.beat_blocked", at=what, for_s=round(blocked_s), remedy=remedy)
+
+    def _compete(self) -> None:
+        while not self._stopping.is_set():
+            pause_s = RENEW_S
+            try:
+                if self._lease.take():
+                    self._lead()
+            except (_Deposed, DatabaseUnavailable):
+                pass
+            except BaseException as error:  # a receiver may call sys.exit
+                self._failed(error)
+                pause_s *= 2  # so that another supervisor gets the lease
+            self._stopping.wait(pause_s)
+
+    def _lead(self) -> None:
+        try:
+            with database.setting(database.patience, self._check):
+                self._start()
+                self._tick_until_deposed()
+        finally:
+            if self._blocked()[1] > self._patience_s:
+                self._patience_s *= 2  # a scheduler that is always so slow must get its turn in the end
+            self._resign()
+            self._scheduler = self._sends = self._call = None
+
+    def _start(self) -> None:
+        self._call = ("the start of its scheduler", time.monotonic())
+        close_stale_connections()
+        service = Service(app=self._app, scheduler_cls=self._scheduler_class)
+        self._scheduler = service.scheduler
+        self._sends = SendingOnce(self._scheduler)
+        self._call = ("a receiver of beat_init", time.monotonic())
+        signals.beat_init.send(sender=service)
+        self._check()
+        log.info("celery.beat_started", scheduler=str(self._scheduler_class))
+
+    def _tick_until_deposed(self) -> None:
+        assert self._sends is not None
+        while True:
+            self._call = ("a tick of its scheduler", time.monotonic())
+            try:
+                pause_s = self._scheduler.tick() or 0.0
+            except BaseException:
+                self._sends.unsent = True
+                raise
+            self._check()
+            self._call, due = None, time.monotonic() + pause_s
+            while (left_s := due - time.monotonic()) > 0:
+                self._stopping.wait(min(left_s, RENEW_S))
+                self._check()
+            if pause_s > 0:
+                self._call = ("a sync of its scheduler", time.monotonic())
+                internals.sync_if_due(self._scheduler)
+
+    def _check(self) -> None:
+        if self._stopping.is_set() or not self._lease.is_held:
+            raise _Deposed
+
+    def _resign(self) -> None:
+        """Close the scheduler, which frees its locks. Only then may the next leader begin."""
+        try:
+            if (scheduler := self._scheduler) is not None:
+                self._call = ("the close of its scheduler", time.monotonic())
+                with suppress(DatabaseUnavailable):
+                    scheduler.close()
+        except Exception as error:
+            self._failed(error)
+        with suppress(DatabaseUnavailable):  # then the lease expires by itself
+            self._lease.release()
+
+    def _failed(self, error: BaseException) -> None:
+        self._failure = (type(error).__name__, time.monotonic())
+        self._repeats.tell(log.error, "celery.beat_failed", reason=repr(error), did="starts it again", exc_info=error)

@@ -1,0 +1,87 @@
+"""Sends Celery's logging signals, and redirects `print` as a Celery worker does.
+
+If the application has a receiver of a logging signal, Celery's own code sets logging up. Its handlers for stderr then
+become part of the supervisor's log (runtime/application_log.py), with the filters and formats that receivers gave them.
+
+Always true: without such a receiver, no handler is added or removed.
+"""
+
+from __future__ import annotations
+
+import logging
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Any, Final, TextIO
+
+from celery import current_task, signals
+from celery.app.log import TaskFormatter
+from celery.utils.log import ColorFormatter
+
+from supervisor.celery import internals
+from supervisor.runtime.application_log import adopt_too
+
+_SIGNALS: Final = (signals.setup_logging, signals.after_setup_logger, signals.after_setup_task_logger)
+
+
+@contextmanager
+def set_up(app: Any, log_level: str) -> Iterator[None]:
+    """Set logging up at the start of the block. The application may add handlers until its end."""
+    root, tasks, level = logging.getLogger(), logging.getLogger("celery.task"), log_level.upper()
+    if not (tracer_log := logging.getLogger("celery.app.trace")).level:
+        tracer_log.setLevel(logging.WARNING)  # Celery's default; below it, each result would be logged
+    if not any(signal.receivers for signal in _SIGNALS):
+        yield
+        if tasks.handlers and not tasks.level:
+            tasks.setLevel(level)
+        return
+    before = [handler.formatter for handler in (*root.handlers, *tasks.handlers)]
+    app.log.setup(level, colorize=False, hostname=internals.hostname())
+    yield
+    adopt_too(tasks)
+    for logger in (root, tasks):
+        for handler in list(logger.handlers):
+            if type(handler) is logging.StreamHandler and handler.formatter not in before:
+                _choose_format(logger, handler)
+
+
+def _choose_format(logger: logging.Logger, handler: logging.Handler) -> None:
+    """Keep a format that the application has chosen. Celery's default gives way to structured lines."""
+    formatter = handler.formatter
+    if type(formatter) in (ColorFormatter, TaskFormatter) and internals.has_default_format(formatter):
+        handler.setFormatter(None)
+        logger.removeHandler(handler)
+        logger.addHandler(handler)  # a line is written once, by the first handler that takes it
+    elif type(formatter) is logging.Formatter:
+        handler.setFormatter(_ChosenFormat(formatter))
+
+
+class _ChosenFormat(logging.Formatter):
+    """The supervisor's log would replace a plain Formatter with its own layout."""
+
+    def __init__(self, chosen: logging.Formatter) -> None:
+        super().__init__()
+        self._chosen = chosen
+
+    def format(self, record: logging.LogRecord) -> str:
+        return self._chosen.format(record)
+
+
+def redirect_print(app: Any, *, only_in_tasks: bool) -> None:
+    """Log what is written to stdout and stderr. With *only_in_tasks*, native handlers keep the real streams."""
+    if not app.conf.worker_redirect_stdouts or signals.setup_logging.receivers:
+        return
+    out, err = sys.stdout, sys.stderr
+    app.log.redirect_stdouts(app.conf.worker_redirect_stdouts_level)
+    if only_in_tasks:
+        sys.stdout, sys.stderr = _InTasks(sys.stdout, out), _InTasks(sys.stderr, err)
+
+
+class _InTasks:
+    """A stream that is *redirected* for a thread that runs a task, and *real* for any other."""
+
+    def __init__(self, redirected: TextIO, real: TextIO) -> None:
+        self._redirected, self._real = redirected, real
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._redirected if current_task else self._real, name)

@@ -1,0 +1,163 @@
+"""Starts, restarts and stops the companion process, which runs Celery's beat and the signals of Celery's main process.
+
+    a worker asks for it --> started, as a worker is --> exits, or stays silent and is killed --> started again
+    the drain begins --> it is told --> all workers have ended --> it is told again --> it exits, or is killed
+
+Always true: there is at most one. The workers go on, whatever happens to it.
+
+Elsewhere: the process itself (worker/companion.py); the messages (wire/companion.py).
+"""
+
+import asyncio
+import contextlib
+import json
+import signal
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from supervisor.metrics import clear_gauges
+from supervisor.parent.health import BEAT_PART, HealthState
+from supervisor.parent.workers.restarts import RestartBudget
+from supervisor.parent.workers.spawning import Spawned, Spawner, SpawnFailed
+from supervisor.parent.workers.stuck_workers import START_S
+from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.runtime.stop_budget import GOODBYE_S
+from supervisor.wire import program_marks
+from supervisor.wire.companion import DRAINED, DRAINING, DRAINING_NAME
+from supervisor.wire.worker_config import COMPANION, WorkerConfig
+
+_RETRY_S: Final = 1.0
+_STEADY_S: Final = 10.0
+"""After an exit, beat counts as failing for so long. A process that exits again and again then never looks healthy."""
+_LOOK_EVERY_S: Final = 0.01
+_KILL_S: Final = 0.2
+_READ_BYTES: Final = 65536
+
+log = get_logger("parent")
+
+
+class CompanionProcess:
+    """The companion of one supervisor. *entries* is the size of a scoreboard, which the spawner needs."""
+
+    def __init__(self, spawner: Spawner, entries: int, health: HealthState) -> None:
+        self._spawner = spawner
+        self._entries = entries
+        self._health = health
+        self._spawned: Spawned | None = None
+        self._task: asyncio.Task[None] | None = None
+        self._draining_file: Path | None = None
+        self._stopping = False
+        self._has_beat = False
+        self._exited_at = -_STEADY_S
+
+    @property
+    def pid(self) -> int | None:
+        """The pid of the process while it exists."""
+        return None if self._spawned is None else self._spawned.pid
+
+    def start(self, config: WorkerConfig) -> None:
+        """Start the process and keep it running. Further calls do nothing."""
+        if self._task is None and not self._stopping:
+            self._draining_file = Path(config.metrics_dir, DRAINING_NAME)
+            self._task = asyncio.get_running_loop().create_task(self._run(config))
+
+    def draining(self) -> None:
+        """Say that the stop has begun."""
+        if not self._stopping and self._spawned is not None and self._draining_file is not None:
+            with contextlib.suppress(OSError):  # then the workers do not wait for it
+                self._draining_file.touch()
+        self._stopping = True
+        self._tell(DRAINING)
+
+    async def drained(self, deadline: Callable[[], float]) -> None:
+        """Say that all workers have ended. Wait for the process until *deadline* (monotonic), which may move nearer."""
+        self._tell(DRAINED)
+        while self._spawned is not None and time.monotonic() < deadline():  # noqa: ASYNC110 - the deadline moves
+            await asyncio.sleep(_LOOK_EVERY_S)
+
+    async def stop(self) -> None:
+        """Give the process a last moment, and then kill it."""
+        self.draining()
+        until = time.monotonic() + GOODBYE_S - _KILL_S
+        await self.drained(lambda: until)
+        if self._spawned is not None:
+            self._kill(self._spawned, "it had not ended when the time for the stop was over")
+            await self.drained(lambda: until + _KILL_S)
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.gather(self._task, return_exceptions=True)
+
+    def _tell(self, what: bytes) -> None:
+        if self._spawned is not None:
+            with contextlib.suppress(OSError):  # it has just ended
+                self._spawned.questions.send(what)
+
+    async def _run(self, config: WorkerConfig) -> None:
+        budget, repeats = RestartBudget(config.settings), LogThrottle()
+        while not self._stopping:
+            try:
+                spawned = await self._spawner.spawn(config, self._entries)
+            except SpawnFailed as error:
+                if not self._stopping:
+                    repeats.tell(log.error, "companion.spawn_failed", reason=str(error))
+                    self._note("its process cannot be started")
+                await asyncio.sleep(_RETRY_S)
+                continue
+            code = await self._follow(spawned, config)
+            if not self._stopping:
+                self._exited_at, delay_s = time.monotonic(), budget.delay()
+                self._note("")
+                log.warning("companion.exited", pid=spawned.pid, code=code, restart_in_s=round(delay_s, 2))
+                await asyncio.sleep(delay_s)
+
+    async def _follow(self, spawned: Spawned, config: WorkerConfig) -> int | None:
+        """Read the reports of the process until it has ended. Returns its exit code."""
+        loop = asyncio.get_running_loop()
+        self._spawned, ended = spawned, loop.create_future()
+        spawned.watch(lambda code: None if ended.done() else ended.set_result(code))
+        spawned.questions.setblocking(False)
+        log.info("companion.started", pid=spawned.pid)
+        if self._stopping:  # the stop began during the start
+            spawned.signal(signal.SIGKILL)
+        reading = loop.create_task(self._read(spawned))
+        try:
+            code: int | None = await ended
+            return code
+        finally:
+            reading.cancel()
+            await asyncio.gather(reading, return_exceptions=True)
+            program_marks.kill(program_marks.of_worker(config.parent, config.number))
+            clear_gauges(config.metrics_dir, COMPANION)
+            spawned.sock.close()
+            spawned.close()
+            self._spawned = None
+
+    async def _read(self, spawned: Spawned) -> None:
+        loop, rest = asyncio.get_running_loop(), b""
+        while True:
+            try:
+                async with asyncio.timeout(START_S):
+                    data = await loop.sock_recv(spawned.questions, _READ_BYTES)
+            except TimeoutError:
+                self._kill(spawned, f"it has not reported for {START_S:g} s")
+                return
+            if not data:
+                return
+            *lines, rest = (rest + data).split(b"\n")
+            if lines and (problem := json.loads(lines[-1])) is not None:
+                self._has_beat = True
+                self._note(problem)
+
+    def _note(self, problem: str) -> None:
+        if not self._has_beat:
+            return
+        if not problem and time.monotonic() - self._exited_at < _STEADY_S:
+            problem = "its process has exited"
+        self._health.beat_problem = problem
+        self._health.lateness.see(BEAT_PART, not problem)
+
+    def _kill(self, spawned: Spawned, reason: str) -> None:
+        log.warning("companion.killed", pid=spawned.pid, reason=reason)
+        spawned.signal(signal.SIGKILL)

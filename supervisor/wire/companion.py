@@ -1,0 +1,22 @@
+"""What the parent, the workers and the companion process exchange.
+
+    parent -> companion    the byte DRAINING when the stop begins, and DRAINED when all workers have ended
+    companion -> parent    a line of JSON every REPORT_S: null without a beat, else its problem ("" if it has none)
+    worker -> parent       the message CompanionWanted
+
+Two files in the supervisor's directory let workers wait for the companion. Each wait has a time limit.
+
+Elsewhere: the process (worker/companion.py); who starts it (parent/workers/companion.py).
+"""
+
+from typing import Final
+
+DRAINING: Final = b"d"
+DRAINED: Final = b"s"
+REPORT_S: Final = 2.0
+READY_NAME: Final = "companion-ready"
+"""Workers take their first job when this file exists."""
+DRAINING_NAME: Final = "companion-draining"
+"""This file exists from the start of the stop until the companion has announced the stop."""
+READY_S: Final = 10.0
+"""How long the first jobs and beat wait for the companion's start."""

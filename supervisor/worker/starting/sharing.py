@@ -1,0 +1,91 @@
+"""Decides whether workers may be forks of a fork server in which the import has left something open.
+
+Native handlers allow only a server. A Celery application is written for a pool that forks whatever is open, and it
+expects `worker_init` once. So these are allowed too:
+
+    with only Celery's tasks       all that the import has left, except the open connection of a database driver
+    beside native handlers         the threads and servers from the import of the application that `--celery` names
+    in both cases                  all that receivers of Celery's first signals leave
+
+Elsewhere: finding what is open (fork_hazards.py); what happens otherwise (preload.py).
+"""
+
+import contextlib
+import os
+import threading
+import time
+
+from supervisor.patches import exit_functions
+from supervisor.runtime import exit_codes, this_worker
+from supervisor.runtime.stop_budget import GOODBYE_S
+from supervisor.worker.starting import database_clients
+from supervisor.worker.starting.fork_hazards import (
+    SETTLE_S,
+    BeforeImport,
+    Hazard,
+    HazardRole,
+    breaks_fork_server,
+    hazards,
+    needs_one_process,
+)
+
+
+class Sharing:
+    """The decision for one import, which has begun after *before*."""
+
+    def __init__(self, before: BeforeImport) -> None:
+        self._before = before
+        self._of_celery: list[Hazard] = []
+        self._early: bool | Exception | None = None
+
+    def imported(self, module: str) -> None:
+        """Note that *module* of the settings was imported."""
+        if module.startswith("celery:"):
+            with contextlib.suppress(Exception):  # `decide` makes the same check, and raises
+                self._of_celery = self._open(0.0)
+
+    def decide_early(self) -> bool:
+        """Decide before Celery's first signals are sent. They must not be sent in a fork server that is replaced."""
+        try:
+            self._early = self._allows(self._open(SETTLE_S))
+        except Exception as error:
+            self._early = error
+        return self._early is True
+
+    def decide(self) -> tuple[list[Hazard], bool]:
+        """What is open, and whether workers may be forked."""
+        if isinstance(self._early, Exception):
+            raise self._early
+        if self._early is None:
+            return (found := self._open(SETTLE_S)), self._allows(found)
+        found = self._open(0.0)
+        if not self._early and not found:  # it has closed just now, but the signals were not sent
+            found = [Hazard("something that closed late", HazardRole.PART)]
+        return found, self._early and not breaks_fork_server()
+
+    def _open(self, settle_s: float) -> list[Hazard]:
+        if this_worker.integration is not None:
+            database_clients.close_reopening()
+        return hazards(self._before, exit_functions.places(), settle_s)
+
+    def _allows(self, found: list[Hazard]) -> bool:
+        if not found or needs_one_process(found):
+            return True
+        if this_worker.integration is None or breaks_fork_server():
+            return False
+        clients = [one for one in found if one.role is HazardRole.CLIENT]
+        if this_worker.integration.is_alone():
+            return not clients or not database_clients.has_open_connection()
+        return not clients and all(one in self._of_celery for one in found)
+
+
+def end_with_main_thread() -> None:
+    """End the fork server when it is no longer used. Python would wait for ever for a thread that is no daemon."""
+
+    def end() -> None:
+        threading.main_thread().join()
+        time.sleep(GOODBYE_S)
+        os._exit(exit_codes.OK)
+
+    if any(not one.daemon and one is not threading.main_thread() for one in threading.enumerate()):
+        threading.Thread(target=end, name="end", daemon=True).start()
