@@ -82,6 +82,7 @@ class Workers:
         self.lost_claims = LostClaims(common.lease_link, settings, common.id)
         self.dashboard, self.roles = side_processes(settings, common.database_url, str(common.metrics_dir))
         self._companion = CompanionProcess(spawner, self.fleet.entries, common.health)
+        self._companion_imports = settings.celery is not None and isinstance(spawner, Spare)
         self.fleet.on_companion_wanted.add(self._start_companion)
         self.fleet.on_suspects.add(self.suspects.recovered)
         self.fleet.on_isolated.add(self.suspects.answered)
@@ -111,6 +112,8 @@ class Workers:
     def fill(self) -> None:
         """Start every worker, the relay and the consumer."""
         self.fleet.start()
+        if self._companion_imports:  # it need not wait until a worker has finished the same import
+            self._start_companion()
         for role in self.roles:
             role.start()
 

@@ -79,6 +79,8 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, que
         uncaught_errors.install()
         failure = preload.failure
         if failure is not None:
+            if config.is_companion:
+                logger.error("companion.failed", traceback=failure.traceback_text)
             send_blocking(sock, BootFailed(failure.traceback_text), timeout=2.0)
             _exit(exit_codes.CONFIG)
         if as_companion is not None:
