@@ -47,8 +47,7 @@ class _Lifecycle:
 
     def run_companion(self, companion: Companion) -> None:
         app, worker = self._app, self._worker
-        logs.redirect_print(app, only_in_tasks=False)
-        with beat.running(app, companion):
+        with logs.redirecting_print(app, only_in_tasks=False), beat.running(app, companion):
             for rule, text in remarks(app):
                 (log.info if rule == "differs" else log.warning)("celery.setting", check=rule, reason=text)
             signals.worker_ready.send(sender=worker)
@@ -73,9 +72,9 @@ def prepare_workers(app: Any) -> None:
         facts = this_worker.facts
         assert facts is not None
         internals.number_process(facts.number)
-        logs.redirect_print(app, only_in_tasks=not lifecycle.is_alone())
-        app.loader.init_worker_process()
-        signals.worker_process_init.send(sender=None)
-        yield
-        wait_until_announced(facts.shared_dir)
-        signals.worker_process_shutdown.send(sender=None, pid=os.getpid(), exitcode=0)
+        with logs.redirecting_print(app, only_in_tasks=not lifecycle.is_alone()):
+            app.loader.init_worker_process()
+            signals.worker_process_init.send(sender=None)
+            yield
+            wait_until_announced(facts.shared_dir)
+            signals.worker_process_shutdown.send(sender=None, pid=os.getpid(), exitcode=0)

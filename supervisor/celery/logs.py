@@ -11,8 +11,8 @@ from __future__ import annotations
 import logging
 import sys
 from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import Any, Final, TextIO
+from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout
+from typing import Any, Final, TextIO, cast
 
 from celery import current_task, signals
 from celery.app.log import TaskFormatter
@@ -67,14 +67,17 @@ class _ChosenFormat(logging.Formatter):
         return self._chosen.format(record)
 
 
-def redirect_print(app: Any, *, only_in_tasks: bool) -> None:
+@contextmanager
+def redirecting_print(app: Any, *, only_in_tasks: bool) -> Iterator[None]:
     """Log what is written to stdout and stderr. With *only_in_tasks*, native handlers keep the real streams."""
-    if not app.conf.worker_redirect_stdouts or signals.setup_logging.receivers:
-        return
     out, err = sys.stdout, sys.stderr
-    app.log.redirect_stdouts(app.conf.worker_redirect_stdouts_level)
-    if only_in_tasks:
-        sys.stdout, sys.stderr = _InTasks(sys.stdout, out), _InTasks(sys.stderr, err)
+    with ExitStack() as stack:
+        if app.conf.worker_redirect_stdouts and not signals.setup_logging.receivers:
+            app.log.redirect_stdouts(app.conf.worker_redirect_stdouts_level)
+            if only_in_tasks:
+                stack.enter_context(redirect_stdout(cast("TextIO", _InTasks(sys.stdout, out))))
+                stack.enter_context(redirect_stderr(cast("TextIO", _InTasks(sys.stderr, err))))
+        yield
 
 
 class _InTasks:

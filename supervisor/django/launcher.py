@@ -24,7 +24,7 @@ import pickle
 import subprocess
 import sys
 import zlib
-from importlib.machinery import PathFinder, SourceFileLoader
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import ModuleType
 from typing import Any, Final, NamedTuple
 
@@ -108,14 +108,21 @@ def _load(source: _Source) -> ModuleType:
     if source.module is None:
         return ModuleType("settings")
     os.environ[ENVIRONMENT_VARIABLE] = source.module
-    if source.file is None:
-        return importlib.import_module(source.module)
-    loader = SourceFileLoader(source.module, source.file)
-    spec = importlib.util.spec_from_file_location(source.module, source.file, loader=loader)
-    assert spec is not None
-    module = sys.modules[source.module] = importlib.util.module_from_spec(spec)
-    loader.exec_module(module)
-    return module
+    if source.file is not None:
+        sys.meta_path.insert(0, _FileFinder(source.module, source.file))
+    return importlib.import_module(source.module)
+
+
+class _FileFinder:
+    """Lets the settings module be imported from its file, under the name that the launcher gave it."""
+
+    def __init__(self, name: str, file: str) -> None:
+        self._name, self._file = name, file
+
+    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
+        if name != self._name:
+            return None
+        return importlib.util.spec_from_file_location(name, self._file, loader=SourceFileLoader(name, self._file))
 
 
 def _configure(source: _Source, early: list[Change]) -> None:

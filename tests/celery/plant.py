@@ -15,6 +15,7 @@ import psycopg
 from celery import beat, signals
 from celery.utils.log import get_task_logger
 
+from supervisor import handler
 from tests.celery.shop import app, note
 
 PARTS = os.environ.get("PLANT", "").split()
@@ -36,6 +37,13 @@ def talk():
     get_task_logger(__name__).info("paid with card 4111")
     logging.getLogger("plant").info("of a library")
     print("printed")
+
+
+if "native" in PARTS:
+
+    @handler("shout")
+    def shout():
+        sys.stdout.buffer.write(b"native\n")
 
 
 if "thread" in PARTS:
@@ -123,16 +131,16 @@ def hide_card(record):
 @on("task_logger", signals.after_setup_task_logger)
 def set_up_task_logger(logger, loglevel, logfile, format, colorize, **_):
     note(f"after_setup_task_logger {logger.name} {loglevel}")
-    for handler in logger.handlers:
-        handler.addFilter(hide_card)
+    for one in logger.handlers:
+        one.addFilter(hide_card)
     logger.addHandler(Audit())
 
 
 @on("root_logger", signals.after_setup_logger)
 def set_up_root_logger(logger, **_):
-    handler = logging.StreamHandler(sys.stdout)
-    handler.setFormatter(logging.Formatter("plant: %(message)s"))
-    logger.addHandler(handler)
+    console = logging.StreamHandler(sys.stdout)
+    console.setFormatter(logging.Formatter("plant: %(message)s"))
+    logger.addHandler(console)
 
 
 @on("own_logging", signals.setup_logging)

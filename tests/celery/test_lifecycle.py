@@ -4,6 +4,7 @@ import signal
 
 import pytest
 
+from supervisor import enqueue
 from tests.celery import shop
 from tests.celery.helpers import PATIENCE_S, noted, plant
 from tests.support import proc, without_linux
@@ -91,3 +92,11 @@ def test_each_line_of_a_task_reaches_the_handlers_the_log_and_the_job_once(db, s
     ] == audited
     assert running.stdout() == ("printed\n" if parts == "own_logging" else "")
     assert noted(db, "after_setup_task_logger celery.task 20") == ("task_logger" in parts)
+
+
+def test_native_handlers_keep_the_real_stdout(db, service):
+    running = service(**plant("native"))
+    enqueue(db.connect(), "shout")
+    shop.app.send_task("talk").get(timeout=PATIENCE_S)
+    wait_until(lambda: db.statuses() == {"done": 2}, PATIENCE_S)
+    assert (running.stop(), running.stdout(), len(running.events("printed"))) == (0, "native\n", 1)

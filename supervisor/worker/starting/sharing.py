@@ -3,7 +3,7 @@
 Native handlers allow only a server. A Celery application is written for a pool that forks whatever is open, and it
 expects `worker_init` once. So these are allowed too:
 
-    with only Celery's tasks       all that the import has left, except the open connection of a database driver
+    with only Celery's tasks       all that the import has left, except a connection to a database
     beside native handlers         the threads and servers from the import of the application that `--celery` names
     in both cases                  all that receivers of Celery's first signals leave
 
@@ -12,13 +12,15 @@ Elsewhere: finding what is open (fork_hazards.py); what happens otherwise (prelo
 
 import contextlib
 import os
+import re
 import threading
 import time
+from typing import Final
 
 from supervisor.patches import exit_functions
 from supervisor.runtime import exit_codes, this_worker
 from supervisor.runtime.stop_budget import GOODBYE_S
-from supervisor.worker.starting import database_clients
+from supervisor.worker.frameworks import close_all_connections, close_pools
 from supervisor.worker.starting.fork_hazards import (
     SETTLE_S,
     BeforeImport,
@@ -28,6 +30,9 @@ from supervisor.worker.starting.fork_hazards import (
     hazards,
     needs_one_process,
 )
+
+_DATABASE_PORTS: Final = ("5432", "6432", "3306")
+_PORT: Final = re.compile(r"(?::|port=)(\d+)")
 
 
 class Sharing:
@@ -65,7 +70,8 @@ class Sharing:
 
     def _open(self, settle_s: float) -> list[Hazard]:
         if this_worker.integration is not None:
-            database_clients.close_reopening()
+            close_all_connections()  # Django opens them again in each worker
+            close_pools()
         return hazards(self._before, exit_functions.places(), settle_s)
 
     def _allows(self, found: list[Hazard]) -> bool:
@@ -75,8 +81,15 @@ class Sharing:
             return False
         clients = [one for one in found if one.role is HazardRole.CLIENT]
         if this_worker.integration.is_alone():
-            return not clients or not database_clients.has_open_connection()
+            return not any(map(_is_to_database, clients))
         return not clients and all(one in self._of_celery for one in found)
+
+
+def _is_to_database(hazard: Hazard) -> bool:
+    """Drivers of databases do not notice a fork, unlike clients of Redis. Only the address shows them."""
+    ports = {*_DATABASE_PORTS, *_PORT.findall(os.environ.get("SUPERVISOR_DATABASE_URL", ""))}
+    is_to_port = hazard.what.startswith("TCP connection") and hazard.what.rpartition(":")[2] in ports
+    return is_to_port or ".s.PGSQL." in hazard.what or hazard.what.endswith(("mysql.sock", "mysqld.sock"))
 
 
 def end_with_main_thread() -> None:
