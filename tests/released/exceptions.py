@@ -59,16 +59,16 @@ WORDING = {
 """These expect the words of a text for people."""
 
 INTERNAL = {
-    "123 unit/test_bench_ports.py": "it tests the benchmarks",
-    "123 unit/test_bench_stats.py": "it tests the benchmarks",
-    "123 e2e/test_bench.py": "it tests the benchmarks",
-    "123 unit/test_circles.py": "it judges the source",
-    "123 unit/test_names.py": "it judges the source",
-    "123 unit/test_typing.py": "it lists all public names, and the internal modules of their types",
-    "123 unit/test_metrics.py": "it tests an internal module",
-    "123 unit/test_rest.py": "it tests an internal module",
-    "123 durable/test_programs.py": "its generator drives the engine from inside",
-    "3 django/test_releases.py": "it runs all tests of a folder, also those of internals",
+    "1234 unit/test_bench_ports.py": "it tests the benchmarks",
+    "1234 unit/test_bench_stats.py": "it tests the benchmarks",
+    "1234 e2e/test_bench.py": "it tests the benchmarks",
+    "1234 unit/test_circles.py": "it judges the source",
+    "1234 unit/test_names.py": "it judges the source",
+    "1234 unit/test_typing.py": "it lists all public names, and the internal modules of their types",
+    "1234 unit/test_metrics.py": "it tests an internal module",
+    "1234 unit/test_rest.py": "it tests an internal module",
+    "1234 durable/test_programs.py": "its generator drives the engine from inside",
+    "34 django/test_releases.py": "it runs all tests of a folder, also those of internals",
     "12 db/test_gate_races.py::test_an_ack_while_the_gatekeeper_has_looked_and_not_committed"
     "[pg18-order": "it asks which internal statement admits a job",
     "1 dashboard/test_schedules.py": "its fixtures build an internal class",

@@ -29,8 +29,8 @@ from tests.support.logins import OWNER
 from tests.support.service import ROOT, Service
 from tests.support.tools import require
 
-COMMITS = {"0.1.0": "ecd97b6", "0.2.0": "9163243", "0.3.0": "ab3f33cb"}
-SCHEMAS = {"0.1.0": 11, "0.2.0": 29, "0.3.0": 42}
+COMMITS = {"0.1.0": "ecd97b6", "0.2.0": "9163243", "0.3.0": "ab3f33cb", "0.4.0": "e6fb3796"}
+SCHEMAS = {"0.1.0": 11, "0.2.0": 29, "0.3.0": 42, "0.4.0": 48}
 *_, PUBLISHED = COMMITS.values()
 BESIDE = [os.environ["TEST_UPGRADE_FROM"]] if os.environ.get("TEST_UPGRADE_FROM") else list(COMMITS)[1:]
 MIGRATIONS = "supervisor/db/schema/migrations"
@@ -97,6 +97,8 @@ def restore(db: Database, release: str) -> None:
     psql = [db.server.program("psql"), "-Xq1", "-v", "ON_ERROR_STOP=1", db.conninfo]
     done = subprocess.run(psql, input=gzip.decompress(dump.read_bytes()), capture_output=True)
     assert done.returncode == 0, done.stderr
+    if SCHEMAS[release] == known_version():  # `migrate` must have work to do, even if no function has changed yet
+        db.execute("update supervisor.migration set functions = 'of that release' where functions is not null")
 
 
 def renewed() -> Release:

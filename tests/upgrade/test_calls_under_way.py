@@ -53,7 +53,7 @@ select id, claims
 CHECK_GATES = "select looked from supervisor.pass_gates('-infinity', 100)"
 
 
-@pytest.fixture(params=["0.2.0", "0.3.0"])
+@pytest.fixture(params=["0.2.0", "0.3.0", "0.4.0"])
 def release(request):
     return request.param
 
@@ -186,6 +186,7 @@ def test_the_end_of_a_run_lets_the_next_job_of_its_key_run(old, across_the_migra
 
 
 @pytest.mark.parametrize("first", ["parents", "order", "concurrency", "rate"])
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0"])  # a script that changes no table takes no lock
 def test_a_check_of_the_gates_admits_the_jobs(old, across_the_migration, first):
     """It waits in the old function of the first gate that has a note, and calls new ones for the other keys."""
     gates = ["parents", "order", "concurrency", "rate"]

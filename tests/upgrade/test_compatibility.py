@@ -33,15 +33,21 @@ def kept(stage):
 @pytest.mark.pg("18")
 @pytest.mark.parametrize(
     ("release", "as_script", "expected"),
-    [("0.1.0", False, "0.2"), ("0.2.0", False, "0.2"), ("0.2.0", True, "0.2"), ("0.3.0", False, "0.3")],
+    [
+        ("0.1.0", False, "0.2"),
+        ("0.2.0", False, "0.2"),
+        ("0.2.0", True, "0.2"),
+        ("0.3.0", False, "0.3"),
+        ("0.4.0", False, "0.4"),
+    ],
 )
 def test_a_database_expects_the_release_that_it_comes_from(blank_db, monkeypatch, release, as_script, expected):
-    monkeypatch.setenv(compatibility.VARIABLE, "0.4")  # it overrides, and is not stored
+    monkeypatch.setenv(compatibility.VARIABLE, "0.5")  # it overrides, and is not stored
     restore(blank_db, release)
     assert expected_release.read(blank_db.connect(), "supervisor") == expected
     upgrade(blank_db, release, as_script)
     assert expected_release.read(blank_db.connect(), "supervisor") == expected
-    assert migrate(blank_db.conninfo, as_release="0.4.0").as_release == "0.4"
+    assert migrate(blank_db.conninfo, as_release="0.5.0").as_release == "0.5"
 
 
 def test_the_manual_has_the_table_and_one_module_asks_for_each_point():

@@ -6,6 +6,7 @@ of key, results, events, an inbox, schedules, and settings of queues.
 That of 0.2.0 also has jobs that are encrypted with KEY. Four orders have finished two steps each: three wait for a
 signal, for other jobs and for a time, and one is in doubt about its third step. Three mails wait for a closed need.
 That of 0.3.0 has the same, and jobs with branches, caught errors, messages, streams, deadlines and follow-ups.
+That of 0.4.0 adds strict workflows, edited jobs, unreceived messages, interval schedules and Celery tasks.
 """
 
 import sys
@@ -29,7 +30,7 @@ from tests.upgrade.releases import SCHEMAS, restore
 pytestmark = pytest.mark.pg("18")  # the server that wrote the dumps
 
 
-JOBS = {"0.1.0": 180, "0.2.0": 190, "0.3.0": 210}
+JOBS = {"0.1.0": 180, "0.2.0": 190, "0.3.0": 210, "0.4.0": 257}
 KEY = "A" * 43 + "="
 HANDLERS = "tests.upgrade.stored_handlers"
 COLUMNS = """
@@ -141,6 +142,7 @@ def test_with_the_roles_public_gets_nothing_new_and_keeps_what_it_was_given(stor
     }
 
 
+@pytest.mark.parametrize("release", ["0.1.0", "0.2.0", "0.3.0"])  # in later ones, the revoke would close `jobs_of` too
 def test_a_login_that_may_only_read_the_view_still_finds_its_jobs(stored, release):
     stored.execute("revoke all on all functions in schema supervisor from public")
     stored.execute("grant usage on schema supervisor to pg_monitor; grant select on supervisor.jobs to pg_monitor")
@@ -235,7 +237,7 @@ def test_the_jobs_of_a_rate_key_go_on_when_the_last_start_is_long_enough_ago(sto
     assert stored.rows(admitted) == [(first,)]
 
 
-@pytest.mark.parametrize("release", ["0.2.0", "0.3.0"])
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0", "0.4.0"])
 def test_encrypted_jobs_go_on_in_the_middle_of_their_steps_and_no_step_runs_again(stored):
     migrate(stored.conninfo)
     stored.execute(EFFECTS)
