@@ -34,7 +34,7 @@ help: ## Show this list
 	@echo "make bench   all benches against peers on this machine (two hours), docs/benchmarks.md and README's figures made of them"
 	@echo "make deploy-tools   what tests/deploy checks the shipped files with (helm, kubectl, checkov, hadolint, ...)"
 	@echo "make manifests      write the kustomize base and components anew from the Helm chart"
-	@echo "make docs    write the pages that are made from the source anew: api, cli, sql, settings and metrics"
+	@echo "make docs    write the pages that are made from the source anew: api, cli, sql, settings, metrics and Celery's settings"
 	@echo "make site    build the manual as a site with search, into build/site; a dead link fails it"
 	@echo "make words   count the words of each written page"
 	@echo "make pictures   make docs/pictures anew from the running product (needs Chromium)"

@@ -1,6 +1,6 @@
 """The tools that make the manual and check it. They are for development, and not part of the installed package.
 
-    python -m manual reference    writes docs/api.md, docs/cli.md, docs/patches.md and docs/sql.md (`make docs`)
+    python -m manual reference    writes the pages that are generated from the source (`make docs`)
     python -m manual site         builds the site into build/site (`make site`)
     python -m manual words        prints the word count of each written page (`make words`)
 

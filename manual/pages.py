@@ -11,7 +11,9 @@ README: Final = ROOT / "README.md"
 INDEX: Final = DOCS / "index.md"
 
 #: The pages that `make docs` and `make bench` write.
-GENERATED: Final = ("api.md", "benchmarks.md", "cli.md", "metrics.md", "patches.md", "settings.md", "sql.md")
+GENERATED: Final = (
+    "api.md", "benchmarks.md", "celery-settings.md", "cli.md", "metrics.md", "patches.md", "settings.md", "sql.md",
+)  # fmt: skip
 
 FENCE: Final = re.compile(
     r"^(?P<indent> *)(?P<marks>`{3,})(?P<info>[^`\n]*)\n(?P<code>.*?)^ *(?P=marks)$", re.MULTILINE | re.DOTALL

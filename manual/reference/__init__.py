@@ -3,10 +3,11 @@
 from collections.abc import Callable
 from typing import Final
 
-from manual.reference import commands, patches, python, sql
+from manual.reference import celery, commands, patches, python, sql
 
 PAGES: Final[dict[str, Callable[[], str]]] = {
     "api.md": python.document,
+    "celery-settings.md": celery.document,
     "cli.md": commands.document,
     "patches.md": patches.document,
     "sql.md": sql.document,

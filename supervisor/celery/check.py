@@ -1,117 +1,183 @@
-"""Names what an application asks of Celery that has no meaning here, or another one.
+"""Finds what an application uses of Celery that is unsupported here, or behaves differently.
 
-`supervisor check` prints these remarks, and a supervisor logs them at its start. Each has a rule of
-preflight/findings.py: "refused", "ignored" or "differs".
+`supervisor check` prints these findings, and a supervisor logs them when it starts. Each has a rule of
+preflight/findings.py: "refused" if tasks cannot run, "ignored" if the application may break, and otherwise "differs".
 
-Always true: each changed setting of Celery's workers is named, unless it is known to hold.
+Always true: a setting or option is reported unless the allow-list says that it works. No finding shows the value of a
+setting that could hold a password.
+
+Elsewhere: the classifications and their texts (allow_list/); queues and routes (check_queues.py).
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Any, Final
 
-from celery import Task, signals
-from kombu.common import Broadcast
+from celery import Task
 
-from supervisor.celery import beat, internals
-from supervisor.celery.message import PICKLE
-from supervisor.celery.transport import larger_runs_first, moved_queues
+from supervisor.celery import beat, check_queues, internals
+from supervisor.celery.allow_list.entry import (
+    NOTE,
+    PROBLEM,
+    UNKNOWN,
+    WARNING,
+    FeatureUse,
+    ListEntry,
+    different,
+    unsupported,
+)
+from supervisor.celery.allow_list.settings import (
+    OTHER_TRANSPORT_OPTION,
+    SETTINGS,
+    TASK_DEFAULTS,
+    TRANSPORT_OPTIONS,
+    has_left_broker,
+    has_our_backend,
+    has_pickle,
+)
+from supervisor.celery.allow_list.tasks import SIGNALS, TASK_OPTIONS
+from supervisor.celery.transport import larger_runs_first
+from supervisor.settings import Settings
 
-_NO_EVENTS: Final = "no events are sent, so Flower sees nothing; use `supervisor dashboard`"
-_DEAD: Final = "a task that fails or outlasts its time limit is a dead job"
-_INSTEAD: Final = {
-    "worker_pool": "each task has the main thread of a process; set SUPERVISOR_PROCESSES",
-    "worker_concurrency": "set SUPERVISOR_PROCESSES",
-    "worker_prefetch_multiplier": "workers claim ahead only if jobs are short; see SUPERVISOR_PREFETCH",
-    "worker_max_tasks_per_child": "set SUPERVISOR_MAX_JOBS",
-    "worker_max_memory_per_child": "set SUPERVISOR_MAX_RSS_MB",
-    "worker_soft_shutdown_timeout": "set SUPERVISOR_DRAIN_TIMEOUT_S",
-    "worker_send_task_events": _NO_EVENTS,
-    "task_send_sent_event": _NO_EVENTS,
-    "task_acks_on_failure": _DEAD,
-    "task_acks_on_timeout": _DEAD,
-    "result_chord_expires": "unfinished chords are kept for 90 days, or for a longer result_expires",
-    "beat_schedule_filename": "the times of the last runs are in the database",
-}
-_HOLD: Final = ("worker_disable_rate_limits", "worker_deduplicate_successful_tasks", "worker_hijack_root_logger")
-_UNSENT: Final = (
-    "heartbeat_sent", "task_unknown", "task_rejected",
-    "worker_before_create_process",
-)  # fmt: skip
-
-
-def remarks(app: Any) -> Iterator[tuple[str, str]]:
-    """Each remark on *app*, after its rule."""
-    yield from _of_sending(app)
-    for name, value in internals.changed_settings(app).items():
-        if name in _INSTEAD or (name.startswith("worker_") and name not in _HOLD):
-            yield "ignored", f"{name} = {value!r}: {_INSTEAD.get(name, 'the settings of the supervisor apply')}"
-    for name in _UNSENT:
-        if getattr(getattr(signals, name, None), "receivers", None):
-            yield "ignored", f"the signal {name} is not sent; use worker_process_init or a hook of the supervisor"
-    if any(app.steps.values()):
-        yield "ignored", "bootsteps do not run; use worker_process_init"
-    yield from _of_tasks(app)
-    if (scheduler := beat.scheduler_of(app)) is not None:
-        here = f"supervisors fire the schedules with {scheduler}: stop `celery beat`, or they fire twice"
-        yield "differs", here if beat.is_ours(app) else "supervisors fire no schedules yet: keep `celery beat` running"
-    yield "differs", "remote control: revoke, purge and inspect work; the other commands raise an error"
+_MOST_NAMES: Final = 5
+_PLAIN_SERIALIZERS: Final = (None, "json", "msgpack", "yaml", "pickle")
+_REMOTE_CONTROL: Final = (
+    "remote control: `revoke`, `ping`, `purge` and the read-only `inspect` calls work. Other commands raise an error."
+)
 
 
-def _of_sending(app: Any) -> Iterator[tuple[str, str]]:
-    conf = app.conf
+def remarks(app: Any, settings: Settings | None = None) -> Iterator[tuple[str, str]]:
+    """Yield the rule and the text of each finding for *app*.
+
+    Args:
+        app: The Celery application.
+        settings: The supervisor's settings. By default they are read from the environment.
+    """
+    settings = settings or Settings.load()
+    uses = (
+        *_of_settings(app),
+        *_of_transport(app),
+        *_of_workers(app),
+        *_of_tasks(app, settings),
+        *_of_serializers(app),
+    )
+    for (entry, feature), users in _grouped((*uses, *check_queues.uses(app))).items():
+        if entry.rule is not None and entry.unless_set not in settings.model_fields_set:
+            subject = f"{feature} of {_shortened(users)}" if feature else ", ".join(users)
+            yield entry.rule, f"{subject}: {entry.text}"
+    yield from _of_schedules(app)
+    yield NOTE, _REMOTE_CONTROL
+    yield NOTE, _priority_order(app)
+
+
+def _grouped(uses: Iterable[FeatureUse]) -> dict[tuple[ListEntry, str], list[str]]:
+    groups: dict[tuple[ListEntry, str], list[str]] = {}
+    for use in dict.fromkeys(uses):
+        groups.setdefault((use.entry, use.feature), []).append(use.user)
+    return groups
+
+
+def _shortened(names: list[str]) -> str:
+    more = f" and {len(names) - _MOST_NAMES} more" if len(names) > _MOST_NAMES else ""
+    return ", ".join(names[:_MOST_NAMES]) + more
+
+
+def _of_settings(app: Any) -> Iterator[FeatureUse]:
+    # The backend can also come from the environment or from the constructor.
+    for name, value in {"result_backend": None, **internals.changed_settings(app)}.items():
+        is_solo = name == "worker_pool" and "solo" in str(value)
+        entry = SETTINGS.get("worker_concurrency" if is_solo else name, UNKNOWN)
+        if name not in TASK_DEFAULTS and entry.applies_to(app):
+            written = internals.name_as_written(app, name)
+            shown = f" = {value!r}" if isinstance(value, int | float) or name == "worker_pool" else ""
+            yield FeatureUse(entry, f"{written}{shown}" + ("" if name in written.lower() else f" ({name})"))
+
+
+def _of_transport(app: Any) -> Iterator[FeatureUse]:
+    remedy = (
+        'It sends its tasks to its old broker. Set `broker_transport = "supervisor.celery:Transport"`, and use a '
+        "`broker_url` that has no `+` in its scheme."
+    )
     for one in internals.applications():
         if (one is app or one.main != "default") and not beat.has_moved(one):
-            remedy = (
-                'set broker_transport = "supervisor.celery:Transport", with a broker_url that has no + in its scheme'
+            yield FeatureUse(unsupported(remedy, PROBLEM if one is app else WARNING), f"the application {one.main!r}")
+    if has_left_broker(app):
+        for name in sorted(app.conf.broker_transport_options):
+            yield FeatureUse(TRANSPORT_OPTIONS.get(name, OTHER_TRANSPORT_OPTION), f"broker_transport_options[{name!r}]")
+    if has_our_backend(app):
+        for name in sorted((app.conf.result_backend_transport_options or {}).keys() - {"global_keyprefix"}):
+            entry = unsupported("Options for the old result backend have no effect.")
+            yield FeatureUse(entry, f"result_backend_transport_options[{name!r}]")
+
+
+def _of_workers(app: Any) -> Iterator[FeatureUse]:
+    for name in internals.connected_signals():
+        yield FeatureUse(SIGNALS.get(name, UNKNOWN), f"the signal {name}")
+    if any(app.steps.values()):
+        yield FeatureUse(
+            unsupported("They do not run. Use the signal `worker_ready` or `worker_process_init`."), "bootsteps"
+        )
+
+
+def _of_tasks(app: Any, settings: Settings) -> Iterator[FeatureUse]:
+    changed = internals.changed_settings(app)
+    setting_of = {option: setting for setting, option in TASK_DEFAULTS.items() if setting in changed}
+    plain = internals.unregistered_task(app, "plain")
+    unknown = sorted(internals.task_options() - TASK_OPTIONS.keys())
+    no_limit = unsupported(
+        "A time limit cannot interrupt a task that runs in a thread. Run these tasks in a supervisor without "
+        "`SUPERVISOR_CELERY_THREADS`."
+    )
+    for task in internals.own_tasks(app):
+        for option, entry in TASK_OPTIONS.items():
+            if getattr(task, option, None) != getattr(Task, option, None) and entry.applies_to(task):
+                yield FeatureUse(
+                    entry, task.name, f"{option} ({setting_of[option]})" if option in setting_of else option
+                )
+        for option in unknown:
+            if getattr(task, option) != getattr(plain, option):
+                yield FeatureUse(UNKNOWN, task.name, option)
+        limits = (task.time_limit, task.soft_time_limit, app.conf.task_time_limit, app.conf.task_soft_time_limit)
+        if any(limits) and _has_threads(settings):
+            yield FeatureUse(no_limit, task.name, "time_limit or soft_time_limit")
+
+
+def _has_threads(settings: Settings) -> bool:
+    return bool(getattr(settings, "celery_threads", None))
+
+
+def _of_serializers(app: Any) -> Iterator[FeatureUse]:
+    # Some libraries include tasks that use pickle. Unless the application accepts it, they never ran on Celery either.
+    rule = PROBLEM if has_pickle([app.conf.task_serializer, *app.conf.accept_content]) else NOTE
+    pickle = unsupported("A task cannot be sent with this serializer. Use `json`.", rule)
+    readable = different(
+        "The job also stores the decoded arguments, which the dashboard shows. If the serializer encrypts them, set "
+        "`SUPERVISOR_PAYLOAD_KEYS` to keep them secret.",
+        unless_set="payload_keys",
+    )
+    for call in check_queues.known_calls(app):
+        serializer = call.options.get("serializer")
+        if serializer == "pickle" or serializer not in _PLAIN_SERIALIZERS:
+            yield FeatureUse(
+                pickle if serializer == "pickle" else readable, call.source, f"the serializer {serializer!r}"
             )
-            yield "refused" if one is app else "ignored", f"the application {one.main!r} sends to its broker: {remedy}"
-    if conf.task_protocol != 2:
-        yield "refused", "task_protocol must be 2"
-    if str(app.backend_cls or conf.result_backend).startswith("rpc"):
-        yield "refused", 'the backend rpc needs a broker: set result_backend = "supervisor.celery:Backend"'
-    if "supervisor.celery" in str(app.backend_cls or conf.result_backend):
-        for name in sorted((conf.result_backend_transport_options or {}).keys() - {"global_keyprefix"}):
-            yield "ignored", f"result_backend_transport_options has {name!r}, which is for the old backend"
-    if _has_pickle(conf.accept_content):
-        yield "ignored", "accept_content has pickle, but no task is sent or read with it"
-    if conf.task_always_eager:
-        yield "differs", "task_always_eager is on, so tasks run in their callers and become no jobs"
-    if moved_queues(conf.broker_transport_options) is None:
-        for name in sorted(conf.broker_transport_options.keys() - {"queues", "beat"}):
-            yield "ignored", f"broker_transport_options has {name!r}, which is for the old broker"
-    for queue in app.amqp.queues.values():
-        if isinstance(queue, Broadcast):
-            yield "refused", f"the queue {queue.alias!r} is a Broadcast, but a job runs in one worker"
-        for name in sorted((queue.queue_arguments or {}).keys() - {"x-max-priority", "x-queue-type"}):
-            yield "ignored", f"the queue {queue.name!r} has the argument {name}, which is for RabbitMQ"
+
+
+def _of_schedules(app: Any) -> Iterator[tuple[str, str]]:
+    if (scheduler := beat.scheduler_of(app)) is None:
+        return
+    if beat.is_ours(app):
+        yield NOTE, f"beat: Supervisors run {scheduler}. Stop `celery beat`, or each scheduled task is sent twice."
+    else:
+        yield NOTE, "beat: Supervisors do not send the scheduled tasks yet, so keep `celery beat` running."
+
+
+def _priority_order(app: Any) -> str:
     with app.connection_for_write(transport="supervisor.celery:Transport") as conn:
-        ranked = any("x-max-priority" in (one.queue_arguments or {}) for one in app.amqp.queues.values())
-        first = "larger, as on RabbitMQ" if larger_runs_first(conn.hostname, ranked) else "smaller, as on Redis"
-    yield "differs", f"the priority that runs first is the {first}"
-
-
-def _has_pickle(serializers: list[str]) -> bool:
-    return "pickle" in serializers or PICKLE in serializers
-
-
-def _of_tasks(app: Any) -> Iterator[tuple[str, str]]:
-    found: dict[tuple[str, str], list[str]] = {}
-    # Libraries bring such tasks along. Unless the application allows pickle, they have not run on Celery either.
-    of_pickle = "refused" if _has_pickle([app.conf.task_serializer, *app.conf.accept_content]) else "differs"
-    for name, task in sorted(app.tasks.items()):
-        has_own = (task.Request, task.Strategy) != (Task.Request, Task.Strategy)
-        for rule, text, applies in (
-            (of_pickle, "it cannot be sent with pickle; use json", task.serializer == "pickle"),
-            ("ignored", "its own Request or Strategy is not used", has_own),
-            ("ignored", f"acks_on_failure_or_timeout is off, but {_DEAD}", task.acks_on_failure_or_timeout is False),
-            ("ignored", "task_reject_on_worker_lost needs acks_late; without it, a crash leaves a dead job",
-             task.reject_on_worker_lost and not task.acks_late),
-            ("differs", "rate_limit holds for all workers together, and not for each", task.rate_limit),
-        ):  # fmt: skip
-            if applies and not name.startswith("celery."):
-                found.setdefault((rule, text), []).append(name)
-    for (rule, text), names in found.items():
-        more = f" and {len(names) - 5} more tasks" if len(names) > 5 else ""
-        yield rule, f"{', '.join(names[:5])}{more}: {text}"
+        ranked = any(
+            one.max_priority or "x-max-priority" in (one.queue_arguments or {}) for one in app.amqp.queues.values()
+        )
+        larger = larger_runs_first(conn.hostname, ranked)
+    order, broker = ("larger", "RabbitMQ") if larger else ("smaller", "Redis")
+    return f"priorities: A {order} number runs first, as on {broker}."

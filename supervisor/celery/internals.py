@@ -5,6 +5,7 @@ The tests run it on the oldest and the newest Celery that pyproject.toml allows.
 
 from __future__ import annotations
 
+import weakref
 from collections.abc import Callable
 from functools import cache
 from types import SimpleNamespace
@@ -14,6 +15,7 @@ from billiard import current_process
 from billiard.einfo import ExceptionInfo
 from celery import _state, signals, states
 from celery.app import defaults, trace
+from celery.app.routes import MapRoute
 from celery.app.task import Context, Task
 from celery.app.utils import find_app
 from celery.result import denied_join_result
@@ -78,6 +80,51 @@ def changed_settings(app: Any) -> dict[str, Any]:
     """Celery's settings that *app* does not leave at their defaults, by their present names."""
     found = {name: app.conf.get(name) for name in defaults.DEFAULTS}
     return {name: value for name, value in found.items() if value not in (None, defaults.DEFAULTS[name])}
+
+
+def old_name(name: str) -> str:
+    """The name that the setting *name* had before Celery 4."""
+    return str(defaults._TO_OLD_KEY.get(name, name.upper()))
+
+
+def name_as_written(app: Any, name: str) -> str:
+    """The name under which *app* has the setting *name*: with Django's namespace, in the old style, or as it is."""
+    names = (f"{app.conf.prefix or ''}{name}".upper(), old_name(name))
+    return next((one for one in names if any(one in given for given in app.conf.maps[1:-1])), name)
+
+
+def connected_signals() -> list[str]:
+    """The names of Celery's signals that have a receiver outside of Celery itself."""
+
+    def is_foreign(receiver: Any) -> bool:
+        receiver = receiver() if isinstance(receiver, weakref.ReferenceType) else receiver
+        return receiver is not None and not str(getattr(receiver, "__module__", "")).startswith("celery.")
+
+    found = {name: one for name, one in vars(signals).items() if isinstance(one, signals.Signal)}
+    return [name for name, one in found.items() if any(is_foreign(receiver) for _, receiver in one.receivers)]
+
+
+def task_options() -> set[str]:
+    """The attributes of Celery's `Task` that hold an option."""
+    values = {name: one for name, one in vars(Task).items() if not (callable(one) or hasattr(one, "__get__"))}
+    return {name for name in values if not name.startswith("_")} - {"from_config", "request_stack"}
+
+
+def own_tasks(app: Any) -> list[Any]:
+    """The tasks of *app* without Celery's built-in ones, sorted by name."""
+    return [task for name, task in sorted(app.tasks.items()) if not name.startswith("celery.")]
+
+
+def options_of(task: Any) -> dict[str, Any]:
+    """The options that *task* passes to each `apply_async`."""
+    return dict(task._get_exec_options())
+
+
+def static_routes(app: Any) -> list[tuple[str, dict[str, Any]]]:
+    """Each task name or pattern in `task_routes`, with its options. Routers that are functions are left out."""
+    maps = [router for router in app.amqp.routes if type(router) is MapRoute]
+    found = [pair for router in maps for pair in (*router.map.items(), *router.patterns.items())]
+    return [(getattr(name, "pattern", name), one if isinstance(one, dict) else {"queue": one}) for name, one in found]
 
 
 def usual_queue(task: Any) -> str:

@@ -69,7 +69,8 @@ def check(
     Notes: `skipped` is a stored step that the code no longer has. `former` is a renamed step that a follow-up will see
     under its stored name.
 
-    Of a Celery application, `refused` is a problem, `ignored` is a warning, and `differs` is a note.
+    For a Celery application, `refused` is a problem: tasks cannot run. `ignored` is a warning: a setting or option has
+    no effect. `differs` is a note: it works differently, or is no longer needed.
 
     Error hooks are not called. Django's ORM can read.
     """

@@ -60,9 +60,13 @@ RULES: Final = {
         "keep the agent's name, its tools and the steps after it as they are until these jobs are done",
     ),
     "strict": Rule("warning", "would not do as strict", 'change that line, or give the handler replay="inferred"'),
-    "refused": Rule("problem", "of Celery would not work", "change it before its tasks move"),
-    "ignored": Rule("warning", "of Celery would have no effect", "remove it when no worker of Celery needs it"),
-    "differs": Rule("note", "of Celery needs a look", "nothing, if that suits you"),
+    "refused": Rule("problem", "of Celery would not work", "change it before you move the tasks"),
+    "ignored": Rule(
+        "warning",
+        "of Celery would have no effect",
+        "follow the advice above, or remove it once no Celery worker needs it",
+    ),
+    "differs": Rule("note", "of Celery works differently here", "nothing, if you accept the difference"),
     "former": Rule("note", "would show their follow-up the former name of a step", "let the follow-up know both names"),
     "skipped": Rule("note", "would pass over a stored step", "nothing, if the step was removed on purpose"),
 }

@@ -1,0 +1,79 @@
+"""One row of the allow-list: what happens to a feature of Celery, and when `supervisor check` reports it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+# The rules of preflight/findings.py, by their levels.
+PROBLEM: Final = "refused"
+WARNING: Final = "ignored"
+NOTE: Final = "differs"
+
+
+class ListEntry(NamedTuple):
+    """The classification of one or more names.
+
+    Attributes:
+        support: "supported", "different" or "unsupported".
+        text: Whole sentences that say what happens, and what to do about it.
+        rule: The rule of the finding if an application uses the feature. With None, nothing is reported.
+        when: A further condition for the finding. It gets the application, task or queue that uses the feature.
+        unless_set: The field of the supervisor's settings that replaces the feature. Setting it ends the finding.
+    """
+
+    support: str
+    text: str
+    rule: str | None = None
+    when: Callable[[Any], object] | None = None
+    unless_set: str | None = None
+
+    def applies_to(self, subject: Any) -> bool:
+        """Whether to report this entry for the application, task or queue that uses its feature."""
+        return self.rule is not None and (self.when is None or bool(self.when(subject)))
+
+
+def checked_separately(_: Any) -> bool:
+    """The `when` of an entry whose finding depends on more than one name, so that the check has code for it."""
+    return False
+
+
+def supported(text: str = "") -> ListEntry:
+    """A feature that works as in Celery."""
+    return ListEntry("supported", text)
+
+
+def different(text: str, rule: str | None = NOTE, **conditions: Any) -> ListEntry:
+    """A feature that works, but not exactly as in Celery."""
+    return ListEntry("different", text, rule, **conditions)
+
+
+def unsupported(text: str, rule: str | None = WARNING, **conditions: Any) -> ListEntry:
+    """A feature that has no effect, or cannot be used."""
+    return ListEntry("unsupported", text, rule, **conditions)
+
+
+def table(*rows: tuple[str, ListEntry]) -> dict[str, ListEntry]:
+    """Map each name to its entry. A row lists its names separated by spaces."""
+    pairs = [(name, entry) for names, entry in rows for name in names.split()]
+    if len(found := dict(pairs)) != len(pairs):
+        raise ValueError("a table of the allow-list has the same name twice")
+    return found
+
+
+UNKNOWN: Final = unsupported(
+    "This release of pg-supervisor does not know this feature of Celery, so it may have no effect. Test it, or "
+    "upgrade pg-supervisor."
+)
+"""The entry for a name that a newer Celery has added."""
+
+
+class FeatureUse(NamedTuple):
+    """Something in an application that an *entry* applies to.
+
+    *user* names the setting, signal, task or queue. If it is a task or a queue, *feature* names its option.
+    """
+
+    entry: ListEntry
+    user: str
+    feature: str = ""

@@ -1,0 +1,141 @@
+"""The part of the check that reads an application's queues, and follows its tasks, routes and schedules to them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+from kombu import Queue
+from kombu.common import Broadcast
+from kombu.transport.virtual.exchange import TopicExchange
+
+from supervisor.celery import internals
+from supervisor.celery.allow_list.entry import NOTE, PROBLEM, UNKNOWN, WARNING, FeatureUse, different, unsupported
+from supervisor.celery.allow_list.queues import EXCHANGE_TYPES, OTHER_QUEUE_ARGUMENT, QUEUE_ARGUMENTS, QUEUE_OPTIONS
+from supervisor.celery.transport import moved_queues
+from supervisor.model.handler import registry
+
+_BROADCAST: Final = unsupported(
+    "A Broadcast queue cannot work, because each job runs in one worker. Give each supervisor its own queue with "
+    "`SUPERVISOR_QUEUES`, and send the task to each of these queues.",
+    PROBLEM,
+)
+_EXCHANGE_TYPE: Final = unsupported("No task can be sent through it. Use a `direct` or `topic` exchange.", PROBLEM)
+_NO_BINDING: Final = unsupported(
+    "Its exchange and routing key lead to no queue. Add a queue with this binding to `task_queues`.", PROBLEM
+)
+
+
+class KnownCall(NamedTuple):
+    """Options with which a task is sent. *source* names the task, route or schedule that has them."""
+
+    source: str
+    options: dict[str, Any]
+
+
+def known_calls(app: Any) -> Iterator[KnownCall]:
+    """Yield the options of each task, static route and entry of `beat_schedule`, after routing."""
+    for task in internals.own_tasks(app):
+        yield KnownCall(task.name, _routed(app, task.name, internals.options_of(task)))
+    for pattern, route in internals.static_routes(app):
+        yield KnownCall(f"the route {pattern!r}", _routed(app, "", route))
+    for name, entry in (app.conf.beat_schedule or {}).items():
+        if isinstance(entry, dict) and entry.get("task") and not str(entry["task"]).startswith("celery."):
+            of_task = internals.options_of(app.tasks[entry["task"]]) if entry["task"] in app.tasks else {}
+            options = {**of_task, **(entry.get("options") or {})}
+            yield KnownCall(f"the schedule {name!r}", _routed(app, entry["task"], options))
+
+
+def _routed(app: Any, name: str, options: dict[str, Any]) -> dict[str, Any]:
+    given = {key: value for key, value in options.items() if value is not None}
+    try:
+        if not name:
+            return dict(app.amqp.router.expand_destination(dict(given)))
+        return dict(app.amqp.router.route(dict(given), name, (), {}, app.tasks.get(name)))
+    except Exception:  # a router that needs the arguments of the call, so the destination is unknown
+        return {key: value for key, value in given.items() if key not in ("queue", "exchange", "routing_key")}
+
+
+def uses(app: Any) -> Iterator[FeatureUse]:
+    """Yield what the queues and routes of *app* use."""
+    calls = list(known_calls(app))
+    routed = [call.options["queue"] for call in calls if "queue" in call.options]
+    queues = {queue.name: queue for queue in (*routed, *app.amqp.queues.values())}
+    moved = moved_queues(app.conf.broker_transport_options)
+    scheme = str(app.conf.broker_url or "").partition("://")[0]
+    maybe_rabbitmq = scheme in ("", "supervisor") or "amqp" in scheme
+    for queue in queues.values():
+        yield from _of_exchanges(queue)
+        if moved is None or queue.name in moved:
+            yield from _of_options(queue, maybe_rabbitmq)
+    for call in calls:
+        if not _is_bound(app, call.options):
+            yield FeatureUse(_NO_BINDING, call.source, "the destination")
+    yield from _of_skipped(app, {queue.name for queue in routed if moved is None or queue.name in moved})
+
+
+def _of_exchanges(queue: Any) -> Iterator[FeatureUse]:
+    if isinstance(queue, Broadcast):
+        yield FeatureUse(_BROADCAST, f"the queue {queue.alias!r}")
+    for exchange in (binding.exchange for binding in _bindings_of(queue)):
+        if exchange.type not in EXCHANGE_TYPES:
+            yield FeatureUse(_EXCHANGE_TYPE, f"the queue {queue.name!r}", f"the exchange type {exchange.type!r}")
+
+
+def _bindings_of(queue: Any) -> list[Any]:
+    """Each has an `exchange` and a `routing_key`."""
+    return [one for one in (queue, *queue.bindings) if one.exchange]
+
+
+def _of_options(queue: Any, maybe_rabbitmq: bool) -> Iterator[FeatureUse]:
+    if isinstance(queue, Broadcast):
+        return
+    plain = Queue(queue.name)
+    used = {
+        name: QUEUE_OPTIONS.get(name, UNKNOWN)
+        for name, _ in Queue.attrs
+        if getattr(queue, name) not in (None, getattr(plain, name), {})
+    }
+    used |= {name: QUEUE_ARGUMENTS.get(name, OTHER_QUEUE_ARGUMENT) for name in queue.queue_arguments or {}}
+    for name, entry in used.items():
+        if not entry.applies_to(queue):
+            continue
+        had_no_effect = entry.rule == WARNING and not maybe_rabbitmq  # other brokers ignore these options too
+        yield FeatureUse(entry._replace(rule=NOTE) if had_no_effect else entry, f"the queue {queue.name!r}", name)
+
+
+def _is_bound(app: Any, options: dict[str, Any]) -> bool:
+    """Whether a task with these *options* reaches a queue. It chooses the exchange as Celery's sender does."""
+    queue, exchange, key = options.get("queue"), options.get("exchange"), options.get("routing_key")
+    own = queue.exchange if queue is not None else None
+    kind = options.get("exchange_type") or (own.type if own else "direct")
+    if kind == "direct" and not (exchange and key):
+        return True
+    if exchange is None and own and queue is not None:
+        exchange, key = own, key or queue.routing_key
+    name = getattr(exchange, "name", exchange)
+    declared = [one for one in (*app.amqp.queues.values(), queue) if one is not None and not one.no_declare]
+    bindings = [binding for one in declared for binding in _bindings_of(one) if binding.exchange.name == name]
+    return not name or any(_matches(binding, key or "") for binding in bindings)
+
+
+def _matches(binding: Any, key: str) -> bool:
+    if binding.exchange.type == "topic":
+        return bool(re.match(TopicExchange(None).key_to_pattern(binding.routing_key or ""), key))
+    return bool(binding.exchange.type != "direct" or binding.routing_key == key)  # unknown types have their own finding
+
+
+def _of_skipped(app: Any, routed: set[str]) -> Iterator[FeatureUse]:
+    """Report the queues that `celery worker` without `-Q` would not have worked on."""
+    declared = set(app.amqp.Queues(app.conf.task_queues))  # `app.amqp.queues` also has those that routing has added
+    of_handlers = {
+        one.queue for kind, one in registry().items() if kind not in app.tasks and not kind.startswith("celery.")
+    }
+    entry = different(
+        "`celery worker` without `-Q` skips queues that are not in `task_queues`, but a supervisor works on all "
+        f"queues. To skip them here too, set `SUPERVISOR_QUEUES={','.join(sorted(declared | of_handlers))}`.",
+        unless_set="queues",
+    )
+    for name in sorted(routed - declared):
+        yield FeatureUse(entry, f"the queue {name!r}")
