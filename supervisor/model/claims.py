@@ -95,6 +95,13 @@ class UnfinishedLane(NamedTuple):
     since: float
 
 
+class Guard(NamedTuple):
+    """Only the first *startable* jobs of a claim may be of these *kinds* (worker/prefetch_guard.py)."""
+
+    kinds: frozenset[str]
+    startable: int
+
+
 class WorkAnswer(NamedTuple):
     """The answer of one call of `work`."""
 
@@ -110,7 +117,7 @@ class WorkAnswer(NamedTuple):
     blocked: bool = False  # jobs are due that wait for a permit of their queue: claim again soon
     left: bool = False  # jobs are due that could have a permit, but *hands* did not allow more
     bytes: int = 0  # the size of the large payloads of *jobs*
-    unloaded: tuple[ClaimedJob, ...] = ()  # further jobs, whose payloads were beyond CLAIM_BYTES: release them
+    unloaded: tuple[ClaimedJob, ...] = ()  # further jobs, beyond CLAIM_BYTES or the Guard: release them
 
 
 @dataclass(frozen=True, slots=True)

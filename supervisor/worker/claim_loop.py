@@ -25,7 +25,7 @@ from supervisor.db.connections.link import RETRYABLE, DatabaseError, Link, first
 from supervisor.db.queries import worker as worker_sql
 from supervisor.errors import DatabaseUnavailable, SessionClosed
 from supervisor.metrics import metrics
-from supervisor.model.claims import ClaimedJob, Lane, Mark, SettledJob, WorkAnswer, mark_at
+from supervisor.model.claims import ClaimedJob, Guard, Lane, Mark, SettledJob, WorkAnswer, mark_at
 from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.clock import jitter
@@ -56,6 +56,7 @@ class JobExecutor(Protocol):
     def room(self) -> int: ...
     def limited_room(self) -> int: ...
     def free_slots(self) -> int: ...
+    def guard(self, limit: int) -> Guard | None: ...
     def held_by_queue(self) -> Counter[str]: ...
     def take(self, jobs: list[ClaimedJob], limited: Set[str], claim_sent: float, size: int = 0) -> None: ...
     def take_alone(self, job: ClaimedJob, claim_sent: float) -> None: ...
@@ -323,6 +324,7 @@ class ClaimLoop:
                 return
         limited = limit if suspect or self.executor is None else self.executor.limited_room()
         slots = limit if suspect or self.executor is None else self.executor.free_slots()
+        guard = None if suspect or self.executor is None else self.executor.guard(limit)
         running: list[int] | None = None
         if self._limited and self.executor is not None:
             held = self.executor.held_by_queue()
@@ -346,6 +348,7 @@ class ClaimLoop:
                     foreign=self._marks.foreign,
                     running=running,
                     backlog=backlog,
+                    guard=guard,
                 )
             )
         except DatabaseUnavailable as error:

@@ -12,6 +12,7 @@ Always true:
 * No job starts after this worker's lease may have passed, or after the parent has withdrawn it because the event loop
   was blocked.
 * A suspect runs alone.
+* A job whose handler has `max_crashes=0` does not wait in the backlog (prefetch_guard.py).
 * The jobs of one call of a batch handler take one slot. Each has its own run.
 * A job that was claimed too late to start ends without a run. So does a job whose need is closed (needs.py).
 * Whatever a handler raises, SystemExit included, is the outcome of its job.
@@ -35,7 +36,7 @@ from typing import Protocol
 
 from supervisor.errors import UnknownKind
 from supervisor.metrics import metrics
-from supervisor.model.claims import ClaimedJob
+from supervisor.model.claims import ClaimedJob, Guard
 from supervisor.model.finders import find
 from supervisor.model.handler import Handler
 from supervisor.model.outcome import Outcome
@@ -55,6 +56,7 @@ from supervisor.worker.leftovers import context
 from supervisor.worker.leftovers.directory import Directory
 from supervisor.worker.leftovers.programs import Programs
 from supervisor.worker.needs import KnownNeeds
+from supervisor.worker.prefetch_guard import PrefetchGuard
 from supervisor.worker.run import Run, RunKey
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.threads import NoThread, Threads
@@ -101,6 +103,7 @@ class Executor:
         prefetch: How many more jobs may wait in the backlog. None derives it from how long jobs run.
         lease_until: Returns the monotonic time until which this worker certainly holds its leases.
         kill_after_s: The time between a job's timeout and the kill of this process. A handler may set its own.
+        guard: Knows the kinds that must not wait in the backlog; None if there are none.
     """
 
     def __init__(
@@ -116,8 +119,11 @@ class Executor:
         lease_until: Callable[[], float],
         kill_after_s: float = 5.0,
         needs: KnownNeeds,
+        guard: PrefetchGuard | None = None,
     ) -> None:
         self._capacity = Capacity(slots, prefetch)
+        self._guard = guard
+        self._awaits_lease = False
         self._directory = Directory()
         self._board = board
         self._counts = counts
@@ -165,7 +171,24 @@ class Executor:
         """How many jobs to claim now: enough to fill slots and backlog, or 0 if the backlog is more than half full."""
         if self._is_paused():
             return 0
-        return self._capacity.room(len(self.running) - self._sharing_slots, len(self._backlog), len(self.running))
+        room = self._capacity.room(len(self.running) - self._sharing_slots, len(self._backlog), len(self.running))
+        return room if self._guard is None else self._guarded(room, self._guard)
+
+    def _guarded(self, room: int, guard: PrefetchGuard) -> int:
+        if time.monotonic() >= self._lease_until():  # a guarded job would have to wait for the renewal
+            self._awaits_lease = True
+            return 0
+        return min(room, self._startable() + guard.prefetch)
+
+    def _startable(self) -> int:
+        """How many of the jobs that are claimed now can start at once, whatever their kinds are."""
+        return max(0, self._capacity.slots - self.slots_used - len(self._backlog))
+
+    def guard(self, limit: int) -> Guard | None:
+        """The guard that a claim of *limit* jobs needs, if any."""
+        if self._guard is None or limit <= (startable := self._startable()):
+            return None
+        return Guard(self._guard.kinds, startable)
 
     @property
     def slots_used(self) -> int:
@@ -200,6 +223,9 @@ class Executor:
     def tick(self) -> None:
         """Do the regular work. Called every quarter of a second."""
         self._release_stuck()
+        if self._awaits_lease and time.monotonic() < self._lease_until():
+            self._awaits_lease = False
+            self._sink.room_made()
         self._capacity.tick()
         self._calls.tick(len(self.running))
 
@@ -228,6 +254,8 @@ class Executor:
         """
         self._capacity.learn_sizes(len(jobs), size)
         self._limited = limited
+        if self._guard is not None:
+            self._guard.claimed(jobs)
         if self._has_batches and jobs:
             found = [self._handlers.get(kind) for kind in {job.kind for job in jobs}]
             together = min(1 if one is None else one.batch or 1 for one in found)
@@ -239,8 +267,10 @@ class Executor:
                 self._end(run, Outcome(JobEvent.RELEASED, reason="withdrawn"))
             return
         if limited:
-            self._backlog.extendleft(run for run in reversed(runs) if run.job.queue in limited)
-            runs = [run for run in runs if run.job.queue not in limited]
+            guarded = () if self._guard is None else self._guard.kinds
+            urgent = [run for run in runs if run.job.queue in limited or run.job.kind in guarded]
+            self._backlog.extendleft(reversed(urgent))
+            runs = [run for run in runs if run.job.queue not in limited and run.job.kind not in guarded]
         self._backlog.extend(runs)
         if self._alone:  # the claim was sent just before the executor was reserved for suspects
             for run in self.empty_backlog():

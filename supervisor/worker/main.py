@@ -74,6 +74,7 @@ from supervisor.worker.main_thread import MainThread
 from supervisor.worker.main_thread_executor import MainThreadExecutor
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.orphan import keep_alive
+from supervisor.worker.prefetch_guard import PrefetchGuard, guarded_kinds
 from supervisor.worker.progress import Progress
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
@@ -211,6 +212,7 @@ class Worker:
             lease_until=self._session.lease_until,
             kill_after_s=settings.kill_after_s,
             needs=self._needs,
+            guard=PrefetchGuard(guarded) if (guarded := guarded_kinds(self._handlers)) else None,
         )
         self._claim_loop.executor = self._executor
         loop = asyncio.get_running_loop()

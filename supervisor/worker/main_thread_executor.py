@@ -33,7 +33,13 @@ class MainThreadExecutor(Executor):
 
     def room(self) -> int:
         """How many jobs to claim now."""
-        return 0 if self._is_paused() else self._capacity.room(self.slots_used, len(self._backlog), len(self.running))
+        if self._is_paused():
+            return 0
+        room = self._capacity.room(self.slots_used, len(self._backlog), len(self.running))
+        return room if self._guard is None else self._guarded(room, self._guard)
+
+    def _startable(self) -> int:
+        return min(1, super()._startable())  # the first job may take the main thread
 
     def set_slots(self, slots: int) -> None:
         """Run at most *slots* jobs at once from now on."""

@@ -19,6 +19,7 @@ from supervisor.model.claims import (
     SUSPECTS,
     Ack,
     ClaimedJob,
+    Guard,
     Lane,
     Mark,
     UnfinishedLane,
@@ -45,6 +46,7 @@ async def work(
     foreign: Iterable[str] = (),
     running: Iterable[int] | None = None,
     backlog: UnfinishedLane | None = None,
+    guard: Guard | None = None,
 ) -> WorkAnswer:
     """Acknowledge *acks* and claim up to *limit* due jobs of *lanes*, the best lane first.
 
@@ -59,6 +61,7 @@ async def work(
         running: For each lane, how many jobs of its queue this worker holds. Without it, the worker gets no jobs of
             queues that have a limit within each worker.
         backlog: The lane in which to skip what other workers have claimed meanwhile.
+        guard: The kinds that must not wait in the worker. The jobs that are released for that are among `unloaded`.
 
     Raises:
         psycopg.Error QS001: The session is closed. Nothing was acknowledged or claimed.
@@ -67,7 +70,7 @@ async def work(
     if len(set(ids)) < len(ids):
         ids, tokens, took, tids = zip(*{ack.id: ack for ack in sorted(acks)}.values(), strict=True)
     found = await conn.fetch(
-        prepared("work", schema),
+        prepared("work" if guard is None else "work_guarded", schema),
         {
             "session": session,
             "ids": numbers(ids),
@@ -87,6 +90,7 @@ async def work(
             "running": None if running is None else numbers(running),
             "backlog": backlog and backlog.position + 1,
             "since": backlog and backlog.since,
+            **({} if guard is None else {"kinds": quoted(guard.kinds), "startable": guard.startable}),
         },
     )
     control = from_json(found.pop()[4])
@@ -104,7 +108,7 @@ async def work(
             )
         )  # fmt: skip
     unloaded: tuple[ClaimedJob, ...] = ()
-    if control["bytes"]:
+    if control["bytes"] or guard is not None:
         unloaded = tuple(job for job in claimed if not job.payload)
         claimed = [job for job in claimed if job.payload]
     marked = control["marks"]

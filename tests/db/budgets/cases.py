@@ -146,6 +146,7 @@ CASES = [
     case("work", queues="{limited}"),
     case("delete from gated where job_id = $gated", "select enqueue('k', ordering_key => 'o')", "work"),
     case("work", foreign="{k}"),
+    case("work_guarded", kinds="{k}", startable=1),
     case("work", backlog=1, since=0, limit=1),
     case("finish_job", *_GATES, claims=1, took=1),
     case("select await_results('w', '{$running}', 60)", "finish_with_results", results="{1}", for_s="{60}"),
