@@ -7,6 +7,7 @@ Elsewhere: the commands that only read (inspection.py).
 
 from __future__ import annotations
 
+import signal
 import time
 from collections.abc import Mapping, Sequence
 from datetime import datetime
@@ -22,6 +23,7 @@ from supervisor.runtime import this_worker
 
 _STEPS_FOR_S: Final = 30 * 86_400.0
 _REVOKED_FOR_S: Final = 3 * 3600.0  # as in Celery; after that, a caller can use the id again
+_CLEAN_UP_S: Final = 30.0  # between the signal of a revoke and the kill of the worker
 _ANSWER_FOR_S: Final = 0.02
 _answers: Final[dict[str, tuple[bool, float, float]]] = {}
 
@@ -29,7 +31,8 @@ _answers: Final[dict[str, tuple[bool, float, float]]] = {}
 def obey(method: str, arguments: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Carry out a command, and return the replies. Raises NotImplementedError for all other commands."""
     if method == "revoke":
-        _revoke([str(one) for one in _listed(arguments["task_id"])], kill=bool(arguments.get("terminate")))
+        terminate = _signal_name(arguments.get("signal") or "SIGTERM") if arguments.get("terminate") else ""
+        _revoke([str(one) for one in _listed(arguments["task_id"])], terminate)
     elif method != "revoke_by_stamped_headers":
         raise NotImplementedError(
             f"pg-supervisor does not support the remote control command {method!r}: see `supervisor status`, "
@@ -43,10 +46,15 @@ def obey(method: str, arguments: Mapping[str, Any]) -> list[dict[str, Any]]:
     return [{"supervisor": {"ok": "revoked"}}]
 
 
-def cancel(task_ids: Sequence[str], *, kill: bool = False) -> list[str]:
-    """Cancel the jobs of these tasks, and return the ids that no worker holds. Only *kill* stops a running task."""
-    held = {label for [label] in store.ask("celery_cancel", keys=array(map(label_of, task_ids)), kill=kill)}
-    return [one for one in task_ids if label_of(one) not in held]
+def cancel(task_ids: Sequence[str]) -> list[str]:
+    """Cancel the jobs of these tasks, also running ones, and return the ids that no worker holds."""
+    return _not_held(task_ids, "celery_cancel", kill=False)
+
+
+def termination_signal(task_id: str) -> int | None:
+    """The signal with which this task was revoked while a worker held it. None if there is none."""
+    name = dict(store.read([key := f"revoked:{task_id}"])).get(key)
+    return int(signal.Signals.__members__.get(name, signal.SIGTERM)) if name else None
 
 
 def is_revoked(request: Mapping[str, Any], sent_at: datetime | None) -> bool:
@@ -67,11 +75,27 @@ def _has_revokes(prefix: str, sent_at: datetime | None) -> bool:
     return found
 
 
-def _revoke(task_ids: Sequence[str], *, kill: bool) -> None:
+def _signal_name(given: str | int) -> str:
+    """Celery takes a number, or a name with or without SIG."""
+    if isinstance(given, int):
+        return next((one.name for one in signal.Signals if one == given), "SIGTERM")
+    return "SIG" + given.upper().removeprefix("SIG")
+
+
+def _not_held(task_ids: Sequence[str], statement: str, **arguments: Any) -> list[str]:
+    held = {label for [label] in store.ask(statement, keys=array(map(label_of, task_ids)), **arguments)}
+    return [one for one in task_ids if label_of(one) not in held]
+
+
+def _revoke(task_ids: Sequence[str], terminate: str) -> None:
+    """Revoke these tasks. Running ones get the signal that *terminate* names, or finish if it is empty."""
     for one in task_ids:
-        store.put(f"revoked:{one}", "", _REVOKED_FOR_S)
+        store.put(f"revoked:{one}", terminate, _REVOKED_FOR_S)
         store.put(f"revoked step:{one}", "", _STEPS_FOR_S)
-    idle = cancel(task_ids, kill=kill)
+    kill_after_s = 0 if terminate == "SIGKILL" else _CLEAN_UP_S
+    idle = _not_held(task_ids, "celery_revoke", kill=bool(terminate), kill_after_s=kill_after_s)
+    for one in idle if terminate else ():  # they were not terminated
+        store.put(f"revoked:{one}", "", _REVOKED_FOR_S)
     if isinstance(backend := internals.applications()[0].backend, Backend):  # others learn of it from the follow-up
         for one in idle:
             if backend.get_state(one) in (states.PENDING, states.RETRY):

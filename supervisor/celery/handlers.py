@@ -1,8 +1,9 @@
 """Makes a handler of each task of an application."""
 
-from typing import Any
+from functools import cache
+from typing import Any, Final
 
-from supervisor.celery import internals, lifecycle
+from supervisor.celery import internals, interrupting, lifecycle
 from supervisor.celery.check import remarks
 from supervisor.celery.message import TaskMessage
 from supervisor.celery.running import TaskRun, announce, hard_limit
@@ -12,7 +13,14 @@ from supervisor.model.finders import advisers, finders
 from supervisor.model.handler import Handler, Job, handler, registry
 from supervisor.model.keys import arguments_of_call
 from supervisor.model.options import DEFAULT_MAX_CRASHES
+from supervisor.model.task_rules import TaskRules
 from supervisor.runtime import this_worker
+from supervisor.runtime.log import get_logger
+
+_CLEAN_UP_S: Final = 1.0
+"""After a hard time limit, the time between SIGTERM and the kill of the worker. Celery allows 0.1 s."""
+
+log = get_logger("celery")
 
 _app: Any = None
 _declared: set[str] = set()
@@ -41,13 +49,14 @@ def _declare_tasks() -> None:
             max_attempts=1,
             max_crashes=DEFAULT_MAX_CRASHES if task.acks_late else 0,
             timeout=hard_limit(task),
-            kill_after=0,
+            kill_after=_CLEAN_UP_S,
             retry_on={Exception: None},
             when_dead=_follow_up(queue),
             steps=False,
             main_thread=True,
             **rate_options(task),
         )(run_task)
+        made.task_rules = _rules(at_most_once=not task.acks_late)
         if (header := internals.header_of(task)) is not None:  # for corrections
             made.written, made.arguments = header, arguments_of_call(header, 0)
 
@@ -60,6 +69,21 @@ def run_task(job: Job, args: list[Any] | None = None, kwargs: dict[str, Any] | N
 def announce_end(job: Job, ended: Ended) -> None:
     """Tell Celery that the job of a task is dead or cancelled."""
     announce(_app, job, ended)
+
+
+def _rules(*, at_most_once: bool) -> TaskRules:
+    max_tasks, max_kib = _limit("worker_max_tasks_per_child"), _limit("worker_max_memory_per_child")
+    return TaskRules(at_most_once, interrupting.interrupt, interrupting.has_terminated, max_tasks, max_kib * 1024)
+
+
+@cache
+def _limit(setting: str) -> int:
+    """The value of a limit, which may be text from an environment variable. 0 means that there is none."""
+    try:
+        return max(0, int(float(value := _app.conf.get(setting) or 0)))
+    except (TypeError, ValueError, OverflowError):
+        log.warning("celery.limit_ignored", reason=f"{setting} must be a number, not {value!r}")
+        return 0
 
 
 def _queue_of(task: Any) -> str:

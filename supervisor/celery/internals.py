@@ -5,8 +5,10 @@ The tests run it on the oldest and the newest Celery that pyproject.toml allows.
 
 from __future__ import annotations
 
+import threading
 import weakref
 from collections.abc import Callable
+from contextlib import nullcontext
 from functools import cache
 from types import SimpleNamespace
 from typing import Any
@@ -181,7 +183,8 @@ def run(task: Any, request: dict[str, Any]) -> tuple[str, Any]:
         body = (request["args"], request["kwargs"], request)
         received = Request(message, app=task.app, task=task, body=body, headers=request, decoded=True)
         signals.task_received.send(sender=WorkerStandIn(task.app), request=received)
-    with denied_join_result():
+    # The flag that forbids `get` in a task is global, so threads cannot switch it.
+    with denied_join_result() if threading.current_thread() is threading.main_thread() else nullcontext():
         value, info, took_s, _ = _tracer(task)(request["id"], request["args"], request["kwargs"], request)
     if info is None and took_s is None and isinstance(value, ExceptionInfo):  # the tracer itself has failed
         return states.FAILURE, RuntimeError(value.traceback)
@@ -199,13 +202,14 @@ def announce_failure(task: Any, request: dict[str, Any], error: Exception) -> No
         task.pop_request()
 
 
-def announce_revoked(task: Any, request: dict[str, Any], *, expired: bool, killed: bool) -> None:
-    """Do all that follows if *task* is revoked: its state, its chord and the signal."""
+def announce_revoked(task: Any, request: dict[str, Any], *, expired: bool, signum: int | None) -> None:
+    """Do all that follows if *task* is revoked: its state, its chord and the signal. *signum* has terminated it."""
+    killed = signum is not None
     context = Context(request)
     stored = not request.get("ignore_result", task.ignore_result) or task.store_errors_even_if_ignored
     reason = "terminated" if killed else "expired" if expired else "revoked"
     task.backend.mark_as_revoked(context.id, reason, request=context, store_result=stored)
-    signals.task_revoked.send(task, request=context, terminated=killed, signum=9 if killed else None, expired=expired)
+    signals.task_revoked.send(task, request=context, terminated=killed, signum=signum, expired=expired)
 
 
 def state_document(backend: Any, result: Any, state: str, traceback: str | None, request: Any) -> dict[str, Any]:

@@ -13,8 +13,6 @@ The next step of its chain is sent once, however often it runs. So is a link, if
 from __future__ import annotations
 
 import hashlib
-import signal
-import threading
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import contextmanager, nullcontext
@@ -23,9 +21,9 @@ from datetime import UTC, datetime
 from typing import Any, Final, NoReturn
 
 from celery import states
-from celery.exceptions import NotRegistered, SoftTimeLimitExceeded, TimeLimitExceeded, WorkerLostError
+from celery.exceptions import NotRegistered, TimeLimitExceeded, WorkerLostError
 
-from supervisor.celery import control, database, internals, sending, store
+from supervisor.celery import control, database, internals, interrupting, sending, store
 from supervisor.celery.backend import Backend
 from supervisor.celery.message import TaskMessage
 from supervisor.celery.sending import SentTask
@@ -36,6 +34,7 @@ from supervisor.model.payload import encode
 from supervisor.runtime.encryption import seal
 
 _SENT_FOR_S: Final = 3 * 86_400.0
+_SIGKILL: Final = 9
 _CUT_SHORT: Final = ("crashed", "suspect", "interrupted")
 _ANNOUNCED: Final = ("no_retry", "cancel")
 """The reasons of a dead job whose handler has raised, so that Celery knows of its end."""
@@ -48,6 +47,7 @@ class TaskRun:
         self._task, self._job, self._message = task, job, message
         self._request = _request_of(message, job.queue)
         self._request["retries"] += job.attempt - 1
+        self._by_operator = job.rehearsal  # whether an operator has retried it, which overrules a revoke
         self._retry: SentTask | None = None
         self._next: set[str] = set()
         self._sent: Counter[str] = Counter()
@@ -64,7 +64,10 @@ class TaskRun:
             if canvas:
                 self._next = set(_names([canvas.get("callbacks"), (canvas.get("chain") or [])[-1:]]))
             soft_s = request["timelimit"][1] or task.soft_time_limit or task.app.conf.task_soft_time_limit
-            with _soft_limit(float(soft_s)) if soft_s else nullcontext():
+            with (
+                interrupting.interruptible(self._job, request["id"]),
+                interrupting.soft_limit(float(soft_s)) if soft_s else nullcontext(),
+            ):
                 state, raised = internals.run(task, request)
             if self._retry is not None:
                 self._try_again(self._retry, raised if state == states.RETRY else None)
@@ -79,22 +82,26 @@ class TaskRun:
 
     def _check_start(self) -> None:
         """Raise if the task must not start."""
-        job, request, by_operator = self._job, self._request, self._job.rehearsal
-        if (job.token > 1 or job.max_attempts > 1) and job.services is not None and not by_operator:
+        job, request = self._job, self._request
+        if (job.token > 1 or job.max_attempts > 1) and job.services is not None and not job.rehearsal:
             rows = store.ask("celery_resume", id=job.id, token=job.token)
             if not rows:
                 raise Snooze(0)  # another run has the job, so this changes nothing
-            [(event, error, by_operator)] = rows
+            [(event, error, self._by_operator)] = rows
             request["delivery_info"]["redelivered"] = job.token > job.attempt
             if event in _CUT_SHORT and not self._task.acks_late:
                 if _has_succeeded(self._task, request):
                     raise Cancel(f"its run was cut short just after the task had succeeded: {error}")
                 self._fail(WorkerLostError(f"it has no acks_late, and its last run was cut short: {error}"))
-        if not by_operator and (self._message.is_expired or control.is_revoked(request, job.created_at)):
-            if control.cancel([request["id"]]):  # its job has lost its key
-                internals.announce_revoked(self._task, request, expired=self._message.is_expired, killed=False)
-                raise Cancel("the task was revoked, or has expired")
-            raise Snooze(0)
+        if not self._by_operator and (self._message.is_expired or control.is_revoked(request, job.created_at)):
+            self._cancel()
+
+    def _cancel(self) -> NoReturn:
+        """End the job of a task that was revoked or has expired."""
+        if control.cancel([self._request["id"]]):  # its job has lost its key
+            internals.announce_revoked(self._task, self._request, expired=self._message.is_expired, signum=None)
+            raise Cancel("the task was revoked, or has expired")
+        raise Snooze(0)
 
     def _fail(self, error: Exception) -> NoReturn:
         internals.announce_failure(self._task, self._request, error)
@@ -139,8 +146,13 @@ class TaskRun:
         if raised is None or retry.queue != job.queue or was != will or wait_s > MAX_DELAY_S:
             sending.add_once(retry, f"{job.id} retry", _SENT_FOR_S)
             return
+        if not self._by_operator and control.is_revoked(self._request, job.created_at):
+            self._cancel()
         stored = replace(new, headers={**new.headers, "retries": old.headers["retries"]})  # attempts count the rest
-        store.ask("celery_retry", id=job.id, token=job.token, payload=seal(encode(stored.payload())))
+        held = store.ask("celery_retry", id=job.id, token=job.token, payload=seal(encode(stored.payload())))
+        if not held and job.services is not None and not self._task.acks_late:  # its lease has expired in an outage
+            sending.add_once(retry, f"{job.id} retry", _SENT_FOR_S)
+            return
         cause = getattr(raised, "exc", None)
         raise Retry(wait_s, None if cause is None else f"{type(cause).__name__}: {cause}")
 
@@ -163,7 +175,8 @@ def announce(app: Any, job: Job, ended: Ended) -> None:
             return
         if ended.status == "cancelled":
             expired = ended.reason == "expired" or message.is_expired
-            internals.announce_revoked(task, request, expired=expired, killed=error.startswith("cancelled:"))
+            signum = control.termination_signal(request["id"]) or (_SIGKILL if error.startswith("cancelled:") else None)
+            internals.announce_revoked(task, request, expired=expired, signum=signum)
         elif ended.reason == "unknown_kind":
             internals.announce_failure(task, request, NotRegistered(ended.kind))
         elif error.startswith("timeout:"):
@@ -220,27 +233,3 @@ def _names(signatures: Any) -> Iterator[str]:
         yield from _names([signatures["kwargs"].get(part) for part in ("tasks", "header", "body")])
     elif signatures:
         yield signatures.get("options", {}).get("task_id") or signatures["task"]
-
-
-@contextmanager
-def _soft_limit(seconds: float) -> Iterator[None]:
-    """Interrupt the block after *seconds*, with the signal that Celery uses. Tests in other threads have no limit."""
-    if threading.current_thread() is not threading.main_thread() or not hasattr(signal, "SIGUSR1"):
-        yield
-        return
-
-    def interrupt(*_: object) -> None:
-        if applies:
-            raise SoftTimeLimitExceeded
-
-    applies = True
-    before = signal.signal(signal.SIGUSR1, interrupt)
-    timer = threading.Timer(seconds, signal.pthread_kill, (threading.get_ident(), signal.SIGUSR1))
-    timer.start()
-    try:
-        yield
-    finally:
-        applies = False
-        timer.cancel()
-        timer.join()
-        signal.signal(signal.SIGUSR1, before)

@@ -129,10 +129,10 @@ class Transport(virtual.Transport):
     Priorities keep the order of the old broker. A larger number runs first if `broker_url` is one of RabbitMQ, or if
     it is none of Redis and the queue has a maximum priority. Otherwise a smaller one does.
 
-    A task's job has the unique key `celery:` and the task's id. `revoke` cancels it. With `terminate` its worker is
-    killed, whatever signal you name. A task that is sent with a revoked id or stamp is cancelled if it is to start
-    within three hours. A retry with another queue, priority or time limit is a new job. `inspect` is answered from
-    the database, and `purge` cancels the queued tasks.
+    A task's job has the unique key `celery:` and the task's id. `revoke` cancels it. With `terminate`, a running task
+    gets the signal, and its worker is killed if the task still runs 30 seconds later. A task that is sent with a
+    revoked id or stamp is cancelled if it is to start within three hours. A retry with another queue, priority or time
+    limit is a new job. `inspect` is answered from the database, and `purge` cancels the queued tasks.
     """
 
     Channel = JobChannel

@@ -19,6 +19,10 @@ def run(
         str | None, typer.Option(metavar="MODULES", help="Modules with handlers (default: handlers).")
     ] = None,
     celery: CeleryApp = None,
+    celery_threads: Annotated[
+        int | None,
+        typer.Option(metavar="N", help="Run Celery's tasks in threads, N in each worker (default: one at a time)."),
+    ] = None,
     queues: Annotated[
         str | None,
         typer.Option(
@@ -83,6 +87,7 @@ def run(
             schema=schema,
             handlers=handlers,
             celery=celery,
+            celery_threads=celery_threads,
             queues=queues,
             processes=processes,
             concurrency=concurrency,

@@ -39,6 +39,7 @@ from supervisor.model.replay import REPLAYS, Replay, usual
 from supervisor.model.retry_on import RetryOn, check_retry_on
 from supervisor.model.return_values import DEFAULT_MAX_BYTES, MAX_KEPT_S, MOST_BYTES, Returns
 from supervisor.model.signature import Signature
+from supervisor.model.task_rules import TaskRules
 
 if TYPE_CHECKING:
     from pydantic import BaseModel
@@ -123,6 +124,7 @@ class Handler(BoundHandler[P]):
     steps: bool | None
     expects_steps: bool
     main_thread: bool
+    task_rules: TaskRules | None = None  # set by the integration of another framework
 
     def __init__(
         self,

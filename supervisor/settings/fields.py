@@ -171,6 +171,14 @@ class Fields(BaseSettings):
         None,
         says="none",
     )
+    celery_threads: int | None = _setting(
+        "Run Celery's tasks [in threads](from-celery.md#run-tasks-in-threads), this many in each worker. It overrides "
+        "`SUPERVISOR_CONCURRENCY`.",
+        None,
+        says="one task at a time, in the main thread",
+        ge=1,
+        le=1000,
+    )
     patches_off: Annotated[tuple[str, ...], NoDecode, BeforeValidator(read_names)] = _setting(
         "[Patches](patches.md) of Python and of libraries to switch off, separated by commas, or `all`.",
         (),
@@ -257,7 +265,7 @@ class Fields(BaseSettings):
         "How many crashes of a worker within a minute are followed by an immediate restart.", 20, ge=0, le=10_000
     )
     max_jobs: int | None = _setting(
-        "Replace a worker after it has run this many jobs.", None, says="never", ge=1, le=1_000_000_000
+        "Recycle a worker after exactly this many jobs.", None, says="never", ge=1, le=1_000_000_000
     )
     max_rss_mb: int | None = _setting(
         "Replace a worker when its memory has grown by this many MiB since its start.",

@@ -173,6 +173,12 @@ class Settings(Fields):
         return value
 
     @model_validator(mode="after")
+    def _give_threads_their_slots(self) -> Self:
+        if self.celery_threads is not None:
+            object.__setattr__(self, "concurrency", self.celery_threads)  # the settings are frozen afterwards
+        return self
+
+    @model_validator(mode="after")
     def _check_together(self) -> Self:
         self._check_databases()
         if self.listen_database_url and not self.database_url:

@@ -1,7 +1,7 @@
 """The messages between parent and worker.
 
-    parent -> worker   Lanes, Foreign, NeedStates, Slots, Wake, Isolate, HandBack, CancelJob, Drain, Stop
-    worker -> parent   Starting, CompanionWanted, Ready, Hungry, More, Isolated, Drained, BootFailed
+    parent -> worker   Lanes, Foreign, NeedStates, Slots, Wake, Isolate, HandBack, CancelJob, Fence, Drain, Stop
+    worker -> parent   Starting, CompanionWanted, Ready, Hungry, More, Isolated, LimitReached, Drained, BootFailed
 
 Every message must still be right if it arrives late. A later message replaces a
 pending one with the same `key`; several Wake or Lanes messages are merged into
@@ -132,7 +132,10 @@ class Isolate:
 
 @dataclass(frozen=True, slots=True)
 class Drain:
-    """Stop claiming, release jobs that have not started, finish running jobs until *deadline*, and send Drained."""
+    """Stop claiming, release jobs that have not started, finish running jobs until *deadline*, and send Drained.
+
+    Unless the *reason* is a shutdown, the deadline does not apply to tasks (model/task_rules.py).
+    """
 
     deadline: float
     reason: str
@@ -166,6 +169,17 @@ class CancelJob:
     @property
     def key(self) -> Hashable:
         return (self.t, self.job_id, self.token)
+
+
+@dataclass(frozen=True, slots=True)
+class Fence:
+    """The leases are about to expire: interrupt the running jobs, except tasks that run at most once."""
+
+    t: Literal["fence"] = "fence"
+
+    @property
+    def key(self) -> Hashable:
+        return self.t
 
 
 @dataclass(frozen=True, slots=True)
@@ -261,6 +275,18 @@ class Isolated:
 
 
 @dataclass(frozen=True, slots=True)
+class LimitReached:
+    """The worker has reached this *limit* and claims no more jobs. It waits to be recycled."""
+
+    limit: str
+    t: Literal["limit_reached"] = "limit_reached"
+
+    @property
+    def key(self) -> Hashable:
+        return self.t
+
+
+@dataclass(frozen=True, slots=True)
 class Drained:
     """The drain is over. The counts are of jobs since it began.
 
@@ -293,8 +319,8 @@ class BootFailed:
         return self.t
 
 
-ToWorker = Wake | Lanes | Foreign | NeedStates | Slots | Isolate | HandBack | Drain | CancelJob | Stop
-ToParent = Starting | CompanionWanted | Ready | Hungry | More | Isolated | Drained | BootFailed
+ToWorker = Wake | Lanes | Foreign | NeedStates | Slots | Isolate | HandBack | Drain | CancelJob | Fence | Stop
+ToParent = Starting | CompanionWanted | Ready | Hungry | More | Isolated | LimitReached | Drained | BootFailed
 Message = ToWorker | ToParent
 
 

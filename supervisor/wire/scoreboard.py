@@ -32,6 +32,7 @@ from supervisor.model.transitions import JobEvent
 from supervisor.runtime.clock import monotonic_ns
 from supervisor.runtime.platform import shared_memory
 from supervisor.wire.scoreboard_layout import (
+    AT_MOST_ONCE,
     CLAIM,
     COUNTED,
     ENDED,
@@ -56,6 +57,7 @@ from supervisor.wire.scoreboard_layout import (
     SESSION,
     START,
     STATE,
+    TASK,
     TICK,
     TOP,
     VOID,
@@ -86,8 +88,8 @@ class ScoreboardFull(RuntimeError):
 class Scoreboard:
     """The scoreboard of one worker, with the layout of scoreboard_layout.py.
 
-    The worker calls `claim`, `start`, `set_deadline`, `progress`, `return_`, `free`, `tick`, `note_request`,
-    `note_answer`, `set_header` and `fault_fd`, and reads `lease_until_ns`, `void_until` and `flags`.
+    The worker calls `claim`, `flag_task`, `start`, `set_deadline`, `progress`, `return_`, `free`, `tick`,
+    `note_request`, `note_answer`, `set_header` and `fault_fd`, and reads `lease_until_ns`, `void_until` and `flags`.
     The parent calls `create`, `read`, `mark`, `overdue`, `mark_killed`, `withdraw`, `void_claims`,
     `set_lease_until`, `set_flags` and `fault`.
     """
@@ -151,6 +153,10 @@ class Scoreboard:
         self._phases[index] = 1
         self._words[word] = self._sequence[index] = sequence
         return index
+
+    def flag_task(self, index: int, *, at_most_once: bool) -> None:
+        """Note that the job is a task of another framework. Call this before `start`."""
+        self._bytes[HEADER + index * ENTRY + FLAGS_AT] |= TASK | AT_MOST_ONCE * at_most_once
 
     def start(self, index: int, deadline_ns: int = 0, mark: int = 0) -> bool:
         """Note that the handler is about to run.

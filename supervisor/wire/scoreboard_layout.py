@@ -14,8 +14,8 @@ Layout, little endian, offsets in bytes:
       16  <qqQ  job id, token, claimed (monotonic ns)
       40  <QQ   started, deadline (monotonic ns; deadline 0: none)
       56  <dBB  delay (seconds; NaN: none), event (index in EVENTS), length of error
-      66  <BBH  flags (1: suspect, 2: has stored the end of a step), length of kind, queue (its number among the known
-                  ones, from 1; 0: another)
+      66  <BBH  flags (1: suspect, 2: has stored the end of a step, 4: a task, 8: runs at most once), length of
+                  kind, queue (its number among the known ones, from 1; 0: another)
       72  48 bytes   kind, UTF-8
      120  128 bytes  error, UTF-8
      248  8 bytes    reason, ASCII, NUL padded
@@ -64,6 +64,8 @@ FAULT: Final = 16 * 1024
 EVENTS: Final = (None, *RUN_ENDS)  # an entry stores the index
 SUSPECT: Final = 1
 PROGRESSED: Final = 2
+TASK: Final = 4
+AT_MOST_ONCE: Final = 8
 FLAGS_AT: Final = 66
 NAMED: Final = 20  # the most job ids in one log line
 
@@ -122,6 +124,8 @@ class ScoreboardEntry:
     queue: int = 0  # its number among the queues that Ready named, from 1; 0: another queue
     progressed: bool = False  # this run has stored the end of a step
     cancelled: bool = False  # the parent killed the worker because this job was cancelled
+    task: bool = False  # it has TaskRules (model/task_rules.py)
+    at_most_once: bool = False  # as these rules say
 
 
 @dataclass(frozen=True, slots=True)
@@ -196,5 +200,7 @@ def decode(index: int, copy: bytes, *, torn: bool, killed: Mapping[tuple[int, in
         torn=torn,
         queue=queue,
         progressed=bool(flags & PROGRESSED),
+        task=bool(flags & TASK),
+        at_most_once=bool(flags & AT_MOST_ONCE),
         cancelled=killed.get((job_id, token), False),
     )

@@ -145,7 +145,7 @@ class ClaimLoop:
         else:
             self._should_claim = True
         # If all slots are busy, the next claim may be far away. Until then, jobs that run here could run elsewhere too.
-        self._check_session = bool(self._session.id) and time.monotonic() >= self._session.lease_until()
+        self._check_session |= bool(self._session.id) and time.monotonic() >= self._session.lease_until()
         self._event.set()
 
     async def claim_suspect(self) -> bool:
@@ -285,7 +285,7 @@ class ClaimLoop:
     async def _round(self) -> None:
         if not self._session.id:
             await self._session.open()
-        elif self._answer_lost:
+        elif self._answer_lost or (time.monotonic() >= self._session.lease_until() and self._at_most_once()):
             await self._move_session()
         if self._results.has_doubtful:
             await self._results.resolve_doubts()
@@ -477,9 +477,21 @@ class ClaimLoop:
 
     # ---- lost leases, lost answers, failures
 
+    def _held(self) -> list[Run]:
+        return [*(self.executor.held() if self.executor else []), *self._results.all()]
+
+    def _at_most_once(self) -> list[Run]:
+        """The runs that keep their jobs even if their leases have expired."""
+        return [run for run in self._held() if run.at_most_once and not run.lost]
+
     async def _move_session(self) -> None:
-        held = [*(self.executor.held() if self.executor else []), *self._results.all()]
+        held = self._held()
+        self._answer_lost = True  # until the move is complete
         moved = await self._session.move([run.key for run in held])
+        if expired := [run.key for run in self._at_most_once() if run.key not in moved]:
+            for job_id, token in await self._session.reclaim(expired):
+                log.warning("lease.reclaimed", job_id=job_id, reason="its lease expired, but its task kept running")
+                moved.add((job_id, token))
         self._answer_lost = False
         gone = [run for run in held if run.key not in moved]
         log.info("session.moved", held=len(held), gone=len(gone))
@@ -488,11 +500,16 @@ class ClaimLoop:
     async def _lost_session(self) -> None:
         """Stop all runs, because a supervisor has closed this session: the worker seemed dead, and every lease is lost.
 
-        Claiming continues with a new session.
+        Claiming continues with a new session. If tasks that run at most once are here, the worker moves to that session
+        instead, which reclaims their jobs and stops the other runs.
         """
-        held = [*(self.executor.held() if self.executor else []), *self._results.all()]
+        if self._at_most_once():
+            self._answer_lost = True
+            return
+        held = self._held()
         self._session.lost()
-        self._answer_lost = self._check_session = False
+        self._answer_lost = False
+        self._check_session = self._claiming  # opens the new session even if the executor has no room without a lease
         self._should_claim = True
         log.error(
             "session.closed",

@@ -57,6 +57,7 @@ from supervisor.worker.leftovers.directory import Directory
 from supervisor.worker.leftovers.programs import Programs
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.prefetch_guard import PrefetchGuard
+from supervisor.worker.recycling import WorkerLimits
 from supervisor.worker.run import Run, RunKey
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.threads import NoThread, Threads
@@ -104,6 +105,7 @@ class Executor:
         lease_until: Returns the monotonic time until which this worker certainly holds its leases.
         kill_after_s: The time between a job's timeout and the kill of this process. A handler may set its own.
         guard: Knows the kinds that must not wait in the backlog; None if there are none.
+        limits: The limits after which this worker is recycled; None if there are none.
     """
 
     def __init__(
@@ -120,9 +122,11 @@ class Executor:
         kill_after_s: float = 5.0,
         needs: KnownNeeds,
         guard: PrefetchGuard | None = None,
+        limits: WorkerLimits | None = None,
     ) -> None:
         self._capacity = Capacity(slots, prefetch)
         self._guard = guard
+        self._worker_limits = limits
         self._awaits_lease = False
         self._directory = Directory()
         self._board = board
@@ -172,13 +176,17 @@ class Executor:
         if self._is_paused():
             return 0
         room = self._capacity.room(len(self.running) - self._sharing_slots, len(self._backlog), len(self.running))
-        return room if self._guard is None else self._guarded(room, self._guard)
+        return room if self._guard is None and self._worker_limits is None else self._restricted(room)
 
-    def _guarded(self, room: int, guard: PrefetchGuard) -> int:
+    def _restricted(self, room: int) -> int:
+        if self._worker_limits is not None:
+            room = max(0, min(room, self._worker_limits.starts_left - len(self._backlog)))
+        if self._guard is None:
+            return room
         if time.monotonic() >= self._lease_until():  # a guarded job would have to wait for the renewal
             self._awaits_lease = True
             return 0
-        return min(room, self._startable() + guard.prefetch)
+        return min(room, self._startable() + self._guard.prefetch)
 
     def _startable(self) -> int:
         """How many of the jobs that are claimed now can start at once, whatever their kinds are."""
@@ -469,8 +477,12 @@ class Executor:
         run.mark = self._free_marks.pop()
         self._capacity.moved_at = run.started
         kill_after = self._kill_after_s if handler.own_kill_after is None else handler.own_kill_after
+        if handler.task_rules is not None:
+            self._board.flag_task(run.entry, at_most_once=handler.task_rules.at_most_once)
         if not self._board.start(run.entry, to_ns(run.deadline + kill_after) if limited else 0, first.mark):
             raise _Withdrawn
+        if self._worker_limits is not None:
+            self._worker_limits.started(handler)
         if self._logs_starts:
             log.debug("job.started", **run.log_fields())
         if limited:
@@ -548,6 +560,8 @@ class Executor:
             self._all_ended.set()
         self._directory.run_ended(run, self.running.values())
         self._sink.returned(run)
+        if self._worker_limits is not None:
+            self._worker_limits.ended(run, len(self.running))
         self.fill()
 
     def _end_programs(self, run: Run, programs: Programs) -> None:
@@ -622,17 +636,26 @@ class Executor:
             self._end(run, Outcome(JobEvent.RELEASED, reason="drain"))
 
     def forget(self, runs: list[Run]) -> None:
-        """Drop the waiting and stop the running jobs of *runs*, whose leases are lost."""
+        """Drop the waiting and stop the running jobs of *runs*, whose leases are lost.
+
+        A task that runs at most once goes on, because no other run can overlap it.
+        """
         gone = set(map(id, runs))
         for run in runs:
             run.lost = True
-            if run.started:
-                run.stop("lease")
-            else:
+            if not run.started:
                 self._board.free(run.entry)
+            elif not run.at_most_once:
+                run.stop("lease")
         self._backlog = deque(run for run in self._backlog if id(run) not in gone)
 
     def interrupt(self, *, recycled: bool = False) -> None:
         """Tell all running jobs to stop, because the drain deadline has passed; *recycled*: only for this worker."""
         for run in list(self.running.values()):
             run.stop("recycle" if recycled else "drain")
+
+    def fence(self) -> None:
+        """Tell the running jobs to stop that another worker may run once the lease has expired."""
+        for run in list(self.running.values()):
+            if not run.at_most_once:
+                run.stop("drain")

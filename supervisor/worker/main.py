@@ -6,9 +6,9 @@
     ready      It claims jobs, runs them and stores the results. It sends Hungry if a claim found too few jobs,
                and More if there may be more.
     draining   Begins on Drain, on SIGTERM, or when the parent is gone. The worker claims no more jobs and releases
-               those that have not started. Running jobs may finish until the deadline. It stores all results, closes
-               its session, calls the stop hooks, and sends Drained. It calls the functions of `atexit`, ends the
-               programs that handlers have left, and exits.
+               those that have not started. Running jobs may finish until the deadline; Celery's tasks have a
+               deadline only in a shutdown. It stores all results, closes its session, calls the stop hooks, and sends
+               Drained. It calls the functions of `atexit`, ends the programs that handlers have left, and exits.
 
 Always true: jobs that still run at the deadline stay on the scoreboard as started. The parent releases them when this
 process is gone. If the parent is dead, they stay leased until the lease has passed. So a second run never overlaps the
@@ -47,11 +47,13 @@ from supervisor.wire.messages import (
     CancelJob,
     Drain,
     Drained,
+    Fence,
     Foreign,
     HandBack,
     Hungry,
     Isolate,
     Lanes,
+    LimitReached,
     Message,
     More,
     NeedStates,
@@ -70,12 +72,13 @@ from supervisor.worker.job_services import Offers
 from supervisor.worker.lane_marks import LaneMarks
 from supervisor.worker.leftovers import programs
 from supervisor.worker.log_store import LogStore
-from supervisor.worker.main_thread import MainThread
+from supervisor.worker.main_thread import MainThread, needs_main_thread
 from supervisor.worker.main_thread_executor import MainThreadExecutor
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.orphan import keep_alive
 from supervisor.worker.prefetch_guard import PrefetchGuard, guarded_kinds
 from supervisor.worker.progress import Progress
+from supervisor.worker.recycling import WorkerLimits
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
 from supervisor.worker.stack_answers import answer_questions
@@ -89,12 +92,15 @@ from supervisor.worker.transactions import Transactions
 
 _TICK_S: Final = 0.25
 _REPORT_EVERY_S: Final = 0.02
+_TASK_POLL_S: Final = 0.05
 _CUT_GRACE_S: Final = 0.5
 _LAST_STORE_S: Final = 0.7
 """With that grace, less than the parent waits before it kills: the worker has still to say what it could not store."""
 _EXPORT_S: Final = 2.0
 _LEAST_EXPORT_S: Final = 0.2
 _LINK_NAME: Final = "pg-supervisor worker"
+_SHUTDOWNS: Final = ("drain", "stop", "signal", "parent_lost")
+"""The reasons for a drain whose deadline also applies to tasks (model/task_rules.py)."""
 
 logger = get_logger("worker")
 
@@ -127,6 +133,10 @@ class Worker:
         self._deadline_moved = asyncio.Event()
         self._orphaned = False
         self._recycled = False
+        self._waits_for_tasks = True
+        self._limits = WorkerLimits(
+            config.settings, handlers, stop_claiming=self._stop_claiming, recycle=self._ask_for_recycling
+        )
         self._hooks = RunningHooks(for_life=None if main_thread is None else in_one_context(main_thread.call_hook))
         self._start_hooks = StartHooks(self._hooks, self._heed_sigterm if main_thread is None else None)
 
@@ -192,7 +202,8 @@ class Worker:
             keep_s=settings.keep_log_days * 86400.0,
         )
         log.copy_to(self._logs.keep if settings.keep_log_days else None)
-        executor = Executor if self._main_thread is None else partial(MainThreadExecutor, self._main_thread)
+        needs_main = partial(needs_main_thread, settings)
+        executor = Executor if self._main_thread is None else partial(MainThreadExecutor, self._main_thread, needs_main)
         self._executor: Executor = executor(
             slots=settings.concurrency,
             prefetch=settings.prefetch,
@@ -213,6 +224,7 @@ class Worker:
             kill_after_s=settings.kill_after_s,
             needs=self._needs,
             guard=PrefetchGuard(guarded) if (guarded := guarded_kinds(self._handlers)) else None,
+            limits=self._limits if self._limits.apply else None,
         )
         self._claim_loop.executor = self._executor
         loop = asyncio.get_running_loop()
@@ -237,9 +249,8 @@ class Worker:
                 kinds, queues = tuple(sorted(self._handlers)), metrics.known_labels("queue")
                 entries = tuple(entry for kind in kinds for entry in self._handlers[kind].entries if entry.kind == kind)
                 declared = {kind: json.dumps(self._handlers[kind].for_service(settings.kill_after_s)) for kind in kinds}
-                self._channel.send(
-                    Ready(os.getpid(), self._session.id, kinds, resident_bytes(), queues, entries, declared)
-                )
+                rss = self._limits.birth_rss = resident_bytes()
+                self._channel.send(Ready(os.getpid(), self._session.id, kinds, rss, queues, entries, declared))
                 self._claim_loop.wake()
                 await self._until_draining()
             code = await self._shut_down(claim_loop, link, pools)
@@ -274,6 +285,14 @@ class Worker:
                 "worker.spent", slot=self._config.number, reason=reason, did="draining; another worker takes over"
             )
             self._drain(self._default_deadline(), "spent")
+
+    def _stop_claiming(self) -> None:
+        self._claim_loop.stop_claiming()
+        self._executor.stop_starting()
+
+    def _ask_for_recycling(self, limit: str) -> None:
+        self._show_progress()  # the parent logs these figures
+        self._channel.send(LimitReached(limit))
 
     async def _open_session(self) -> bool:
         """Open the session, and retry for as long as the database is unreachable; False if a drain begins first."""
@@ -325,6 +344,7 @@ class Worker:
         match message:
             case Wake():
                 self._answer_owed = True
+                self._limits.woken()
                 for point in message.set_back:
                     if self._marks.serves(point.queue):
                         self._marks.set_back(Lane(point.queue, point.priority), mark_at(point.at_us))
@@ -356,6 +376,8 @@ class Worker:
                 self._executor.release_queue(message.queue)
             case Isolate():
                 self._isolating = asyncio.get_running_loop().create_task(self._isolate(message))
+            case Fence():
+                self._executor.fence()
             case Drain():
                 self._drain(message.deadline, message.reason)
             case Stop():
@@ -384,6 +406,7 @@ class Worker:
 
     def _drain(self, deadline: float, reason: str) -> None:
         self._recycled = reason == "recycle" and not self._draining.is_set()
+        self._waits_for_tasks &= reason not in _SHUTDOWNS
         if self._drain_deadline is None or deadline < self._drain_deadline:
             self._drain_deadline = deadline
             self._deadline_moved.set()
@@ -397,8 +420,7 @@ class Worker:
                 deadline_in_s=round(remaining(self._drain_deadline), 1),
             )
             self._board.set_header(state=WorkerState.DRAINING)
-            self._claim_loop.stop_claiming()
-            self._executor.stop_starting()
+            self._stop_claiming()
             self._draining.set()
             self._start_hooks.end()
 
@@ -419,6 +441,9 @@ class Worker:
 
     async def _shut_down(self, claim_loop: asyncio.Task[None], link: Link, pools: HandlerPools) -> int:
         finished_before = self._claim_loop.jobs_done
+        while self._waits_for_tasks and any(run.is_task for run in self._executor.running.values()):
+            self._drain_deadline = self._default_deadline()
+            await asyncio.sleep(_TASK_POLL_S)
         await self._wait_while(lambda: bool(self._executor.running))
         finished = self._claim_loop.jobs_done - finished_before
         interrupted = set(self._executor.running)
@@ -497,21 +522,25 @@ class Worker:
             connect_timeout_s=self._settings.connect_timeout_s,
         )
 
+    def _show_progress(self) -> None:
+        """Write the number of running and ended jobs and the memory to the scoreboard."""
+        self._board.set_header(running=len(self._executor.running), ended=self._claim_loop.jobs_done)
+        try:
+            self._board.set_header(rss=resident_bytes())
+        except OSError as error:
+            if error.errno == errno.EMFILE:
+                self._replace_worker("no file descriptors are left: handlers leak them")
+
     async def _tick(self, pools: HandlerPools) -> None:
         """Show the parent that the event loop runs, update the gauges, and do the regular work of the other parts."""
         numbers = metrics.metrics()
-        rss = 0
         while True:
-            running = len(self._executor.running)
             self._board.tick()
-            try:
-                rss = resident_bytes()
-            except OSError as error:
-                if error.errno == errno.EMFILE:
-                    self._replace_worker("no file descriptors are left: handlers leak them")
+            self._show_progress()
             if (patched := green_threads.problem()) is not None:
                 self._replace_worker(patched)
-            self._board.set_header(running=running, ended=self._claim_loop.jobs_done, rss=rss)
+            if self._limits.tick(len(self._executor.running), self._executor.slots):
+                self._claim_was_short(None, False, False)
             numbers.slots.set(self._executor.slots)
             numbers.slots_busy.set(self._executor.slots_used)
             self._counts.flush_samples()

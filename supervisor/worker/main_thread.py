@@ -14,9 +14,16 @@ import threading
 from collections.abc import Callable
 from typing import Any, NoReturn
 
+from supervisor.model.handler import Handler
+from supervisor.settings import Settings
 from supervisor.worker.frameworks import IDLE_S, give_back_connections
 from supervisor.worker.leftovers import programs
 from supervisor.worker.threads import Threads
+
+
+def needs_main_thread(settings: Settings, handler: Handler[...]) -> bool:
+    """Whether *handler* runs in the main thread. Tasks do not if the settings give them threads."""
+    return handler.main_thread and not (settings.celery_threads and handler.task_rules is not None)
 
 
 class MainThread(Threads):

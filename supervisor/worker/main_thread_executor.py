@@ -6,6 +6,7 @@ claims as if it had one slot, because the next jobs are probably of that sort to
 Elsewhere: the thread (main_thread.py).
 """
 
+from collections.abc import Callable
 from typing import Any
 
 from supervisor.model.handler import Handler
@@ -15,11 +16,12 @@ from supervisor.worker.run import Run
 
 
 class MainThreadExecutor(Executor):
-    """Takes the arguments of `Executor` after *main*."""
+    """Takes the arguments of `Executor` after *main*, and *needs_main*, which says whether a handler runs there."""
 
-    def __init__(self, main: MainThread, **arguments: Any) -> None:
+    def __init__(self, main: MainThread, needs_main: Callable[[Handler[...]], bool], **arguments: Any) -> None:
         super().__init__(**arguments)
         self._main, self._others = main, self._threads
+        self._needs_main = needs_main
         self._all_slots = self._capacity.slots
         self._in_main: Run | None = None
         self._one_by_one = True
@@ -36,7 +38,7 @@ class MainThreadExecutor(Executor):
         if self._is_paused():
             return 0
         room = self._capacity.room(self.slots_used, len(self._backlog), len(self.running))
-        return room if self._guard is None else self._guarded(room, self._guard)
+        return self._restricted(room)
 
     def _startable(self) -> int:
         return min(1, super()._startable())  # the first job may take the main thread
@@ -55,8 +57,8 @@ class MainThreadExecutor(Executor):
 
     def _begin(self, run: Run, handler: Handler[...], timeout: float | None, first: Run) -> None:
         super()._begin(run, handler, timeout, first)
-        self._one_by_one = handler.main_thread
-        if handler.main_thread:
+        self._one_by_one = self._needs_main(handler)
+        if self._one_by_one:
             self._in_main, self._threads, self._capacity.slots = first, self._main, 1
 
     def _leave_slot(self, run: Run) -> None:

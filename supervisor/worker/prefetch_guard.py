@@ -18,8 +18,8 @@ _PREFETCH_AFTER: Final = 16
 
 
 def guarded_kinds(handlers: Mapping[str, Handler[...]]) -> frozenset[str]:
-    """The kinds whose jobs must not wait in a worker."""
-    return frozenset(kind for kind, handler in handlers.items() if handler.max_crashes == 0)
+    """The kinds whose jobs must not wait in a worker. The jobs of a batch handler have to, to form a batch."""
+    return frozenset(kind for kind, handler in handlers.items() if handler.max_crashes == 0 and not handler.batch)
 
 
 class PrefetchGuard:

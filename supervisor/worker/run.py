@@ -177,6 +177,17 @@ class Run:
         job = self.job
         return {"job_id": job.id, "kind": job.kind, "queue": job.queue, "attempt": job.attempt}
 
+    @property
+    def is_task(self) -> bool:
+        """Whether it has started, and is a task of another framework."""
+        return self.handler is not None and self.handler.task_rules is not None
+
+    @property
+    def at_most_once(self) -> bool:
+        """Whether it has started, and its job would never run again if it were cut short."""
+        rules = None if self.handler is None else self.handler.task_rules
+        return rules is not None and rules.at_most_once and bool(self.started)
+
     def ack(self) -> Ack:
         """The acknowledgement of this run, for the database."""
         job = self.job
@@ -307,11 +318,17 @@ class Run:
         An `async def` handler is cancelled. A plain handler sees it in `job.cancelled`. A call for several jobs is
         cancelled when all of them must stop. The programs that the handler has started are ended.
         """
-        if self.stop_reason is None and self.outcome is None and why in ("timeout", "cancel"):
-            self.stack = last_stack(self)  # first: the handler may leave that place as soon as it knows
-        if self.stop_reason is not None or self.outcome is not None:
+        if self.outcome is not None:
             return False
-        self.stop_reason = why
+        is_first = self.stop_reason is None
+        if is_first:
+            if why in ("timeout", "cancel"):
+                self.stack = last_stack(self)  # first: the handler may leave that place as soon as it knows
+            self.stop_reason = why
+        if self.handler is not None and self.handler.task_rules is not None:
+            self.handler.task_rules.interrupt(*self.key, why)  # an earlier request may not have interrupted it
+        if not is_first:
+            return False
         called = self if self.together is None else self.together[0]
         if not self.all_stopped:
             return True

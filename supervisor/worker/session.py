@@ -97,6 +97,11 @@ class Session:
         latest = dict(sorted(held))  # of several runs of a job only the latest can have a lease
         return {(job_id, latest[job_id]) for job_id in moved}
 
+    async def reclaim(self, runs: Sequence[tuple[int, int]]) -> set[tuple[int, int]]:
+        """Take back the jobs of *runs*, whose leases have expired, and return the runs that hold their jobs again."""
+        found = await self._link.call(lambda conn: sessions_sql.reclaim(conn, self._schema, session=self.id, runs=runs))
+        return {run for run in runs if run[0] in found}
+
     def lost(self) -> None:
         """Note that a supervisor has closed this session, and any session that it was moving to."""
         self.id = self._next_id = 0

@@ -81,3 +81,23 @@ def test_handlers_that_do_not_import_stop_the_service_with_the_traceback(module:
         [failed] = one.events("handlers.failed")
         assert "ModuleNotFoundError" in failed["traceback"]
         assert one.events("supervisor.ready") == []
+
+
+@pytest.mark.parametrize("max_jobs", [1, 7])
+def test_a_worker_runs_exactly_max_jobs_and_its_last_job_is_not_cut_short(db, service, max_jobs):
+    ids = enqueue(db, "t.effect", count=2 * max_jobs) + enqueue(db, "t.effect_sync", count=max_jobs - 1)
+    ids += enqueue(db, "t.sleep", {"seconds": 1.5})
+    service(processes=1, max_jobs=max_jobs, drain_timeout_s=0.1)
+    wait_done(db, len(ids), 60)
+    assert db.rows("select count(distinct job_id) from effects group by pid") == [(max_jobs,)] * 3
+    assert db.rows("select errors from supervisor.history where errors is not null") == []
+
+
+def test_a_long_last_job_does_not_keep_a_worker_at_its_limit_from_new_jobs(db, service):
+    enqueue(db, "t.effect", count=2)
+    enqueue(db, "t.sleep", {"seconds": 600})
+    one = service(processes=1, max_jobs=3, drain_timeout_s=0.1)
+    wait_done(db, 2, 60)
+    enqueue(db, "t.effect")
+    wait_done(db, 3, 60)
+    assert one.events("worker.recycling", reason="max_jobs")

@@ -1,4 +1,4 @@
--- celery_put: store a value. This and the next seven call functions/130_celery.sql.
+-- celery_put: store a value. This and the next eight call functions/130_celery.sql.
 select {schema}.celery_put(%(key)s, %(value)s::json, %(final)s, %(keep_s)s::float8)
 
 
@@ -24,6 +24,10 @@ select {schema}.celery_end_member(%(key)s, %(part)s, %(value)s::json, %(final)s,
 
 -- celery_cancel: cancel the jobs of tasks.
 select {schema}.celery_cancel(%(keys)s::text[], %(kill)s)
+
+
+-- celery_revoke: cancel the jobs of waiting tasks, and perhaps stop running ones.
+select {schema}.celery_cancel(%(keys)s::text[], %(kill)s, %(kill_after_s)s::float8)
 
 
 -- celery_uncommitted: whether the open transaction has added one of these tasks.
@@ -62,6 +66,8 @@ returning jsonb_path_query_array(j.errors, '$[*].event ? (@ != "unknown" && @ !=
 
 -- celery_retry: allow a running job one more attempt, with this payload.
 --
+-- Returns  no row if the run has lost the job.
 -- Index    job_pkey.
 update {schema}.job j set max_attempts = j.attempts + 1, payload = %(payload)s::jsonb
  where j.id = %(id)s and j.claims = %(token)s and j.lease is not null
+returning true

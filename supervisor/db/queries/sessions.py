@@ -55,6 +55,14 @@ async def move_session(
     return {row[0] for row in found}
 
 
+async def reclaim(conn: AsyncConnection, schema: str, *, session: int, runs: Sequence[tuple[int, int]]) -> set[int]:
+    """Lease the jobs of *runs* (id, token) to *session* again. Return the ids that it holds now."""
+    ids, tokens = zip(*runs, strict=True)
+    return {
+        row[0] for row in await rows(conn, schema, "reclaim", session=session, ids=numbers(ids), claims=numbers(tokens))
+    }
+
+
 async def renew(conn: AsyncConnection, schema: str, *, sessions: Sequence[int], lease_s: float) -> set[int]:
     """Renew the leases of *sessions* to *lease_s* seconds from now. Sessions missing in the answer are closed."""
     found = await rows(conn, schema, "renew", ids=numbers(sessions), lease_s=lease_s)

@@ -8,6 +8,12 @@ select {schema}.open_session(%(session)s, %(parent)s, %(name)s, %(lease_s)s)
 select {schema}.move_session(%(old)s, %(new)s, %(parent)s, %(name)s, %(lease_s)s, %(ids)s::bigint[], %(claims)s::bigint[])
 
 
+-- reclaim: take back running jobs whose leases have expired. See functions/041_reclaim.sql.
+--
+-- Returns  the ids that the session holds now.
+select {schema}.reclaim(%(session)s, %(ids)s::bigint[], %(claims)s::bigint[])
+
+
 -- renew: renew the sessions of living workers. See functions/040_session.sql.
 --
 -- Returns  the ids that were renewed. An id is missing if the session is closed, which is final.

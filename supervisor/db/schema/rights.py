@@ -151,6 +151,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "renew": _WORKER,
     "close_session": _WORKER,
     "move_session": _WORKER,
+    "reclaim": _WORKER,
     "look": _WORKER,
     "reap": _WORKER,
     "work": _WORKER,

@@ -97,7 +97,8 @@ class Cancellations:
         late = {doom: worker for doom, (worker, at) in self._doomed.items() if time.monotonic() >= at}
         runs = {doom[:2] for doom in late}
         spared = {run for worker in set(late.values()) for run in _beside_others(worker, runs)}
-        return {doom: worker for doom, worker in late.items() if not (doom.overdue and doom[:2] in spared)}
+        due = {doom: worker for doom, worker in late.items() if not (doom.overdue and doom[:2] in spared)}
+        return {doom: worker for doom, worker in due.items() if _may_kill(worker, doom)}
 
     async def look(self) -> None:
         """Ask the database for cancellations after each reconnect, and regularly while no notifications arrive."""
@@ -153,6 +154,12 @@ class Cancellations:
             did="killed its worker; the job is cancelled, and those that ran beside it are queued again, uncharged",
         )
         worker.kill("cancel")
+
+
+def _may_kill(worker: WorkerProcess, doom: _Doom) -> bool:
+    """False while the run goes on beside a task that cannot run again."""
+    entries = _started(worker, [doom[:2]])
+    return not entries or worker.may_kill_for(entries, "cancel")
 
 
 def _started(worker: WorkerProcess, runs: Container[tuple[int, int]]) -> list[ScoreboardEntry]:

@@ -3,7 +3,7 @@ all slots.
 
 `timeout` asks a handler to stop. `kill_after` seconds later its process is killed, even if the handler is in C code.
 Before that the worker is asked where the job is, and the scoreboard is marked, so that the recovery charges this job
-and no other.
+and no other. The kill waits while the worker runs another task that cannot run again.
 
 Elsewhere: the unstarted jobs of a blocked worker are given back (unstarted_jobs.py).
 """
@@ -30,7 +30,11 @@ log = get_logger("deadlines")
 
 
 def _overdue(worker: WorkerProcess, glance: Glance) -> list[ScoreboardEntry]:
-    return [] if worker.state is ProcessState.KILLED else worker.board.overdue(to_ns(time.monotonic()), glance.started)
+    """The runs for which *worker* is to be killed now."""
+    if worker.state is ProcessState.KILLED:
+        return []
+    overdue = worker.board.overdue(to_ns(time.monotonic()), glance.started)
+    return overdue if overdue and worker.may_kill_for(overdue, "deadline") else []
 
 
 class Deadlines:

@@ -52,6 +52,7 @@ from supervisor.wire.messages import (
     Drained,
     Hungry,
     Isolated,
+    LimitReached,
     Message,
     More,
     Ready,
@@ -258,6 +259,8 @@ class Fleet:
                 self.on_more(worker)
             case Isolated():
                 self.on_isolated(worker, message)
+            case LimitReached():
+                self._recycling.at_limit(worker, message.limit)
             case Drained():
                 log.info(
                     "worker.drained",
@@ -312,6 +315,7 @@ class Fleet:
             metrics().crashes.labels(death_word(code)).inc()
         self._later(self._recovery.run(worker, board, death))
         self._restart(worker, code, death, orderly)
+        self._recycling.take_turns()
         self._left.set()
 
     def _restart(self, worker: WorkerProcess, code: int | None, death: Death, orderly: bool) -> None:
@@ -389,7 +393,7 @@ class Fleet:
         self._spawner.end()
 
     def recycle(self) -> None:
-        """Replace one worker that is past a limit. The next one follows only when this one is gone."""
+        """Recycle workers that are past a limit."""
         if not self._stopping:
             self._recycling.look(self.ready())
 

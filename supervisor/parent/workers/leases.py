@@ -7,6 +7,7 @@ loop or holds the interpreter keeps its lease as long as its process exists.
     one session is closed       its worker is woken, and learns it from its next statement
     cannot renew                at 70% of the lease: workers interrupt running jobs (SUPERVISOR_FENCE)
                                 at 90%: workers that still run jobs are killed, before others can take the jobs
+                                a task that runs at most once is exempt from both, and so is its worker from the kill
     this process was stopped    it renews at once, and waits for the answer before it interrupts anything
                                 (SIGSTOP, a suspended machine)
 
@@ -49,9 +50,13 @@ class LeaseHolder(Protocol):
     def busy(self) -> bool:
         """Whether it runs jobs now."""
 
+    @property
+    def runs_at_most_once(self) -> bool:
+        """Whether it runs a task that no other worker would run again."""
+
     def sessions(self) -> list[int]: ...
     def renewed(self, until: float) -> None: ...
-    def stop_now(self, reason: str) -> None: ...
+    def fence(self) -> None: ...
     def kill(self, reason: str) -> None: ...
 
 
@@ -178,7 +183,7 @@ class Leases:
                 self._fence()
             if self._until_share(_KILL_AT) <= 0:
                 for holder in self._holders():
-                    if holder.busy:
+                    if holder.busy and not holder.runs_at_most_once:
                         holder.kill("fence")
             await asyncio.sleep(step)
 
@@ -189,9 +194,10 @@ class Leases:
             "lease.fencing",
             seconds_without_renewal=round(time.monotonic() - self.renewed_at, 1),
             lease_s=self._settings.lease_s,
-            did="interrupting running jobs before other workers can take them; they are queued again, uncharged",
+            did="interrupting running jobs before other workers can take them; they are queued again, uncharged. "
+            "Celery tasks without acks_late keep running",
             remedy="see why the database does not answer; raise SUPERVISOR_LEASE_S to survive longer outages",
         )
         for holder in self._holders():
             if holder.busy:
-                holder.stop_now("fence")
+                holder.fence()

@@ -1,10 +1,15 @@
-"""Replaces workers that are past a limit: jobs run, memory grown, age.
+"""Recycles workers that are past a limit.
 
-    ready --past a limit--> drain --> gone: the next one may be replaced
-                              '-- still there after the drain timeout --> killed
+    it reports a limit (worker/recycling.py) --.
+    it is too old, or has grown too much ------+--> drain --> gone
+                                                      '-- still there after the drain timeout --> killed
 
-Always true: only one worker is replaced at a time, so a service never lacks more than one for this reason. The limits
-of jobs and age vary by up to a tenth between workers, so that workers that started together are not replaced together.
+For the limits in the supervisor's settings, one worker is recycled at a time, so that the others keep working. The age
+limit also varies by up to a tenth between workers. A worker that has reached SUPERVISOR_MAX_JOBS takes no more jobs
+anyway, so it waits for its turn only briefly. The limits of Celery take effect at once.
+
+Always true: recycling never interrupts a Celery task. The drain timeout begins when the last one has ended, and other
+workers are recycled in the meantime.
 
 A job that outlasts each of its workers would start for ever. So its third interruption in a row uses an attempt, as
 does each further one (`move_jobs` in db/schema/functions/060_settle.sql).
@@ -15,7 +20,7 @@ Elsewhere: how the next worker starts (fleet.py); limits that make no sense (lim
 import random
 import time
 from collections.abc import Iterable
-from typing import Final, NamedTuple
+from typing import Final
 
 from supervisor.metrics import metrics
 from supervisor.parent.workers.worker_process import WorkerProcess
@@ -26,79 +31,87 @@ from supervisor.runtime.stop_budget import KILL_AFTER_DRAIN_S
 from supervisor.settings import Settings
 
 _SPREAD: Final = (0.9, 1.1)
+_TURN_S: Final = 3.0
+"""The longest time that a worker at SUPERVISOR_MAX_JOBS waits for another one to leave."""
 
 log = get_logger("fleet")
 
 
-class _Limits(NamedTuple):
-    """How long one worker stays. A limit that is not set is infinite."""
-
-    age_s: float
-    jobs: float
-
-
 class Recycling:
-    """Decides which worker is replaced next."""
+    """Decides which worker is recycled next."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
-        self._limits: dict[WorkerProcess, _Limits] = {}
-        self._leaving: WorkerProcess | None = None
-        self._leaves_by = 0.0
+        self._max_age_s: dict[WorkerProcess, float] = {}
+        self._waiting_since: dict[WorkerProcess, float] = {}  # those at SUPERVISOR_MAX_JOBS
+        self._leaves_by: dict[WorkerProcess, float] = {}
 
     def born(self, worker: WorkerProcess) -> None:
-        """Note that a worker was started: its limits count from now on."""
-        settings = self._settings
-        self._limits[worker] = _Limits(
-            (settings.max_age_s or float("inf")) * random.uniform(*_SPREAD),
-            (settings.max_jobs or float("inf")) * random.uniform(*_SPREAD),
-        )
+        """Note that a worker was started: its age counts from now on."""
+        self._max_age_s[worker] = (self._settings.max_age_s or float("inf")) * random.uniform(*_SPREAD)
 
     def gone(self, worker: WorkerProcess) -> None:
-        """Note that a worker has exited."""
-        self._limits.pop(worker, None)
-        if self._leaving is worker:
-            self._leaving = None
+        """Note that a worker has exited. The next one may take its turn."""
+        for known in (self._max_age_s, self._waiting_since, self._leaves_by):
+            known.pop(worker, None)
+
+    def at_limit(self, worker: WorkerProcess, limit: str) -> None:
+        """Recycle a worker that has reported a limit."""
+        if limit == "max_jobs":
+            self._waiting_since[worker] = time.monotonic()
+            self.take_turns()
+        else:
+            self._recycle(worker, limit)
+
+    def take_turns(self) -> None:
+        """Recycle the workers at SUPERVISOR_MAX_JOBS whose turn has come."""
+        for worker, since in list(self._waiting_since.items()):
+            if not self._one_is_leaving() or time.monotonic() - since > _TURN_S:
+                del self._waiting_since[worker]
+                self._recycle(worker, "max_jobs")
 
     def look(self, ready: Iterable[WorkerProcess]) -> None:
-        """Replace one of *ready* that is past a limit. The next one follows only when this one is gone."""
-        if self._leaving is not None:
-            self._end_if_late(self._leaving)
+        """Recycle one of *ready* that is too old or too large, unless another worker is leaving."""
+        for worker in self._leaves_by:
+            self._end_if_late(worker)
+        self.take_turns()
+        if self._one_is_leaving():
             return
-        now = time.monotonic()
+        most_mb = self._settings.max_rss_mb
         for worker in ready:
-            board = worker.board.read_header()
-            limits = self._limits[worker]
-            grown_mb = (board.rss - worker.birth_rss) / 2**20
-            most_mb = self._settings.max_rss_mb
-            if most_mb is not None and grown_mb > most_mb:
-                reason = "max_rss"
-            elif board.ended >= limits.jobs:
-                reason = "max_jobs"
-            elif now - worker.born > limits.age_s:
-                reason = "max_age"
-            else:
-                continue
-            log.info(
-                "worker.recycling",
-                slot=worker.number,
-                pid=worker.pid,
-                reason=reason,
-                jobs=board.ended,
-                grown_mb=round(grown_mb, 1),
-                age_s=round(now - worker.born, 1),
-            )
-            self._leaving = worker
-            self._leaves_by = now + self._settings.drain_timeout_s
-            worker.drain(self._leaves_by, "recycle")
+            if most_mb is not None and _grown_mb(worker) > most_mb:
+                self._recycle(worker, "max_rss")
+                return
+            if time.monotonic() - worker.born > self._max_age_s[worker]:
+                self._recycle(worker, "max_age")
+                return
+
+    def _one_is_leaving(self) -> bool:
+        return any(not worker.runs_task for worker in self._leaves_by)
+
+    def _recycle(self, worker: WorkerProcess, reason: str) -> None:
+        if worker.state is not ProcessState.READY:
             return
+        log.info(
+            "worker.recycling",
+            slot=worker.number,
+            pid=worker.pid,
+            reason=reason,
+            jobs=worker.board.read_header().ended,
+            grown_mb=round(_grown_mb(worker), 1),
+            age_s=round(time.monotonic() - worker.born, 1),
+        )
+        self._leaves_by[worker] = time.monotonic() + self._settings.drain_timeout_s
+        worker.drain(self._leaves_by[worker], "recycle")
 
     def _end_if_late(self, worker: WorkerProcess) -> None:
         """End a worker that should have left. It does not read its messages if a handler holds its interpreter.
 
         Otherwise it would keep its jobs for ever, and no other worker could be replaced.
         """
-        if worker.state is ProcessState.KILLED or remaining(self._leaves_by + KILL_AFTER_DRAIN_S) > 0:
+        if worker.runs_task:
+            self._leaves_by[worker] = time.monotonic() + self._settings.drain_timeout_s
+        if worker.state is ProcessState.KILLED or remaining(self._leaves_by[worker] + KILL_AFTER_DRAIN_S) > 0:
             return
         running = worker.snapshot().runs_named()
         metrics().errors.labels("recycle").inc()
@@ -112,3 +125,7 @@ class Recycling:
             remedy="give these kinds a timeout, or run code that never returns to Python in a process of its own",
         )
         worker.kill("recycle")
+
+
+def _grown_mb(worker: WorkerProcess) -> float:
+    return (worker.board.read_header().rss - worker.birth_rss) / 2**20

@@ -4,7 +4,8 @@
     starting    60 s once its loop turns, else 120 s; each   killed, with a trace of its threads; another is started
                 start hook of the application: its timeout
     ready       60 s without a turn of its loop or any job   killed; the jobs it had claimed are queued again
-    draining    the drain timeout, and a few seconds         killed; the jobs it ran are queued again, uncharged
+    draining    the drain timeout, and a few seconds, from   killed; the jobs it ran are queued again, uncharged
+                the end of its last Celery task
     killed      5 s                                          killed again, and logged each time
 
 The fork server has limits of its own (fork_server.py). This module only logs that it is slow.
@@ -111,6 +112,8 @@ class StuckWorkers:
                         "its loop does not turn although it runs no job: the process is stopped or gets no CPU time",
                         "see what sends it signals (SIGSTOP), and whether the machine has CPU time left",
                     )
+            case ProcessState.DRAINING if worker.runs_task:
+                stay.since = time.monotonic()
             case ProcessState.DRAINING if for_s > self._leave_s and not stopping:
                 self._end(
                     worker,

@@ -17,11 +17,13 @@ from supervisor.parent.workers.spawning import Spawned
 from supervisor.parent.workers.stack_reader import StackReader
 from supervisor.parent.workers.worker_states import NEXT, Happened, ProcessState
 from supervisor.runtime.clock import to_ns
+from supervisor.runtime.log import get_logger
 from supervisor.wire.channel import Channel
 from supervisor.wire.messages import (
     BootFailed,
     CancelJob,
     Drain,
+    Fence,
     Foreign,
     HandBack,
     Isolate,
@@ -38,6 +40,8 @@ from supervisor.wire.scoreboard import ScoreboardEntry, ScoreboardSnapshot
 _LAST_WORDS_S: Final = 0.2
 _LONGEST_DELAY_S: Final = 0.8
 """By so much, a kill may be later than its deadline."""
+
+log = get_logger("fleet")
 
 
 class WorkerProcess:
@@ -86,6 +90,7 @@ class WorkerProcess:
         self.stacks = StackReader(spawned.questions, spawned.board, spawned.signal_thread)
         self.last_stacks: dict[tuple[int, int], str] = {}
         """Where the runs were for which it is killed, by job and token."""
+        self._overdue: set[tuple[int, int]] = set()  # the runs for which it is to be killed
         self.channel = Channel(spawned.sock, on_message=lambda message: on_message(self, message))
         spawned.watch(lambda code: on_exit(self, code))
 
@@ -107,6 +112,34 @@ class WorkerProcess:
     def busy(self) -> bool:
         """Whether it runs jobs now."""
         return bool(self.board.glance().started)
+
+    @property
+    def runs_task(self) -> bool:
+        """Whether it runs a task of another framework (model/task_rules.py). Only a shutdown cuts its drain short."""
+        return any(entry.task for entry in self.board.started())
+
+    @property
+    def runs_at_most_once(self) -> bool:
+        """Whether a kill would end a task that cannot run again, and that is not itself the reason for a kill."""
+        started = self.board.started()
+        return any(entry.at_most_once and (entry.job_id, entry.token) not in self._overdue for entry in started)
+
+    def may_kill_for(self, entries: Iterable[ScoreboardEntry], reason: str) -> bool:
+        """Whether it may be killed now because these runs do not stop. If not, it drains; ask again later."""
+        self._overdue.update((entry.job_id, entry.token) for entry in entries)
+        if not self.runs_at_most_once:
+            return True
+        if self.state is ProcessState.READY:
+            log.warning(
+                "worker.kill_deferred",
+                slot=self.number,
+                pid=self.pid,
+                job_ids=sorted(job_id for job_id, _ in self._overdue)[:20],
+                reason="these jobs do not stop, but the worker also runs a Celery task that cannot run again",
+                did="stopped its claims; it is killed when that task has ended",
+            )
+            self.drain(time.monotonic(), reason)
+        return False
 
     def queue_named(self, place: int) -> str:
         """Return the metric label of the queue with this number on its scoreboard."""
@@ -163,6 +196,13 @@ class WorkerProcess:
         self.happened(Happened.DRAIN)
         self.caused = self.caused or reason
         self.channel.send(Stop(now=True))
+
+    def fence(self) -> None:
+        """Ask it to interrupt the jobs that others may take when its lease has expired."""
+        if self.runs_at_most_once:
+            self.channel.send(Fence())
+        else:
+            self.stop_now("fence")
 
     def kill(self, reason: str) -> None:
         """Kill it, whatever it is doing."""

@@ -23,9 +23,14 @@ def resident_bytes() -> int:
     if has_proc():
         with open("/proc/self/statm", "rb") as file:
             return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    os.close(os.open(os.devnull, os.O_RDONLY))
+    return peak_resident_bytes()
+
+
+def peak_resident_bytes() -> int:
+    """Return the most resident memory that this process has had."""
     import resource
 
-    os.close(os.open(os.devnull, os.O_RDONLY))
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * (1 if sys.platform == "darwin" else 1024)
 
 

@@ -56,6 +56,11 @@ def ignore_signals() -> None:
             signal.signal(number, _ignore)
 
 
+def has_own_handler(number: int) -> bool:
+    """Whether the application handles this signal in Python."""
+    return callable(found := signal.getsignal(number)) and found is not _ignore
+
+
 def _ignore(*_: object) -> None:
     """Programs would inherit SIG_IGN."""
 

@@ -39,7 +39,7 @@ from supervisor.wire.worker_config import COMPANION, WorkerConfig
 from supervisor.worker import companion
 from supervisor.worker.leftovers import forks, programs
 from supervisor.worker.main import Worker
-from supervisor.worker.main_thread import MainThread
+from supervisor.worker.main_thread import MainThread, needs_main_thread
 
 _LEAST_EXIT_S: Final = 0.5
 
@@ -119,7 +119,8 @@ def _run_loop(
     loop = uvloop.new_event_loop()
     loop.call_soon(lambda: forks.keep_from_forks(forks.descriptors() - before))  # it opens some only when it runs
     programs.use_loop(loop)
-    main_thread = MainThread(loop) if any(handler.main_thread for handler in handlers.values()) else None
+    needs_main = any(needs_main_thread(config.settings, handler) for handler in handlers.values())
+    main_thread = MainThread(loop) if needs_main else None
     worker = Worker(config, sock, board, questions, handlers, main_thread)
     context = contextvars.copy_context()
     code: int = exit_codes.SOFTWARE

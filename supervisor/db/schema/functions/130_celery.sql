@@ -104,6 +104,25 @@ begin
 end
 $fn$;
 
+-- celery_cancel, for a revoke: those jobs that a worker holds are left alone, unless p_kill is true. Then they are asked
+-- to stop, and their workers are killed if they still run after p_kill_after_s seconds.
+--
+-- Returns  the labels of those that a worker holds.
+create or replace function {schema}.celery_cancel(p_labels text[], p_kill boolean, p_kill_after_s float8) returns setof text
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+begin
+    return query
+    with jobs as materialized (
+        select j.label, j.id, not p_kill and (select x.lease is not null from {schema}.job x where x.id = j.id) as spared
+          from {schema}.celery_jobs(p_labels) j)
+    select j.label from jobs j where j.spared
+     union all
+    select j.label from {schema}.cancel_job(array(select x.id from jobs x where not x.spared),
+                                            case when p_kill then make_interval(secs => p_kill_after_s) end) c
+      join jobs j on j.id = c.id where c.what = 'asked';
+end
+$fn$;
+
 -- celery_uncommitted: whether the caller's open transaction has added one of these tasks.
 --
 -- The caller sees no rows of other open transactions. Its subtransactions have later ids than it has itself.

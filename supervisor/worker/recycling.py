@@ -1,0 +1,109 @@
+"""Checks the limits of this worker between jobs, and asks the parent to recycle it when it has reached one.
+
+    SUPERVISOR_MAX_JOBS, a framework's limit of tasks    counted at each start, so no job starts beyond the limit
+    a framework's memory limit, SUPERVISOR_MAX_RSS_MB    checked after each task
+    a task was interrupted                               the exception may have left the process in any state
+
+A worker that has reached a limit claims nothing more. It asks to be recycled when its last job has ended. It asks
+earlier if it has an idle slot and new jobs arrive, because one long job would otherwise block the worker. The running
+jobs then get the drain timeout.
+
+Elsewhere: the age of a worker, growth during a job, and the recycling itself (parent/workers/recycling.py).
+"""
+
+import sys
+from collections.abc import Callable, Mapping
+from typing import Final
+
+from supervisor.model.handler import Handler
+from supervisor.runtime.platform.this_process import peak_resident_bytes, resident_bytes
+from supervisor.settings import Settings
+from supervisor.worker.run import Run
+
+_UNLIMITED: Final = sys.maxsize
+
+
+class WorkerLimits:
+    """The limits of one worker.
+
+    Args:
+        stop_claiming: Called once, when a limit is reached.
+        recycle: Called once, with the name of the limit, when the parent should recycle the worker.
+    """
+
+    def __init__(
+        self,
+        settings: Settings,
+        handlers: Mapping[str, Handler[...]],
+        *,
+        stop_claiming: Callable[[], None],
+        recycle: Callable[[str], None],
+    ) -> None:
+        rules = [handler.task_rules for handler in handlers.values() if handler.task_rules is not None]
+        self.apply = bool(rules or settings.max_jobs)
+        """Whether there is anything to check."""
+        self.birth_rss = 0
+        self._max_growth = settings.max_rss_mb and settings.max_rss_mb * 2**20
+        self._max_jobs = self._jobs_left = settings.max_jobs or _UNLIMITED
+        self._tasks_left = min((one.max_per_worker or _UNLIMITED for one in rules), default=_UNLIMITED)
+        self._stop_claiming = stop_claiming
+        self._recycle = recycle
+        self._reached: str | None = None
+        self._has_idle_slot = False
+        self._has_asked = False
+
+    @property
+    def starts_left(self) -> int:
+        """How many more jobs this worker may start, whatever their kinds are."""
+        return min(self._jobs_left, self._tasks_left)
+
+    def started(self, handler: Handler[...]) -> None:
+        """Count the start of a job."""
+        self._jobs_left -= 1
+        self._tasks_left -= handler.task_rules is not None
+        if self._tasks_left <= 0:
+            self._reach("max_tasks")
+        elif self._jobs_left <= 0:
+            self._reach("max_jobs")
+
+    def ended(self, run: Run, running: int) -> None:
+        """Check the limits after *run*, before the next job starts. *running* other jobs still run."""
+        if run.handler is not None and (rules := run.handler.task_rules) is not None:
+            if rules.was_interrupted():
+                self._reach("interrupted")
+            elif rules.max_peak_bytes and peak_resident_bytes() > rules.max_peak_bytes:
+                self._reach("max_memory")
+            elif self._max_growth and self._growth() > self._max_growth:
+                self._reach("max_rss")
+        if not running:
+            self._ask()
+
+    def tick(self, running: int, slots: int) -> bool:
+        """Return True, once, if the limit keeps a slot idle. The caller should then ask to be woken for new jobs."""
+        if not running:
+            self._ask()
+        elif self._reached is not None and not self._has_idle_slot and running < min(slots, self._max_jobs):
+            self._has_idle_slot = True
+            return True
+        return False
+
+    def woken(self) -> None:
+        """Note that jobs are waiting for a worker."""
+        if self._has_idle_slot:
+            self._ask()
+
+    def _growth(self) -> int:
+        try:
+            return resident_bytes() - self.birth_rss
+        except OSError:  # no file descriptor is left; the worker's next tick replaces it for that
+            return 0
+
+    def _reach(self, limit: str) -> None:
+        if self._reached is None:
+            self._reached = limit
+            self._stop_claiming()
+
+    def _ask(self) -> None:
+        if self._reached is not None and not self._has_asked:
+            self._has_asked = True
+            self._recycle(self._reached)
