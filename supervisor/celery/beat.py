@@ -95,7 +95,9 @@ def running(app: Any, companion: Companion) -> Iterator[None]:
         except Exception:
             companion.beat_problem = lambda: "its settings cannot be read"
             raise
-        if scheduler is not None:
+        if scheduler is None:
+            companion.beat_problem = lambda: None
+        else:
             loop = BeatLoop(app, scheduler, companion.draining)
             companion.beat_problem = loop.problem
             loop.run()

@@ -34,8 +34,9 @@ def declare(path: str) -> None:
         finders.add(lambda _: _declare_tasks())
         advisers.append(lambda: remarks(app))
         if this_worker.imports_handlers:
-            lifecycle.prepare_workers(app)
-    _declare_tasks()
+            lifecycle.prepare_workers(app, _declare_tasks)
+    if not this_worker.imports_handlers:
+        _declare_tasks()
 
 
 def _declare_tasks() -> None:

@@ -11,7 +11,7 @@ Always true: commands and tests that import the handlers send none of these.
 """
 
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from celery import signals
@@ -31,8 +31,9 @@ log = get_logger("celery")
 class _Lifecycle:
     """The `this_worker.Integration` of one application."""
 
-    def __init__(self, app: Any) -> None:
+    def __init__(self, app: Any, declare_tasks: Callable[[], None]) -> None:
         self._app = app
+        self._declare_tasks = declare_tasks
         self._worker = internals.WorkerStandIn(app)
 
     def is_alone(self) -> bool:
@@ -44,6 +45,7 @@ class _Lifecycle:
         signals.worker_init.send(sender=worker)
         with logs.set_up(app, log_level):
             signals.celeryd_after_setup.send(sender=worker.hostname, instance=worker, conf=app.conf)
+        self._declare_tasks()  # receivers may have added tasks, or changed their settings
 
     def run_companion(self, companion: Companion) -> None:
         app, worker = self._app, self._worker
@@ -63,9 +65,9 @@ class _Lifecycle:
             signals.worker_shutdown.send(sender=worker)
 
 
-def prepare_workers(app: Any) -> None:
-    """Let the processes of this supervisor send the signals of *app*."""
-    lifecycle = this_worker.integration = _Lifecycle(app)
+def prepare_workers(app: Any, declare_tasks: Callable[[], None]) -> None:
+    """Let the processes of this supervisor send the signals of *app*. *declare_tasks* follows the first signals."""
+    lifecycle = this_worker.integration = _Lifecycle(app, declare_tasks)
 
     @on_worker_start
     def celery_worker() -> Iterator[None]:

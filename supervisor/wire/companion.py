@@ -1,7 +1,7 @@
 """What the parent, the workers and the companion process exchange.
 
     parent -> companion    the byte DRAINING when the stop begins, and DRAINED when all workers have ended
-    companion -> parent    a line of JSON every REPORT_S: null without a beat, else its problem ("" if it has none)
+    companion -> parent    a line every REPORT_S: empty during the start, then `Companion.beat_problem` as JSON
     worker -> parent       the message CompanionWanted
 
 Two files in the supervisor's directory let workers wait for the companion. Each wait has a time limit.

@@ -43,8 +43,8 @@ class Companion:
         """Set when all workers have ended."""
         self.orphaned = False
         """Whether the parent has died. Both events are set then, although workers may still run."""
-        self.beat_problem: Callable[[], str] | None = None
-        """Returns why beat does not work, or an empty string. None if there is no beat."""
+        self.beat_problem: Callable[[], str | None] | None = None
+        """Returns why beat does not work: an empty string if it does, None if there is no beat. Unset at first."""
 
     def say_ready(self) -> None:
         """Let the workers take jobs."""
@@ -60,9 +60,9 @@ class Companion:
         self._sock.settimeout(REPORT_S)
         with contextlib.suppress(OSError):
             while True:
-                problem = None if self.beat_problem is None else self.beat_problem()
+                report = "" if self.beat_problem is None else json.dumps(self.beat_problem())
                 try:
-                    self._sock.sendall(json.dumps(problem).encode() + b"\n")
+                    self._sock.sendall(f"{report}\n".encode())
                     if not (said := self._sock.recv(1)):
                         break
                 except TimeoutError:

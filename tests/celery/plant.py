@@ -60,6 +60,16 @@ def open_things(**_):
     threading.Thread(target=server.serve_forever).start()
 
 
+@on("limit", signals.celeryd_init)
+def set_limit(conf, **_):
+    conf.task_time_limit = 1
+
+
+@on("exit", signals.worker_ready)
+def leave(**_):
+    sys.exit(1)
+
+
 @on("subprocess", signals.worker_init)
 @on("subprocess", signals.worker_ready)
 def start_subprocess(**_):

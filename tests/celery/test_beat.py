@@ -96,6 +96,12 @@ def test_a_failing_beat_is_reported_and_another_supervisor_takes_over(db, servic
     fires(db)
 
 
+def test_a_companion_that_keeps_exiting_is_reported_and_tasks_run(db, service):
+    service(lease_s=6, **plant("exit", settings=OFTEN))
+    wait_until(lambda: problems(db) == ["its process has exited"], PATIENCE_S)
+    assert shop.add.delay(1, 1).get(timeout=PATIENCE_S) == 2
+
+
 def test_a_scheduler_is_closed_when_its_lease_is_lost(db, service, tmp_path):
     settings = OFTEN | {"beat_scheduler": "tests.celery.plant:Gated"}
     service(**plant("gated", settings=settings, PLANT_DIR=str(tmp_path)))

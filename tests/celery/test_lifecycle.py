@@ -3,11 +3,13 @@
 import signal
 
 import pytest
+from celery.exceptions import TimeLimitExceeded
 
 from supervisor import enqueue
 from tests.celery import shop
 from tests.celery.helpers import PATIENCE_S, noted, plant
 from tests.support import proc, without_linux
+from tests.support.packages import CONSTRAINTS, TOOLS, python_of, run
 from tests.support.waiting import wait_until
 
 ONCE = "celeryd_init worker_init celeryd_after_setup worker_ready worker_shutting_down worker_shutdown"
@@ -100,3 +102,21 @@ def test_native_handlers_keep_the_real_stdout(db, service):
     shop.app.send_task("talk").get(timeout=PATIENCE_S)
     wait_until(lambda: db.statuses() == {"done": 2}, PATIENCE_S)
     assert (running.stop(), running.stdout(), len(running.events("printed"))) == (0, "native\n", 1)
+
+
+def test_a_setting_that_celeryd_init_changes_applies_to_tasks(db, service):
+    service(**plant("limit"))
+    with pytest.raises(TimeLimitExceeded):
+        shop.nap.delay().get(timeout=PATIENCE_S)
+
+
+@pytest.mark.release
+@pytest.mark.timeout(600)
+def test_all_patches_work_on_the_newest_python(db, service, tmp_path):
+    """There, asyncio lists a task only if the thread of its loop has made it."""
+    run(TOOLS / "uv", "venv", "--no-project", "--python", python_of("3.14"), tmp_path)
+    run(TOOLS / "uv", "pip", "install", "--python", tmp_path, "--constraint", CONSTRAINTS, "--editable=.[celery]")
+    running = service(python=str(tmp_path / "bin/python"), **plant("thread open", signals=ONCE))
+    assert look()[1] == ["in worker_init"]
+    assert (running.stop(), running.events("patch.broken")) == (0, [])
+    assert [noted(db, one) for one in ONCE.split()] == [1] * 6

@@ -25,13 +25,14 @@ from supervisor.parent.workers.stuck_workers import START_S
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.stop_budget import GOODBYE_S
 from supervisor.wire import program_marks
-from supervisor.wire.companion import DRAINED, DRAINING, DRAINING_NAME
+from supervisor.wire.companion import DRAINED, DRAINING, DRAINING_NAME, READY_NAME
 from supervisor.wire.worker_config import COMPANION, WorkerConfig
 
 _RETRY_S: Final = 1.0
 _STEADY_S: Final = 10.0
 """After an exit, beat counts as failing for so long. A process that exits again and again then never looks healthy."""
 _LOOK_EVERY_S: Final = 0.01
+_WAIT_S: Final = 10.0
 _KILL_S: Final = 0.2
 _READ_BYTES: Final = 65536
 
@@ -47,9 +48,9 @@ class CompanionProcess:
         self._health = health
         self._spawned: Spawned | None = None
         self._task: asyncio.Task[None] | None = None
-        self._draining_file: Path | None = None
+        self._shared_dir = ""
         self._stopping = False
-        self._has_beat = False
+        self._may_have_beat = True
         self._exited_at = -_STEADY_S
 
     @property
@@ -60,14 +61,13 @@ class CompanionProcess:
     def start(self, config: WorkerConfig) -> None:
         """Start the process and keep it running. Further calls do nothing."""
         if self._task is None and not self._stopping:
-            self._draining_file = Path(config.metrics_dir, DRAINING_NAME)
+            self._shared_dir = config.metrics_dir
             self._task = asyncio.get_running_loop().create_task(self._run(config))
 
     def draining(self) -> None:
         """Say that the stop has begun."""
-        if not self._stopping and self._spawned is not None and self._draining_file is not None:
-            with contextlib.suppress(OSError):  # then the workers do not wait for it
-                self._draining_file.touch()
+        if not self._stopping and self._spawned is not None:
+            self._touch(DRAINING_NAME)
         self._stopping = True
         self._tell(DRAINING)
 
@@ -89,6 +89,10 @@ class CompanionProcess:
             self._task.cancel()
             await asyncio.gather(self._task, return_exceptions=True)
 
+    def _touch(self, name: str) -> None:
+        with contextlib.suppress(OSError):  # the file only orders events, and each wait for it has a limit
+            Path(self._shared_dir, name).touch()
+
     def _tell(self, what: bytes) -> None:
         if self._spawned is not None:
             with contextlib.suppress(OSError):  # it has just ended
@@ -109,6 +113,7 @@ class CompanionProcess:
             if not self._stopping:
                 self._exited_at, delay_s = time.monotonic(), budget.delay()
                 self._note("")
+                self._touch(READY_NAME)  # the first jobs need not wait for a process that may exit again
                 log.warning("companion.exited", pid=spawned.pid, code=code, restart_in_s=round(delay_s, 2))
                 await asyncio.sleep(delay_s)
 
@@ -135,25 +140,28 @@ class CompanionProcess:
             self._spawned = None
 
     async def _read(self, spawned: Spawned) -> None:
-        loop, rest = asyncio.get_running_loop(), b""
-        while True:
+        loop, rest, silent_s = asyncio.get_running_loop(), b"", 0.0
+        while silent_s < START_S:
             try:
-                async with asyncio.timeout(START_S):
+                async with asyncio.timeout(_WAIT_S):  # short waits, so that a pause of the whole machine counts little
                     data = await loop.sock_recv(spawned.questions, _READ_BYTES)
             except TimeoutError:
-                self._kill(spawned, f"it has not reported for {START_S:g} s")
-                return
+                silent_s += _WAIT_S
+                continue
             if not data:
                 return
             *lines, rest = (rest + data).split(b"\n")
-            if lines and (problem := json.loads(lines[-1])) is not None:
-                self._has_beat = True
-                self._note(problem)
+            silent_s = 0.0
+            if lines and lines[-1]:
+                problem = json.loads(lines[-1])
+                self._may_have_beat = problem is not None
+                self._note(problem or "")
+        self._kill(spawned, f"it has not reported for {START_S:g} s")
 
     def _note(self, problem: str) -> None:
-        if not self._has_beat:
-            return
-        if not problem and time.monotonic() - self._exited_at < _STEADY_S:
+        if not self._may_have_beat:
+            problem = ""
+        elif not problem and time.monotonic() - self._exited_at < _STEADY_S:
             problem = "its process has exited"
         self._health.beat_problem = problem
         self._health.lateness.see(BEAT_PART, not problem)
