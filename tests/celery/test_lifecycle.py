@@ -1,6 +1,7 @@
 """What Celery does once in its main process happens once in a supervisor, and its logging works as on Celery."""
 
 import signal
+from contextlib import ExitStack
 
 import pytest
 from celery.exceptions import TimeLimitExceeded
@@ -10,10 +11,25 @@ from tests.celery import shop
 from tests.celery.helpers import PATIENCE_S, noted, plant
 from tests.support import proc, without_linux
 from tests.support.packages import CONSTRAINTS, TOOLS, python_of, run
+from tests.support.service import Service
 from tests.support.waiting import wait_until
 
 ONCE = "celeryd_init worker_init celeryd_after_setup worker_ready worker_shutting_down worker_shutdown"
 forks = pytest.mark.skipif(without_linux.EVERYWHERE, reason="it needs a fork server")
+
+
+@pytest.fixture
+def slow_service(db):
+    """Start a service whose imports take long: several run at once, or their sources must be compiled."""
+    with ExitStack() as stack:
+
+        def start(**options):
+            stack.callback((running := Service(db, **options)).close)
+            running.start()
+            running.wait_ready(PATIENCE_S)
+            return running
+
+        yield start
 
 
 def look():
@@ -41,8 +57,8 @@ def test_workers_never_share_a_database_connection_of_the_import(db, service):
     assert (len(running.events("handlers.not_shared")), noted(db, "worker_ready")) == (1, 1)
 
 
-def test_without_a_fork_server_each_process_prepares_itself(db, service):
-    running = service(under=without_linux.launcher(), **plant("open", signals=ONCE))
+def test_without_a_fork_server_each_process_prepares_itself(db, slow_service):
+    running = slow_service(under=without_linux.launcher(), **plant("open", signals=ONCE))
     assert look()[1] == ["in worker_init"]
     wait_until(lambda: noted(db, "ready has ['in worker_init']"), PATIENCE_S)
     assert running.stop() == 0
@@ -112,11 +128,11 @@ def test_a_setting_that_celeryd_init_changes_applies_to_tasks(db, service):
 
 @pytest.mark.release
 @pytest.mark.timeout(600)
-def test_all_patches_work_on_the_newest_python(db, service, tmp_path):
+def test_all_patches_work_on_the_newest_python(db, slow_service, tmp_path):
     """There, asyncio lists a task only if the thread of its loop has made it."""
     run(TOOLS / "uv", "venv", "--no-project", "--python", python_of("3.14"), tmp_path)
     run(TOOLS / "uv", "pip", "install", "--python", tmp_path, "--constraint", CONSTRAINTS, "--editable=.[celery]")
-    running = service(python=str(tmp_path / "bin/python"), **plant("thread open", signals=ONCE))
+    running = slow_service(python=str(tmp_path / "bin/python"), **plant("thread open", signals=ONCE))
     assert look()[1] == ["in worker_init"]
     assert (running.stop(), running.events("patch.broken")) == (0, [])
     assert [noted(db, one) for one in ONCE.split()] == [1] * 6
