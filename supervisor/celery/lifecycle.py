@@ -22,6 +22,7 @@ from supervisor.model.handler import registry
 from supervisor.model.hooks import on_worker_start
 from supervisor.runtime import this_worker
 from supervisor.runtime.log import get_logger
+from supervisor.settings import Settings
 from supervisor.worker.companion import Companion, wait_until_announced
 from supervisor.worker.frameworks import close_all_connections
 
@@ -47,11 +48,10 @@ class _Lifecycle:
             signals.celeryd_after_setup.send(sender=worker.hostname, instance=worker, conf=app.conf)
         self._declare_tasks()  # receivers may have added tasks, or changed their settings
 
-    def run_companion(self, companion: Companion) -> None:
+    def run_companion(self, companion: Companion, settings: Settings) -> None:
         app, worker = self._app, self._worker
         with logs.redirecting_print(app, only_in_tasks=False), beat.running(app, companion):
-            for rule, text in remarks(app):
-                (log.info if rule == "differs" else log.warning)("celery.setting", check=rule, reason=text)
+            _log_findings(app, settings)
             signals.worker_ready.send(sender=worker)
             close_all_connections()  # this thread now rests until the stop
             companion.say_ready()
@@ -63,6 +63,14 @@ class _Lifecycle:
         if not companion.orphaned:
             app.loader.shutdown_worker()
             signals.worker_shutdown.send(sender=worker)
+
+
+def _log_findings(app: Any, settings: Settings) -> None:
+    try:
+        for rule, text in remarks(app, settings):
+            (log.info if rule == "differs" else log.warning)("celery.setting", check=rule, reason=text)
+    except Exception as error:  # a setting that the check cannot read must not stop beat or `worker_ready`
+        log.error("celery.check_failed", reason=repr(error), exc_info=error)
 
 
 def prepare_workers(app: Any, declare_tasks: Callable[[], None]) -> None:

@@ -23,7 +23,7 @@ class Integration(Protocol):
     def prepare(self, log_level: str) -> None:
         """Called after the import of all handlers: before the first fork, or in each process that imports them."""
 
-    def run_companion(self, companion: Any) -> None:
+    def run_companion(self, companion: Any, settings: Any) -> None:
         """The work of the companion process (worker/companion.py). It returns when the supervisor stops."""
 
 

@@ -23,6 +23,7 @@ from typing import Final
 from supervisor.patches import exit_functions
 from supervisor.runtime import exit_codes, log, this_worker
 from supervisor.runtime.stop_budget import GOODBYE_S
+from supervisor.settings import Settings
 from supervisor.wire.companion import DRAINED, DRAINING, DRAINING_NAME, READY_NAME, READY_S, REPORT_S
 from supervisor.wire.messages import CompanionWanted, Message
 from supervisor.worker.leftovers import programs
@@ -86,11 +87,11 @@ def watch_parent(sock: socket.socket, shared_dir: str) -> Companion:
     return companion
 
 
-def run(companion: Companion) -> None:
+def run(companion: Companion, settings: Settings) -> None:
     """Do the companion's work, until the supervisor stops."""
     assert this_worker.integration is not None
     signal.signal(signal.SIGTERM, lambda *_: None)  # the parent says when to stop; subprocesses would inherit SIG_IGN
-    this_worker.integration.run_companion(companion)
+    this_worker.integration.run_companion(companion, settings)
     exit_functions.run(GOODBYE_S)
     programs.end_all(programs.SHORT_GRACE_S)
 

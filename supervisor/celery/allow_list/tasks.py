@@ -124,8 +124,8 @@ SIGNALS: Final = table(
     ("setup_logging after_setup_logger after_setup_task_logger", supported()),
     ("task_received", different("It is sent in the process that runs the task, just before the task starts.", None)),
     ("celeryd_init celeryd_after_setup worker_init worker_ready worker_shutting_down worker_shutdown", different(
-        "Each supervisor sends these once. The worker that a receiver gets has `app` and `hostname`, but no consumer "
-        "or pool, so a receiver cannot change the queues or the concurrency."
+        "Each supervisor sends these once. A receiver gets a stand-in for Celery's worker, so it cannot change the "
+        "queues or the concurrency."
     )),
     ("task_unknown", unsupported(
         "This signal is not sent. An unknown task waits for a supervisor that has it."

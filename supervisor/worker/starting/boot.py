@@ -84,7 +84,7 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, que
             send_blocking(sock, BootFailed(failure.traceback_text), timeout=2.0)
             _exit(exit_codes.CONFIG)
         if as_companion is not None:
-            companion.run(as_companion)
+            companion.run(as_companion, settings)
             _exit(exit_codes.OK)
         _run_loop(config, sock, board, questions, registry())
 
