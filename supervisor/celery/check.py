@@ -139,12 +139,8 @@ def _of_tasks(app: Any, settings: Settings) -> Iterator[FeatureUse]:
             if getattr(task, option) != getattr(plain, option):
                 yield FeatureUse(UNKNOWN, task.name, option)
         limits = (task.time_limit, task.soft_time_limit, app.conf.task_time_limit, app.conf.task_soft_time_limit)
-        if any(limits) and _has_threads(settings):
+        if any(limits) and settings.celery_threads is not None:
             yield FeatureUse(no_limit, task.name, "time_limit or soft_time_limit")
-
-
-def _has_threads(settings: Settings) -> bool:
-    return bool(getattr(settings, "celery_threads", None))
 
 
 def _of_serializers(app: Any) -> Iterator[FeatureUse]:

@@ -13,7 +13,7 @@ from kombu.transport.virtual.exchange import TopicExchange
 from supervisor.celery import internals
 from supervisor.celery.allow_list.entry import NOTE, PROBLEM, UNKNOWN, WARNING, FeatureUse, different, unsupported
 from supervisor.celery.allow_list.queues import EXCHANGE_TYPES, OTHER_QUEUE_ARGUMENT, QUEUE_ARGUMENTS, QUEUE_OPTIONS
-from supervisor.celery.transport import moved_queues
+from supervisor.celery.transport import larger_runs_first, moved_queues
 from supervisor.model.handler import registry
 
 _BROADCAST: Final = unsupported(
@@ -64,7 +64,7 @@ def uses(app: Any) -> Iterator[FeatureUse]:
     queues = {queue.name: queue for queue in (*routed, *app.amqp.queues.values())}
     moved = moved_queues(app.conf.broker_transport_options)
     scheme = str(app.conf.broker_url or "").partition("://")[0]
-    maybe_rabbitmq = scheme in ("", "supervisor") or "amqp" in scheme
+    maybe_rabbitmq = scheme in ("", "supervisor") or larger_runs_first(scheme, has_max_priority=False)
     for queue in queues.values():
         yield from _of_exchanges(queue)
         if moved is None or queue.name in moved:

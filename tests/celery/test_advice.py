@@ -31,7 +31,7 @@ def test_a_supervisor_logs_the_findings_and_runs_an_application_that_has_followe
     assert command(db, *limit.replace("NAME", "first").split()).returncode == 0
     advised.render.delay()
 
-    one = service(celery=APP, handlers="", processes=1, queues=queues)
+    one = service(celery=APP, handlers="", processes=1, arguments=["--queues", queues])
 
     _, remaining = checked(db, SUPERVISOR_QUEUES=queues)
     assert [text.split(":")[0] for _, text in found - remaining] == ["the queue 'gpu'"]

@@ -14,6 +14,7 @@ from supervisor.celery import internals
 from supervisor.celery.allow_list.queues import QUEUE_ARGUMENTS, QUEUE_OPTIONS
 from supervisor.celery.allow_list.settings import SETTINGS, TRANSPORT_OPTIONS
 from supervisor.celery.allow_list.tasks import CALL_OPTIONS, SIGNALS, TASK_OPTIONS
+from supervisor.settings import Settings
 from tests.celery import shop
 
 TABLES = [SETTINGS, TRANSPORT_OPTIONS, TASK_OPTIONS, CALL_OPTIONS, QUEUE_OPTIONS, QUEUE_ARGUMENTS, SIGNALS]
@@ -79,3 +80,11 @@ def test_each_old_setting_name_stands_for_a_classified_setting():
 def test_only_supported_features_go_without_an_explanation():
     assert [entry for entry in ENTRIES if entry.support != "supported" and not entry.text.endswith(".")] == []
     assert [entry for entry in ENTRIES if entry.support == "supported" and entry.rule is not None] == []
+
+
+def test_the_advice_names_settings_that_the_supervisor_has():
+    variables = {f"SUPERVISOR_{name.upper().rstrip('_')}": name for name in Settings.model_fields}
+    for entry in ENTRIES:
+        named = re.findall(r"SUPERVISOR_[A-Z_]+", entry.text)
+        assert set(named) <= variables.keys(), entry.text
+        assert entry.unless_set in (None, *map(variables.get, named)), entry.text

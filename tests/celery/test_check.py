@@ -83,6 +83,7 @@ def test_an_application_that_uses_only_supported_features_has_no_findings(findin
     [
         ({"worker_concurrency": 8}, "processes", 8),
         ({"worker_pool": "solo"}, "processes", 1),
+        *(({"worker_pool": pool}, "celery_threads", 30) for pool in ("threads", "gevent", "eventlet")),
         ({"worker_prefetch_multiplier": 1}, "prefetch", 0),
         ({"worker_log_format": "%(message)s"}, "log_format", "json"),
         ({"broker_transport_options": {"queue_order_strategy": "priority"}}, "queues", "urgent*10,celery"),
@@ -208,6 +209,12 @@ def test_signals_that_are_not_sent_and_bootsteps_are_warnings(findings):
     assert only(findings(prepare=lambda app: app.steps["worker"].add(bootsteps.Step)))[:2] == (WARNING, "bootsteps")
     signals.heartbeat_sent.connect(receiver)
     assert only(findings())[:2] == (WARNING, "the signal heartbeat_sent")
+
+
+@pytest.mark.parametrize(("conf", "task"), [({"task_time_limit": 60}, {}), ({}, {"soft_time_limit": 60})])
+def test_a_time_limit_is_a_warning_with_threads(findings, conf, task):
+    assert only(findings(conf, task, {"celery_threads": 8}))[:2] == (WARNING, "time_limit or soft_time_limit of job")
+    assert findings(conf, task) == []
 
 
 def by_arguments(name, args, kwargs, options, task=None):
