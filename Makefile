@@ -7,6 +7,7 @@ export PYTHON
 # The tests start thousands of processes, and each would compile the sources again.
 unexport PYTHONDONTWRITEBYTECODE
 ARGS ?=
+MARKERS =
 # Test files side by side, each process with servers of its own. They wait as much as they compute: each takes
 # about a third of a core, so 6 is right for 2 cores. Nothing in a short form judges speed (tests/support/sizes.py).
 JOBS ?= 6
@@ -16,6 +17,7 @@ help: ## Show this list
 	@echo "make run     start the service; SUPERVISOR_DATABASE_URL names the database, else the embedded one"
 	@echo "make test    the tests to run before a commit, on a PostgreSQL that is brought along (about 5 minutes)"
 	@echo "make test-all   all tests; skip those that lack a program"
+	@echo "make test-release   what CI leaves out: version matrices and slow tests (about 40 minutes); ARGS=tests/upgrade for a part"
 	@echo "make test-tools   install all programs that tests need, such as PostgreSQL 15 (Debian's packages, through sudo)"
 	@echo "make check   ruff, mypy --strict, pyright --strict for applications, import contracts"
 	@echo "make lowest  run a part of the tests on the lowest releases that pyproject.toml allows (3 minutes)"
@@ -53,13 +55,21 @@ run:
 
 test:
 	@sh scripts/venv.sh dev
-	@.venv/bin/python -m pytest -n 3 --dist loadfile --no-loadscope-reorder --one-version $$(cut -d'#' -f1 tests/quick.txt) $(ARGS)
+	@.venv/bin/python -m pytest -n 3 --dist loadfile --no-loadscope-reorder --one-version -m 'not release' $$(cut -d'#' -f1 tests/quick.txt) $(ARGS)
 
 test-all:
 	@sh scripts/venv.sh dev
 	@# In a new clone, compile the tests once, and not in each process. The run below reports any error.
 	@[ -d tests/unit/__pycache__ ] || .venv/bin/python -m pytest --collect-only > /dev/null || true
-	@.venv/bin/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder $(ARGS)
+	@.venv/bin/python -m pytest -n $(JOBS) --dist loadfile --no-loadscope-reorder $(MARKERS) $(ARGS)
+
+# What CI leaves out. With ARGS, only those of the tests with the marker `release` that ARGS selects.
+.PHONY: test-release test-marked-release
+test-release:
+	@$(MAKE) --keep-going test-marked-release $(if $(ARGS),,lowest portable debezium released-quick)
+
+test-marked-release: MARKERS = -m release
+test-marked-release: test-all
 
 .PHONY: test-tools
 test-tools:
@@ -114,7 +124,10 @@ citus:
 	@sh scripts/venv.sh dev
 	@.venv/bin/python -m pytest tests/citus/crashes.py tests/citus/set_ups.py $(ARGS)
 
-.PHONY: released upgrades
+.PHONY: released released-quick upgrades
+released-quick:
+	@$(MAKE) released JOBS=2 ARGS=--quick
+
 released:
 	@sh scripts/venv.sh dev
 	@.venv/bin/python -m tests.released -n $(JOBS) --dist loadfile $(ARGS)

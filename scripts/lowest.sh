@@ -1,8 +1,13 @@
 #!/bin/sh
 # Installs the lowest releases that pyproject.toml allows into a fresh environment, and runs the tests that lean most on
-# these libraries. Further words go to pytest.
+# these libraries. Further words go to pytest. With --quick, it runs only one job and a few tests of Celery.
 set -eu
 cd "$(dirname "$0")/.."
+quick=
+if [ "${1:-}" = --quick ]; then
+    quick=yes
+    shift
+fi
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 chmod 711 "$work" # the account of the database server must reach its programs
@@ -27,8 +32,8 @@ extras=dashboard,embedded,encryption,kafka,nats,otel,rabbitmq,sentry,webhook
 install "$extras" --requirement "$work/tools.txt" \
     asyncpg==0.30.0 django flask==2.2.5 flask-sqlalchemy==3.1.1 sqlalchemy==2.0.36 sqlmodel==0.0.22
 "$work/venv/bin/python" scripts/smoke.py
-run_tests "$@" -n 0 tests/unit/test_log.py # alone: it reads the log of its process, where other tests leave late lines
-run_tests "$@" \
+[ -n "$quick" ] || run_tests "$@" -n 0 tests/unit/test_log.py # alone: it reads the log of its process, where other tests leave late lines
+[ -n "$quick" ] || run_tests "$@" \
     tests/unit --ignore tests/unit/test_log.py --ignore tests/unit/test_typing.py --ignore tests/unit/test_circles.py \
     tests/adapters \
     tests/testing/test_drain.py tests/testing/test_durable.py tests/testing/test_run.py \
@@ -45,6 +50,10 @@ run_tests "$@" \
 # Celery needs newer time zones.
 .venv/bin/python scripts/lowest.py celery | grep -v '^tzdata==' > "$work/lowest.txt"
 install celery kombu==5.3.0 "$(grep '^django-celery-beat==' constraints.txt)"
+if [ -n "$quick" ]; then
+    run_tests "$@" -n 0 tests/celery/test_allow_list.py tests/celery/test_check.py tests/celery/test_sending.py
+    exit
+fi
 run_tests "$@" tests/celery
 
 # The libraries of these two extras need newer releases of others, so only their own bounds hold here.

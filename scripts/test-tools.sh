@@ -4,6 +4,7 @@
 #   scripts/test-tools.sh            Debian's packages (through sudo, unless you are root), then the downloads
 #   scripts/test-tools.sh packages   only Debian's packages
 #
+# WITHOUT_RELEASE_TOOLS=1 leaves out Debezium and the Docker engine, which only `make test-release` needs.
 # What is there already is left alone. What cannot be installed does not stop the rest; it is named at the end.
 set -eu
 cd "$(dirname "$0")/.."
@@ -54,6 +55,8 @@ packages || lacking="the packages $(absent | xargs);"
 if [ "${1:-}" != packages ]; then
     sh scripts/venv.sh dev
     make deploy-tools || lacking="$lacking the tools of make deploy-tools;"
+fi
+if [ "${1:-}" != packages ] && [ -z "${WITHOUT_RELEASE_TOOLS:-}" ]; then
     make debezium-download || lacking="$lacking Debezium;"
     if [ "$(id -u)" -eq 0 ]; then  # only root can start an engine
         .venv/bin/python -m tests.deploy.engine images || lacking="$lacking a Docker engine;"

@@ -28,7 +28,7 @@ import uvloop
 
 from supervisor.runtime import log, secrets
 from supervisor.runtime.application_log import leave_root_logger
-from tests.support import once, order, proc
+from tests.support import once, order, proc, selection
 from tests.support.database import Database
 from tests.support.roles import Roles
 from tests.support.servers import VERSIONS, Server, Servers, place
@@ -72,6 +72,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     if config.getoption("one_version"):
         given = {item: item.callspec.params for item in items if hasattr(item, "callspec")}
         items[:] = [item for item in items if given.get(item, {}).get("pg_version", VERSION) == VERSION]
+    selection.mark(items, VERSION)
     order.mix(items)
 
 

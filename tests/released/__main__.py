@@ -19,6 +19,9 @@ _MIGRATES = "migrate(server.conninfo(making), schema=SCHEMA"
 def main() -> int:
     words = argparse.ArgumentParser(prog="python -m tests.released", description=__doc__, allow_abbrev=False)
     words.add_argument("--release", action="append", choices=COMMITS, help="only this one; may be repeated")
+    words.add_argument(
+        "--newest", dest="release", action="store_const", const=[*COMMITS][-1:], help="only the last one"
+    )
     words.add_argument("--files", nargs="+", default=["*"], help="only those that match, such as 'e2e/*'")
     words.add_argument("--quick", dest="files", action="store_const", const=QUICK, help="a part of about a minute")
     words.add_argument("--one-version", action="store_true", help="only on PostgreSQL 18")
