@@ -72,6 +72,15 @@ POINTS: Final[Mapping[str, Point]] = {
         "it commits with the step",
         since="0.4",
     ),
+    "expected_error": Point(
+        "a Celery task raises an error that its `throws` lists", "the job is dead", "the job is done", since="0.5"
+    ),
+    "memory_broker": Point(
+        "a Celery caller outside of tests has the broker URL `memory://`",
+        "its tasks become jobs",
+        "its tasks stay in memory",
+        since="0.5",
+    ),
 }
 
 LATEST: Final = max((point.since for point in POINTS.values()), key=RELEASES.index)

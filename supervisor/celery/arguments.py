@@ -18,11 +18,14 @@ from supervisor.model.payload import encode
 
 
 class ReadableArguments(NamedTuple):
-    """What a payload shows. *digests* are those of the args and of the kwargs as they were sent, in their order."""
+    """What a payload shows. *digests* are those of the args and of the kwargs as they were sent, in their order.
+
+    They are None if an operator has written arguments into a payload that showed none.
+    """
 
     args: list[Any]
     kwargs: dict[str, Any]
-    digests: tuple[list[str], dict[str, str]]
+    digests: tuple[list[str], dict[str, str]] | None
 
     @classmethod
     def of(cls, args: Any, kwargs: Any) -> "ReadableArguments":
@@ -35,6 +38,8 @@ class ReadableArguments(NamedTuple):
 
     def applied_to(self, args: Any, kwargs: dict[str, Any]) -> tuple[list[Any], dict[str, Any]]:
         """The exact *args* and *kwargs*, with all that was changed, added or removed here."""
+        if self.digests is None:
+            raise InvalidJob("arguments", "are encrypted or very large, so they cannot be edited: send the task again")
         of_args, of_kwargs = self.digests
         by_place = [
             args[at] if at < len(args) and _digest(one) == of_args[at] else _typed(one)

@@ -136,11 +136,13 @@ class Backend(KeyValueStoreBackend):
         """Keep the shape of a header that has groups in it. A generator is left unread."""
         members = header_result_args[1]
         if type(members) in (list, tuple) and any(isinstance(one, GroupResult) for one in members):
-            self.app.GroupResult(*header_result_args).save(backend=self)
+            with database.for_caller():
+                self.app.GroupResult(*header_result_args).save(backend=self)
 
     def set_chord_size(self, group_id: str, chord_size: int) -> None:
         """Celery calls this before it sends the last member."""
-        store.ask("celery_size_chord", size=chord_size, more=0, **self._chord(group_id))
+        with database.for_caller():
+            store.ask("celery_size_chord", size=chord_size, more=0, **self._chord(group_id))
 
     def add_to_chord(self, chord_id: str, result: Any) -> None:
         """Let the chord wait for one more member."""

@@ -21,9 +21,11 @@ from contextvars import ContextVar
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
+from supervisor.celery.send_errors import reported
 from supervisor.celery.transactions import NamedConnection, adapter_of, has_failed
 from supervisor.db.configured_database import database
 from supervisor.db.connections.client_pool import ClientPool
+from supervisor.db.connections.dashboard_pool import stirs
 from supervisor.db.statements import queue_schema
 from supervisor.errors import DatabaseUnavailable
 from supervisor.runtime import this_worker
@@ -104,9 +106,29 @@ def connection(*, for_task: bool = False) -> Iterator[Any]:
         with closing(_pool(address(django))) as pool, pool.connection() as conn:
             yield conn
     else:
-        if django.errors_occurred and django.autocommit and django.connection and not django.is_usable():
-            django.close()  # outside of requests, nothing else does that
+        _connect(django)
         yield django
+
+
+def _connect(django: Any) -> None:
+    """Open Django's connection, or replace one that the server has closed. Outside of requests, nothing else does."""
+    idle = django.connection is not None and django.autocommit
+    if idle and (django.errors_occurred or stirs(django.connection)) and not django.is_usable():
+        django.close()
+    try:
+        django.ensure_connection()
+    except Exception as error:
+        vars(error)["unsure"] = False  # as in DatabaseUnavailable: no statement was sent
+        raise
+
+
+@contextmanager
+def for_caller() -> Iterator[None]:
+    """In this block, errors outside of a transaction are also kombu's OperationalError."""
+    with reported(in_transaction=False):  # even to find Django's connection may need the database
+        inside = pinned.get() is not None or of_caller() is not None
+    with reported(in_transaction=inside):
+        yield
 
 
 def repeated(work: Callable[[Any], T]) -> T:

@@ -176,6 +176,10 @@ def _tracer(task: Any) -> Callable[..., Any]:
     return made
 
 
+class TracerFailed(RuntimeError):
+    """Celery's own code around a task has raised an error."""
+
+
 def run(task: Any, request: dict[str, Any]) -> tuple[str, Any]:
     """Run *task* as Celery's worker does. Return its state, and its exception if it has not succeeded."""
     if signals.task_received.receivers:
@@ -187,7 +191,7 @@ def run(task: Any, request: dict[str, Any]) -> tuple[str, Any]:
     with denied_join_result() if threading.current_thread() is threading.main_thread() else nullcontext():
         value, info, took_s, _ = _tracer(task)(request["id"], request["args"], request["kwargs"], request)
     if info is None and took_s is None and isinstance(value, ExceptionInfo):  # the tracer itself has failed
-        return states.FAILURE, RuntimeError(value.traceback)
+        return states.FAILURE, TracerFailed(value.traceback)
     return (states.SUCCESS, None) if info is None else (info.state, info.retval)
 
 

@@ -2,7 +2,9 @@
 
     {"args": [7], "kwargs": {"lang": "en"}, "celery": "the rest of the message, as JSON text"}
 
-Elsewhere: arguments that jsonb would change (arguments.py).
+`args` and `kwargs` are empty if the serializer hides them, or if the payload has no room for a readable copy.
+
+Elsewhere: arguments that jsonb would change (arguments.py); which bodies are readable, and their size (bodies.py).
 """
 
 from __future__ import annotations
@@ -16,13 +18,18 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from kombu import compression, serialization
+from kombu.exceptions import DecodeError
 from kombu.utils import json as typed_json
 
+from supervisor.celery import bodies
 from supervisor.celery.arguments import ReadableArguments, is_kept
 from supervisor.errors import InvalidJob
 from supervisor.model.options import MAX_TAG_CHARACTERS
+from supervisor.model.payload import MAX_PAYLOAD_BYTES, encode
+from supervisor.runtime.encryption import seal
 
-_JSON: Final = "application/json"
+_JSON: Final = bodies.JSON
+_ALWAYS_FITS: Final = MAX_PAYLOAD_BYTES // 32  # a body of this size, with its escapes and a readable copy
 PICKLE: Final = "application/x-python-serialize"
 _USUAL: Final[dict[str, Any]] = {
     "lang": "py", "retries": 0, "timelimit": [None, None],
@@ -68,28 +75,50 @@ class TaskMessage:
         headers = {**_USUAL, "id": f"job-{job_id}", "task": kind, **rest.get("headers", {})}
         readable = ReadableArguments(args or [], kwargs or {}, rest["digests"]) if "digests" in rest else None
         if "bytes" in rest:
+            if readable is None and (args or kwargs):
+                readable = ReadableArguments(args or [], kwargs or {}, None)
             content_type, encoding = rest["format"]
             return cls(headers, rest["properties"], base64.b64decode(rest["bytes"]), content_type, encoding, readable)
         body = rest.get("body") or f"[{json.dumps(args or ())},{json.dumps(kwargs or {})},{rest.get('canvas', '{}')}]"
         return cls(headers, rest.get("properties", {}), body, readable=readable)
 
     def payload(self) -> dict[str, Any]:
-        """The payload of its job."""
-        headers = {name: one for name, one in self.headers.items() if name not in _USUAL or one != _USUAL[name]}
-        rest: dict[str, Any] = {"headers": headers, "properties": self.properties}
+        """The payload of its job. Raises InvalidJob if the arguments are too large."""
         data = self.body.encode() if isinstance(self.body, str) else self.body
-        if self.content_type == _JSON:
-            args, kwargs, canvas = json.loads(data)
-            if not (is_kept(args) and is_kept(kwargs)):
-                rest["body"] = data.decode()
-            elif canvas and any(canvas.values()):
-                rest["canvas"] = json.dumps(canvas)
-        else:
-            args, kwargs, _ = self.decoded(None)
-            rest |= {"bytes": base64.b64encode(data).decode(), "format": [self.content_type, self.encoding]}
-        if "body" in rest or "bytes" in rest:
-            args, kwargs, rest["digests"] = ReadableArguments.of(args, kwargs)
+        parts = bodies.in_clear(data, self.content_type)
+        if len(data) > MAX_PAYLOAD_BYTES:
+            if parts is not None and self.content_type == _JSON:
+                data = bodies.compact(parts)
+            bodies.check_size(self.headers["task"], data, self._content())
+        headers = {name: one for name, one in self.headers.items() if name not in _USUAL or one != _USUAL[name]}
+        if parts is None or self.content_type not in bodies.PLAIN_TYPES:  # Celery writes these before it serializes
+            headers |= {"argsrepr": "(...)", "kwargsrepr": "{...}"}
+        rest: dict[str, Any] = {"headers": headers, "properties": self.properties}
+        if parts is not None and len(data) <= MAX_PAYLOAD_BYTES:
+            payload = self._readable_payload(data, parts, rest)
+            if len(data) <= _ALWAYS_FITS or len(bodies.compact(payload)) <= MAX_PAYLOAD_BYTES:
+                return payload
+        return {"args": [], "kwargs": {}, "celery": typed_json.dumps(rest | self._exactly(data))}
+
+    def _readable_payload(self, data: bytes, parts: tuple[Any, Any, Any], rest: dict[str, Any]) -> dict[str, Any]:
+        args, kwargs, canvas = parts
+        if self.content_type != _JSON or not (is_kept(args) and is_kept(kwargs)):
+            exact = {"body": data.decode()} if self.content_type == _JSON else self._exactly(data)
+            args, kwargs, digests = ReadableArguments.of(args, kwargs)
+            rest = rest | exact | {"digests": digests}
+        elif canvas and any(canvas.values()):
+            rest = rest | {"canvas": json.dumps(canvas)}
         return {"args": args, "kwargs": kwargs, "celery": typed_json.dumps(rest)}
+
+    def _exactly(self, data: bytes) -> dict[str, Any]:
+        return {"bytes": base64.b64encode(data).decode(), "format": [self.content_type, self.encoding]}
+
+    def _content(self) -> tuple[Any, Any, Any] | None:
+        """What `decoded` returns. None for a caller that has only the key to encrypt."""
+        try:
+            return self.decoded(None)
+        except DecodeError:
+            return None
 
     def decoded(self, accept: Any) -> tuple[Any, Any, Any]:
         """The arguments, the keywords and the canvas. Raises if the serializer is not one of *accept*."""
@@ -101,7 +130,8 @@ class TaskMessage:
 
     def task_ids(self) -> set[str]:
         """Its own id, and those of the tasks that follow it in its chain or chord."""
-        canvas = (json.loads(self.body) if self.content_type == _JSON else self.decoded(None))[2] or {}
+        parts = bodies.in_clear(self.body, _JSON) if self.content_type == _JSON else None
+        canvas = (parts or self._content() or ((), {}, {}))[2] or {}
         return {str(self.headers["id"]), *_ids_in([canvas.get("chain"), canvas.get("chord")])}
 
     def time(self, header: str) -> datetime | None:
@@ -113,6 +143,11 @@ class TaskMessage:
     def is_expired(self) -> bool:
         """Whether it is too late to start it."""
         return (expires := self.time("expires")) is not None and expires <= datetime.now(UTC)
+
+
+def as_stored(payload: dict[str, Any]) -> str:
+    """*payload* as the table has it. In base64, the largest body exceeds the limit of other payloads."""
+    return seal(encode(payload, max_bytes=2 * bodies.MAX_BODY_BYTES))
 
 
 def _ids_in(signatures: Any) -> Iterator[str]:

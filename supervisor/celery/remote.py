@@ -9,12 +9,13 @@ from __future__ import annotations
 import time
 import warnings
 from collections import deque
+from collections.abc import Callable
 from typing import Any, Final
 
 from kombu import Exchange, Queue, serialization
 from kombu.exceptions import OperationalError
 
-from supervisor.celery import control, inspection
+from supervisor.celery import control, database, inspection
 from supervisor.celery.old_broker import OldBroker
 from supervisor.errors import InvalidJob
 
@@ -60,7 +61,8 @@ def carry_out(transport: Any, message: dict[str, Any], exchange: str) -> None:
     if reads := inspection.is_question(command["method"]):
         own = inspection.replies(command, transport.moved)
     else:
-        own = control.obey(command["method"], command["arguments"])
+        with database.setting(database.patience, database.patience.get() or _patience(transport.client)):
+            own = control.obey(command["method"], command["arguments"])
     is_complete = reads and own and len(own) == len(command["destination"] or ())
     for_old = transport.moved is not None and not is_complete
     if not (ticket := command.get("ticket")):
@@ -83,6 +85,17 @@ def forget(queue: str) -> None:
     reply_queues.pop(queue, None)
     if (replies := pending.pop(queue, None)) is not None:
         replies.close()
+
+
+def _patience(client: Any) -> Callable[[], None]:
+    """A revoke waits out an outage for `broker_connection_timeout`, as kombu does to connect to a broker."""
+    until = time.monotonic() + (client.connect_timeout or 0)
+
+    def raise_if_over() -> None:
+        if time.monotonic() >= until:
+            raise  # noqa: PLE0704 - `repeated` calls this while it handles the error
+
+    return raise_if_over
 
 
 def _reply_queue(name: str, exchange: str, routing_key: str) -> Queue:

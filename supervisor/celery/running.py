@@ -1,6 +1,7 @@
 """Runs the job of a task through Celery's tracer, and ends it as the task has ended.
 
     the task returns, is ignored or replaced   --> done
+    raises an error that `throws` lists        --> done
     retries                                    --> a failed attempt, and the job gets one more
     fails                                      --> dead
     is revoked, or has expired                 --> cancelled   --.
@@ -22,16 +23,17 @@ from typing import Any, Final, NoReturn
 
 from celery import states
 from celery.exceptions import NotRegistered, TimeLimitExceeded, WorkerLostError
+from kombu.exceptions import KombuError
 
 from supervisor.celery import control, database, internals, interrupting, sending, store
 from supervisor.celery.backend import Backend
-from supervisor.celery.message import TaskMessage
+from supervisor.celery.message import TaskMessage, as_stored
 from supervisor.celery.sending import SentTask
+from supervisor.compatibility import keeps
+from supervisor.errors import InvalidJob
 from supervisor.model.ended import Ended
 from supervisor.model.job import Job
 from supervisor.model.outcome import MAX_DELAY_S, Cancel, Retry, Snooze, Unavailable
-from supervisor.model.payload import encode
-from supervisor.runtime.encryption import seal
 
 _SENT_FOR_S: Final = 3 * 86_400.0
 _SIGKILL: Final = 9
@@ -77,7 +79,7 @@ class TaskRun:
                 self._fail(raised)
         if isinstance(raised, Retry | Snooze | Unavailable):  # for Celery the task has failed
             raise Cancel(f"a task of Celery cannot raise {type(raised).__name__}: use self.retry")
-        if state == states.FAILURE:
+        if state == states.FAILURE and (not _is_expected(task, raised) or keeps("expected_error", task.name)):
             raise raised
 
     def _check_start(self) -> None:
@@ -149,12 +151,17 @@ class TaskRun:
         if not self._by_operator and control.is_revoked(self._request, job.created_at):
             self._cancel()
         stored = replace(new, headers={**new.headers, "retries": old.headers["retries"]})  # attempts count the rest
-        held = store.ask("celery_retry", id=job.id, token=job.token, payload=seal(encode(stored.payload())))
+        held = store.ask("celery_retry", id=job.id, token=job.token, payload=as_stored(stored.payload()))
         if not held and job.services is not None and not self._task.acks_late:  # its lease has expired in an outage
             sending.add_once(retry, f"{job.id} retry", _SENT_FOR_S)
             return
         cause = getattr(raised, "exc", None)
         raise Retry(wait_s, None if cause is None else f"{type(cause).__name__}: {cause}")
+
+
+def _is_expected(task: Any, error: BaseException) -> bool:
+    """Whether *task* lists *error* in `throws`."""
+    return isinstance(error, tuple(task.throws or ())) and not isinstance(error, internals.TracerFailed)
 
 
 def hard_limit(task: Any) -> float | None:
@@ -169,7 +176,10 @@ def announce(app: Any, job: Job, ended: Ended) -> None:
     task = app.tasks.get(ended.kind) or internals.unregistered_task(app, ended.kind)
     message = TaskMessage.of_job(ended.id, ended.kind, **ended.payload)
     request, error = _request_of(message, job.queue), ended.error or ended.reason
-    _read_body(task, message, request)
+    try:
+        _read_body(task, message, request)
+    except (KombuError, InvalidJob):  # the caller still gets the state, although the errbacks are unknown
+        request |= {"args": (), "kwargs": {}}
     with _for_job(job):
         if _has_succeeded(task, request):
             return

@@ -15,11 +15,15 @@ from typing import Any, Final, NamedTuple
 
 from celery.utils.time import rate
 
-from supervisor.celery import database, internals, store, waits
-from supervisor.celery.message import TaskMessage, label_of
+from supervisor.celery import database, internals, send_errors, store, waits
+from supervisor.celery.message import TaskMessage, as_stored, label_of
+from supervisor.celery.transactions import adapter_of
 from supervisor.client.enqueueing import enqueue
 from supervisor.model.job_options import MAX_DELAY_S
 from supervisor.model.options import MAX_STARTS_PER_S
+from supervisor.model.payload import MAX_PAYLOAD_BYTES
+
+_LARGE: Final = MAX_PAYLOAD_BYTES * 7 // 8
 
 
 class SentTask(NamedTuple):
@@ -49,12 +53,27 @@ def add(task: SentTask) -> None:
     if limit := message.headers["timelimit"][0]:
         options["timeout"] = float(limit)
     options |= {"queue": task.queue, "priority": task.priority, "run_at": eta, "schema": database.schema()}
-    label, payload = label_of(message.headers["id"]), message.payload()
-    callers = database.of_caller()
-    with database.connection(for_task=True) if callers is None else nullcontext(callers) as conn:
-        if not enqueue(conn, name, payload, max_attempts=1, unique_key=label, **options).created:
-            enqueue(conn, name, payload, max_attempts=1, tags=[label], **options)  # Celery lets tasks share an id
+    payload, callers = message.payload(), database.of_caller()
+    with (
+        send_errors.reported(in_transaction=callers is not None or database.pinned.get() is not None, may_retry=True),
+        database.connection(for_task=True) if callers is None else nullcontext(callers) as conn,
+    ):
+        if len(payload["celery"]) < _LARGE:
+            _enqueue(conn, message, payload, options)
+        else:  # `enqueue` would count the base64 of the arguments against its limit
+            text = as_stored(payload)
+            with adapter_of(conn).block():
+                job = _enqueue(conn, message, {**payload, "celery": "{}"}, options)
+                store.ask_on(conn, "celery_fill", id=job, payload=text)
     waits.remember(message, callers)
+
+
+def _enqueue(conn: Any, message: TaskMessage, payload: dict[str, Any], options: dict[str, Any]) -> int:
+    name, label = message.headers["task"], label_of(message.headers["id"])
+    job = enqueue(conn, name, payload, max_attempts=1, unique_key=label, **options)
+    if not job.created:  # Celery lets tasks share an id
+        job = enqueue(conn, name, payload, max_attempts=1, tags=[label], **options)
+    return int(job.id)
 
 
 def add_once(task: SentTask, cause: str, within_s: float) -> None:

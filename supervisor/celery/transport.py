@@ -12,10 +12,10 @@ from typing import Any, Final
 
 from amqp.protocol import queue_declare_ok_t
 from kombu import Queue
-from kombu.exceptions import OperationalError
 from kombu.transport import base, virtual
+from kombu.transport import memory as in_memory
 
-from supervisor.celery import inspection, internals, queues, remote, sending
+from supervisor.celery import database, inspection, internals, memory, queues, remote, send_errors, sending
 from supervisor.celery.message import TaskMessage
 from supervisor.celery.old_broker import OldBroker
 from supervisor.errors import DatabaseUnavailable, InvalidJob
@@ -34,7 +34,9 @@ def moved_queues(options: dict[str, Any]) -> list[str] | None:
 def larger_runs_first(url: str | None, has_max_priority: bool) -> bool:
     """Whether priorities have the order of RabbitMQ. Otherwise they have that of Redis."""
     scheme = (url or "").partition("://")[0]
-    return "amqp" in scheme or (has_max_priority and not scheme.startswith(("redis", "sentinel")))
+    return (
+        "amqp" in scheme or "rabbitmq" in scheme or (has_max_priority and not scheme.startswith(("redis", "sentinel")))
+    )
 
 
 class JobChannel(virtual.Channel):
@@ -42,18 +44,18 @@ class JobChannel(virtual.Channel):
 
     def basic_publish(self, message: dict[str, Any], exchange: str, routing_key: str, **_: Any) -> None:
         """Send *message* where it belongs."""
-        try:
-            if exchange.endswith(_CONTROL):
+        if exchange.endswith(_CONTROL):
+            with database.for_caller():
                 remote.carry_out(self.connection, message, exchange)
-            elif "hostname" in message["headers"] and "task" not in message["headers"]:
-                warnings.warn("pg-supervisor drops Celery's events: use its dashboard", RuntimeWarning, stacklevel=1)
-            else:
-                for queue in self._bound(exchange, routing_key) if exchange else [routing_key]:
+        elif "hostname" in message["headers"] and "task" not in message["headers"]:
+            warnings.warn("pg-supervisor drops Celery's events: use its dashboard", RuntimeWarning, stacklevel=1)
+        else:
+            for number, queue in enumerate(self._bound(exchange, routing_key) if exchange else [routing_key]):
+                try:
                     self._send(message, queue, {"exchange": exchange, "routing_key": routing_key})
-        except DatabaseUnavailable as error:
-            if error.unsure:  # kombu must not send it again: the task might run twice
-                raise OperationalError(str(error)) from error
-            raise
+                except (DatabaseUnavailable, send_errors.NotSent) as error:
+                    # kombu would publish to all queues again, also to those that have the task.
+                    raise send_errors.for_kombu(error, may_retry=number == 0) from error.__cause__ or error
 
     def _bound(self, exchange: str, routing_key: str) -> list[str]:
         """The queues that get such a message. With a broker, the workers would have declared them."""
@@ -69,16 +71,26 @@ class JobChannel(virtual.Channel):
 
     def _send(self, message: dict[str, Any], queue: str, route: dict[str, str]) -> None:
         transport = self.connection
-        declared = transport.queues.get(queue, {})
+        if queue not in transport.queues:  # the caller has given only a routing key, or has declared nothing
+            self._declare_as_configured(queue)
+        declared = transport.queues[queue]
         if not transport.has_moved(queue):
             there = Queue(queue, durable=declared.get("durable", True), queue_arguments=declared.get("arguments"))
             transport.old.publish(message, routing_key=queue, declare=[there])
             return
         message["properties"]["delivery_info"] = route
-        priority = max(MIN_PRIORITY, min(int(message["properties"]["priority"] or 0), MAX_PRIORITY))
-        if larger_runs_first(transport.client.hostname, "x-max-priority" in (declared.get("arguments") or {})):
-            priority = -priority
+        priority = int(message["properties"]["priority"] or 0)
+        highest = (declared.get("arguments") or {}).get("x-max-priority")
+        if larger_runs_first(transport.client.hostname, highest is not None):
+            priority = -min(priority, int(highest or priority))  # RabbitMQ treats a higher one as the highest
+        priority = max(MIN_PRIORITY, min(priority, MAX_PRIORITY))
         sending.sender.get()(sending.SentTask(TaskMessage.sent(message), queue, priority))
+
+    def _declare_as_configured(self, name: str) -> None:
+        if (queue := internals.declared_queues().get(name)) is not None:
+            queue(self).queue_declare()
+        else:
+            self._new_queue(name)
 
     def basic_consume(self, queue: str, *args: Any, **options: Any) -> None:
         """Refuse a worker of Celery. Only replies to commands can be consumed."""
@@ -99,8 +111,9 @@ class JobChannel(virtual.Channel):
             return super().queue_declare(queue, **declared)
         if not self.connection.has_moved(queue):
             return self.connection.old.declare_passively(queue)
-        workers = sum(node.works_on(queue) for node in inspection.running_nodes())
-        return queue_declare_ok_t(queue, queues.length(queue), workers)
+        with database.for_caller():
+            workers = sum(node.works_on(queue) for node in inspection.running_nodes())
+            return queue_declare_ok_t(queue, queues.length(queue), workers)
 
     def after_reply_message_received(self, queue: str) -> None:
         """Forget a command."""
@@ -116,7 +129,8 @@ class JobChannel(virtual.Channel):
     def _purge(self, queue: str) -> int:
         if not self.connection.has_moved(queue):
             return int(self.connection.old.purge(queue))
-        return queues.purge(queue)
+        with database.for_caller():
+            return queues.purge(queue)
 
 
 class Transport(virtual.Transport):
@@ -139,12 +153,17 @@ class Transport(virtual.Transport):
     can_parse_url = True  # the address of the old broker stays as it is
     driver_type = driver_name = "supervisor"
     connection_errors = (*virtual.Transport.connection_errors, DatabaseUnavailable)
-    recoverable_connection_errors = connection_errors
+    recoverable_connection_errors = (send_errors.NotSent,)
     recoverable_channel_errors = ()
+
+    def __new__(cls, client: Any, **options: Any) -> Any:
+        """With the URL `memory://` of test settings, this is kombu's in-memory transport."""
+        return in_memory.Transport(client, **options) if memory.stays_in_memory(client) else super().__new__(cls)
 
     def __init__(self, client: Any, **options: Any) -> None:
         super().__init__(client, **options)
         client.hostname = client.hostname or "supervisor://"  # kombu warns if there is none
+        client.cycle = None  # after an error, kombu would switch to the next URL, and to the transport of its scheme
         self.moved = moved_queues(client.transport_options)
         self.queues: dict[str, dict[str, Any]] = {}
 

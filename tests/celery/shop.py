@@ -78,6 +78,18 @@ def flaky(self, name, failures):
     return self.request.retries
 
 
+@app.task(name="order", throws=(LookupError,))
+def order(sold_out):
+    raise KeyError("sold out") if sold_out else ValueError("a bug")
+
+
+@app.task(name="measure", bind=True)
+def measure(self, value):
+    if not self.request.retries:
+        raise self.retry(countdown=0)
+    return len(value["text"])
+
+
 @app.task(name="count_down", bind=True)
 def count_down(self, left, **options):
     if left:

@@ -7,7 +7,7 @@ from decimal import Decimal
 import pytest
 import sqlalchemy
 from celery import Celery, chord
-from kombu import Connection
+from kombu import Connection, Queue
 from kombu.exceptions import OperationalError
 from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
@@ -51,6 +51,36 @@ def test_priorities_keep_the_order_of_the_old_broker(db):
     ):
         application(**settings).send_task("add", priority=5, queue="ranked")
     assert db.rows("select priority from supervisor.job order by id") == [(5,), (-5,), (-5,)]
+
+
+def test_a_maximum_priority_counts_however_the_queue_is_declared_or_addressed(db):
+    ranked = [Queue("keyword", max_priority=5), Queue("argument", queue_arguments={"x-max-priority": 5})]
+    app = application(broker_url="supervisor://ranked", task_queues=ranked)
+    for queue in ("keyword", "argument"):
+        app.send_task("add", priority=3, queue=queue, declare=[])
+        app.send_task("add", priority=9, queue=queue)
+    assert db.rows("select priority from supervisor.job order by id") == [(-3,), (-5,)] * 2
+
+
+def test_priorities_and_queues_hold_behind_a_rate_limit(db):
+    def send(*tasks):
+        for queue, priority in tasks:
+            shop.mail.apply_async([""], queue=queue, priority=priority)
+
+    def admit(count):
+        for _ in range(count):
+            db.execute("delete from supervisor.rate; select supervisor.pass_rate(array['celery:mail'])")
+            [(job, *lane)] = db.rows(
+                "select id, queue, priority from supervisor.job join supervisor.gated on job_id = id where gate is null"
+            )
+            db.execute("select supervisor.cancel_job(array[%s::bigint])", [job])
+            yield tuple(lane)
+
+    bulk, other, urgent = ("bulk", 5), ("other", 5), ("bulk", 0)
+    send(*[bulk] * 6)
+    assert list(admit(1)) == [bulk]
+    send(("bulk", 9), other, urgent, urgent)
+    assert list(admit(9)) == [urgent, urgent, bulk, bulk, other, bulk, bulk, bulk, ("bulk", 9)]
 
 
 def test_any_arguments_come_back_exactly(db):

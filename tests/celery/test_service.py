@@ -4,7 +4,7 @@ import itertools
 import json
 
 import pytest
-from celery.exceptions import NotRegistered, WorkerLostError
+from celery.exceptions import NotRegistered, TaskRevokedError, WorkerLostError
 from cryptography.fernet import Fernet
 
 from supervisor import enqueue
@@ -93,3 +93,18 @@ def test_the_caller_of_a_removed_task_learns_that_it_is_dead(db, service):
     with pytest.raises(NotRegistered, match="removed"):
         result.get(timeout=PATIENCE_S)
     wait_until(lambda: noted(db, "errback"), PATIENCE_S)
+
+
+def test_a_task_gets_its_final_state_in_any_queue_and_an_upgraded_database_keeps_dead_jobs(db, service):
+    db.execute("update supervisor.migration set as_release = '0.4'")
+    options = {"celery": APP, "handlers": "", "processes": 1}
+    chosen = service(queues="chosen", **options)
+    with pytest.raises(WorkerLostError):
+        shop.crash.apply_async(["chosen"], queue="chosen").get(timeout=PATIENCE_S)
+    job_of(db, shop.order.apply_async([True], queue="chosen"), "dead")
+    chosen.stop()
+
+    service(queues="celery", **options)
+    wait_until(lambda: shop.app.control.ping(timeout=0.01), PATIENCE_S)
+    with pytest.raises(TaskRevokedError):
+        shop.add.apply_async((1, 1), queue="unserved", expires=0.01).get(timeout=PATIENCE_S)

@@ -90,6 +90,23 @@ def test_a_task_that_has_failed_for_good_is_dead_and_its_retry_completes_the_cho
     assert noted(db, "errback") == 1
 
 
+def test_an_expected_error_is_a_failure_but_no_dead_job(db, running):
+    expected = shop.order.apply_async([True], link_error=shop.record.si("expected errback"))
+    body = chord([shop.order.s(True), shop.add.s(1, 1)])(shop.total.s())
+    with pytest.raises(KeyError, match="sold out"):
+        get(expected)
+    wait_until(lambda: body.state == "FAILURE" and noted(db, "expected errback"), PATIENCE_S)
+    job_of(db, expected, "done")
+    job_of(db, shop.order.delay(False), "dead")
+    assert db.value("select count(*) from supervisor.jobs where kind = 'order' and status = 'dead'") == 1
+    assert not [one for one in running.log if one["level"] == "error" and expected.id in str(one)]
+
+
+def test_large_arguments_survive_a_retry():
+    size = 15 * 2**20
+    assert get(shop.measure.delay({"text": "x" * size, "id": 1})) == size
+
+
 def test_an_errback_does_not_stand_for_a_link_of_the_same_task(db):
     result = shop.flaky.apply_async(("linked", 5), link=shop.record.si("good"), link_error=shop.record.si("bad"))
     after_retry(db, result, result)

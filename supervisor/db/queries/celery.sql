@@ -1,4 +1,4 @@
--- celery_put: store a value. This and the next eight call functions/130_celery.sql.
+-- celery_put: store a value. This and the next ten call functions/130_celery.sql.
 select {schema}.celery_put(%(key)s, %(value)s::json, %(final)s, %(keep_s)s::float8)
 
 
@@ -32,6 +32,14 @@ select {schema}.celery_cancel(%(keys)s::text[], %(kill)s, %(kill_after_s)s::floa
 
 -- celery_uncommitted: whether the open transaction has added one of these tasks.
 select {schema}.celery_uncommitted(%(keys)s::text[])
+
+
+-- celery_fill: give a job that this transaction has added its large payload.
+select true from {schema}.celery_fill(%(id)s::bigint, %(payload)s::jsonb)
+
+
+-- celery_expected_release: the release whose behaviour the database keeps.
+select {schema}.celery_expected_release()
 
 
 -- celery_nodes: the supervisors that have Celery tasks. This and the next four call functions/131_celery_inspect.sql.

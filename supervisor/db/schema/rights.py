@@ -346,7 +346,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "celery_uncommitted": ("producer", "worker"),
     "celery_supervisors": ("producer", "worker"),
     **dict.fromkeys(("celery_nodes", "celery_queues", "celery_requests", "celery_revoked"), ("producer", "worker")),
-    "celery_backlog": ("producer", "worker"),
+    **dict.fromkeys(("celery_backlog", "celery_fill", "celery_expected_release"), ("producer", "worker")),
     **dict.fromkeys(("celery_jobs", "celery_lanes", "celery_label", "celery_is_task", "celery_follow_up"), ()),
     "first_seen": ("producer", "worker"),
     "note_received": _WORKER,

@@ -283,7 +283,10 @@ begin
         select g.job_id, case when g.job_id = any (p_children) then {parents_gate}
                               else {schema}.next_gate({parents_gate}, g.ordering_key, g.concurrency_key, g.rate_key) end,
                g.due_at, g.ordering_key, coalesce(g.ordering_hold, false), g.concurrency_key, g.concurrency_limit,
-               g.rate_key, g.rate_limit, g.rate_period, g.rate_cost, (select j.fair_key from {schema}.job j where j.id = g.job_id)
+               g.rate_key, g.rate_limit, g.rate_period, g.rate_cost,
+               -- The tasks of a Celery rate_limit take turns by queue (deal_turns).
+               (select coalesce(j.fair_key, case when starts_with(g.rate_key, 'celery:') then j.queue end)
+                  from {schema}.job j where j.id = g.job_id)
           from unnest(p_jobs) as g
         returning job_id)
     select array_agg(a.job_id) into v_ids from added a;

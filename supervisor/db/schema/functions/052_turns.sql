@@ -139,6 +139,8 @@ $fn$;
 --
 -- Turns    A job comes one round after the last job of its fair_key at this gate, or after the job that is next there.
 --          With the weight n a round has n turns. A job loses its turn when it passes the gate or gets another due time.
+-- Celery   At the rate limit of a Celery task, each priority has a range of turns of its own, and the queues take turns
+--          within that range. So an urgent task overtakes a backlog, as it does at a broker. All other jobs share one range.
 -- Locks    the jobs, with SKIP LOCKED. A note causes another call for those that are left.
 -- Index    gated_turn_wanted, gated_turn_next; gated_turn_last once per fair_key.
 create or replace function {schema}.deal_turns(p_gate integer, p_key text, p_now timestamptz) returns void
@@ -146,8 +148,9 @@ language plpgsql {pinned_joins} set enable_sort = off as $fn$
 declare
     c_round constant integer := 2520;  -- every weight divides it
     c_most  constant integer := 1000;
+    c_range constant bigint := 1::bigint << 47;
+    v_ranks constant boolean := p_gate = {rate_gate} and starts_with(p_key, 'celery:');
     v_ids   bigint[];
-    v_next  bigint;
     v_dealt integer;
 begin
     v_ids := array(
@@ -158,27 +161,30 @@ begin
     if v_ids = '{}' then
         return;
     end if;
-    v_next := coalesce((
-        select g.turn from {schema}.gated g
-         where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
-           and g.turn is not null
-         order by g.turn limit 1), 0);
     with free as materialized (
-        select j.id, j.fair_key, c_round / coalesce(j.fair_weight, 1) as step from {schema}.job j
-         where j.id = any (v_ids) for no key update skip locked),
-    lasts as materialized (
-        select k.fair_key, (
+        select j.id, coalesce(j.fair_key, (select g.fair_key from {schema}.gated g where g.job_id = j.id)) as fair_key,
+               c_round / coalesce(j.fair_weight, 1) as step, case when v_ranks then j.priority * c_range else 0 end as low
+          from {schema}.job j where j.id = any (v_ids) for no key update skip locked),
+    nexts as materialized (
+        select r.low, r.high, coalesce((
                select g.turn from {schema}.gated g
                 where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
-                  and hashtextextended(g.fair_key, 0) = hashtextextended(k.fair_key, 0) and g.turn is not null
-                order by g.turn desc limit 1) as turn
-          from (select distinct f.fair_key from free f) k),
+                  and g.turn between r.low and r.high
+                order by g.turn limit 1), r.low) as turn
+          from (select distinct f.low, case when v_ranks then f.low + c_range - 1 else 9223372036854775807 end as high from free f) r),
+    lasts as materialized (
+        select k.fair_key, k.low, greatest(n.turn, (
+               select g.turn from {schema}.gated g
+                where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
+                  and hashtextextended(g.fair_key, 0) = hashtextextended(k.fair_key, 0) and g.turn between n.low and n.high
+                order by g.turn desc limit 1)) as turn
+          from (select distinct f.fair_key, f.low from free f) k join nexts n on n.low = k.low),
     dealt as materialized (
         -- A row without an id stands for the last turn of its key.
-        select x.id, sum(x.step) over (partition by x.fair_key order by array_position(v_ids, x.id) nulls first) as turn
-          from (select f.id, f.fair_key, f.step from free f
+        select x.id, sum(x.step) over (partition by x.fair_key, x.low order by array_position(v_ids, x.id) nulls first) as turn
+          from (select f.id, f.fair_key, f.low, f.step from free f
                  union all
-                select null, l.fair_key, greatest(l.turn, v_next) from lasts l) x)
+                select null, l.fair_key, l.low, l.turn from lasts l) x)
     update {schema}.gated g set turn = d.turn from dealt d
      where g.job_id = d.id and g.gate + 0 = p_gate and g.due_at <= p_now;
     get diagnostics v_dealt = row_count;

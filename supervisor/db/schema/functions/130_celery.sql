@@ -138,6 +138,27 @@ begin
 end
 $fn$;
 
+-- celery_fill: give the job of a task its payload. The caller has added the job in its open transaction.
+--
+-- The limit of a task applies to its arguments. In base64 they can exceed the limit that `enqueue` has for a payload.
+create or replace function {schema}.celery_fill(p_id bigint, p_payload jsonb) returns void
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+begin
+    update {schema}.job j set payload = p_payload
+     where j.id = p_id and j.claims = 0 and j.created_at >= now() and {schema}.celery_label(j.unique_key, j.tags) is not null
+       and octet_length(p_payload::text) <= 4 * {max_payload_bytes};
+    if not found then
+        raise exception 'job % is not a new Celery task, or its payload is too large', p_id using errcode = '22023';
+    end if;
+end
+$fn$;
+
+-- celery_expected_release: the release whose behaviour the database keeps (supervisor/compatibility.py).
+create or replace function {schema}.celery_expected_release() returns text
+language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
+    select max(m.as_release) from {schema}.migration m
+$fn$;
+
 -- celery_supervisors: the names of the running supervisors, if any of them runs the tasks of Celery.
 -- Callers of release 0.4.0 answer a ping with it.
 create or replace function {schema}.celery_supervisors() returns setof text

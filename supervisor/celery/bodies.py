@@ -1,0 +1,61 @@
+"""What the serialized body of a message shows to anyone, and whether it is too large.
+
+Always true: the application's decoder is never used to make arguments readable, because it may decrypt them.
+"""
+
+from __future__ import annotations
+
+import importlib
+import json
+from typing import Any, Final
+
+from supervisor.errors import InvalidJob
+from supervisor.model.payload import MAX_PAYLOAD_BYTES
+
+JSON: Final = "application/json"
+_YAML: Final = "application/x-yaml"
+_MSGPACK: Final = "application/x-msgpack"
+PLAIN_TYPES: Final = (JSON, _YAML, _MSGPACK)
+MAX_BODY_BYTES: Final = MAX_PAYLOAD_BYTES * 3 // 2
+"""A serializer may make arguments larger, as base64 does."""
+
+
+def in_clear(data: str | bytes, content_type: str) -> tuple[Any, Any, Any] | None:
+    """The args, the kwargs and the canvas, if a standard parser can read them. Any custom format may be JSON."""
+    parse: Any = json.loads
+    if content_type == _YAML:
+        parse = importlib.import_module("yaml").safe_load
+    elif content_type == _MSGPACK:
+        parse = importlib.import_module("msgpack").unpackb
+    try:
+        parts = parse(data)
+    except Exception:  # each parser has its own errors, and all mean that the body is in another format
+        return None
+    match parts:
+        case [list() | None as args, dict() as kwargs, dict() | None as canvas]:
+            return args or [], kwargs, canvas
+    return None
+
+
+def compact(value: Any) -> bytes:
+    """*value* as JSON without spaces. kombu's JSON needs six bytes for each character outside of ASCII."""
+    return json.dumps(value, ensure_ascii=False, separators=(",", ":")).encode(errors="backslashreplace")
+
+
+def check_size(task: str, data: bytes, decoded: Any) -> None:
+    """Raise InvalidJob if the body *data* is too large. *decoded* is its content, or None if that is unknown."""
+    size, limit, form = len(data), MAX_BODY_BYTES, "serialized"
+    if decoded is not None:
+        text = json.dumps(decoded, ensure_ascii=False, separators=(",", ":"), skipkeys=True, default=_of_same_size)
+        if (plain := len(text.encode(errors="replace"))) > MAX_PAYLOAD_BYTES:
+            size, limit, form = plain, MAX_PAYLOAD_BYTES, "as JSON"
+    if size > limit:
+        raise InvalidJob(
+            "payload",
+            f"the arguments of {task}, with those of its chain and callbacks, are {size} bytes {form}, and the limit "
+            f"is {limit}: store the data elsewhere and pass a reference",
+        )
+
+
+def _of_same_size(value: object) -> str:
+    return "x" * len(value) if isinstance(value, bytes | bytearray) else str(value)

@@ -1,0 +1,66 @@
+"""Decides whether the broker URL `memory://` wins over `broker_transport`.
+
+Test settings inherit `broker_transport`, and set `memory://` so that no task leaves the tests. But release 0.4.0
+ignored the URL, so a production application may have it as a placeholder, and its tasks must not be lost.
+
+Always true: if the settings and the process do not show that this is a test, the database decides. If it cannot be
+asked, the caller gets an error.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import warnings
+from typing import Any, Final
+
+from supervisor import compatibility
+from supervisor.celery import database, internals, send_errors, store
+from supervisor.errors import SchemaMissing
+from supervisor.runtime import this_worker
+
+_URLS: Final = ("memory:", "memory://localhost")
+_releases: Final[dict[str | None, str]] = {}  # by the URL of the database
+
+
+def stays_in_memory(client: Any) -> bool:
+    """Whether kombu's connection *client* must use kombu's in-memory transport."""
+    if (client.hostname or "").rstrip("/") not in _URLS or this_worker.facts or this_worker.imports_handlers:
+        return False
+    settings = [app.conf for app in internals.applications() if app.configured]
+    if any(one.broker_write_url == client.hostname and _are_for_tests(one) for one in settings):
+        return True
+    if client.transport_options.get("queues") is not None:  # the URL names the old broker
+        return False
+    if _is_in_test_runner():
+        return True
+    if "memory_broker" in compatibility.kept_by(compatibility.chosen() or _expected_release()):
+        _warn("tasks become jobs, as in release 0.4, until you run `supervisor migrate --as-release`")
+        return False
+    _warn("tasks stay in the memory of this process, and no supervisor runs them")
+    return True
+
+
+def _are_for_tests(conf: Any) -> bool:
+    backend = (str(conf.result_backend), conf.cache_backend)
+    return bool(conf.task_always_eager or backend[0].startswith("cache+memory") or backend == ("cache", "memory"))
+
+
+def _is_in_test_runner() -> bool:
+    """Django's test runner, like that of pytest-django, gives the mail module an outbox."""
+    return "PYTEST_CURRENT_TEST" in os.environ or hasattr(sys.modules.get("django.core.mail"), "outbox")
+
+
+def _expected_release() -> str:
+    if (url := os.environ.get("SUPERVISOR_DATABASE_URL")) not in _releases:
+        with send_errors.reported(in_transaction=False), database.commit_with(None):
+            try:
+                _releases[url] = store.ask("celery_expected_release")[0][0]
+            except SchemaMissing:  # producers may be upgraded before the database
+                _releases[url] = "0.4"
+    return _releases[url]
+
+
+def _warn(effect: str) -> None:
+    text = f'broker_url is memory://, so {effect}. Outside of tests, set broker_url = "supervisor://"'
+    warnings.warn(text, RuntimeWarning, stacklevel=1)

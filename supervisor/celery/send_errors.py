@@ -1,0 +1,61 @@
+"""The error of a caller that cannot reach the database.
+
+Celery tells callers to catch kombu's OperationalError. Callers also catch the error of their database library. So the
+error is an instance of both classes.
+
+Always true: kombu sends a task again only if the first attempt certainly has not reached the database. An error inside
+a transaction keeps its class, because the caller must roll back and cannot just carry on without the task.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cache
+from typing import Any
+
+from kombu.exceptions import OperationalError
+
+from supervisor.errors import DatabaseUnavailable, SchemaMissing
+
+
+class NotSent(Exception):
+    """A base of the errors after which kombu may publish again, as `task_publish_retry` says."""
+
+
+@contextmanager
+def reported(*, in_transaction: bool, may_retry: bool = False) -> Iterator[None]:
+    """Raise the database errors of this block as kombu's OperationalError too."""
+    try:
+        yield
+    except Exception as error:
+        if in_transaction or isinstance(error, OperationalError) or not _is_of_database(error):
+            raise
+        raise for_kombu(error, may_retry=may_retry) from error.__cause__ or error  # Django has the driver's error there
+
+
+def for_kombu(error: Exception, *, may_retry: bool) -> Exception:
+    """A copy of *error* that is also kombu's OperationalError."""
+    original = getattr(error, "_original", error)
+    return _combined(original, may_retry and not getattr(original, "unsure", True))
+
+
+def _is_of_database(error: Exception) -> bool:
+    libraries = [sys.modules[name].Error for name in ("psycopg", "django.db") if name in sys.modules]
+    return isinstance(error, (DatabaseUnavailable, SchemaMissing, *libraries))
+
+
+def _combined(error: Exception, again: bool = False) -> Exception:
+    original: type = type(error)
+    made: Exception = Exception.__new__(_class_of(original, again))
+    made.args = error.args
+    vars(made).update(vars(error), _original=error)
+    return made
+
+
+@cache
+def _class_of(original: type, again: bool) -> Any:
+    """It has the name of kombu's class, so a result backend that stores the name gives that class back."""
+    members = {"__module__": OperationalError.__module__, "__reduce__": lambda self: (_combined, (self._original,))}
+    return type("OperationalError", (original, OperationalError, *([NotSent] if again else [])), members)
