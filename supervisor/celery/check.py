@@ -147,16 +147,16 @@ def _of_serializers(app: Any) -> Iterator[FeatureUse]:
     # Some libraries include tasks that use pickle. Unless the application accepts it, they never ran on Celery either.
     rule = PROBLEM if has_pickle([app.conf.task_serializer, *app.conf.accept_content]) else NOTE
     pickle = unsupported("A task cannot be sent with this serializer. Use `json`.", rule)
-    readable = different(
-        "The job also stores the decoded arguments, which the dashboard shows. If the serializer encrypts them, set "
-        "`SUPERVISOR_PAYLOAD_KEYS` to keep them secret.",
-        unless_set="payload_keys",
+    custom = different(
+        "The job stores the message as this serializer writes it. Unless that is JSON, the dashboard cannot show the "
+        "arguments, and `supervisor jobs correct` cannot edit them.",
+        NOTE,
     )
     for call in check_queues.known_calls(app):
         serializer = call.options.get("serializer")
         if serializer == "pickle" or serializer not in _PLAIN_SERIALIZERS:
             yield FeatureUse(
-                pickle if serializer == "pickle" else readable, call.source, f"the serializer {serializer!r}"
+                pickle if serializer == "pickle" else custom, call.source, f"the serializer {serializer!r}"
             )
 
 

@@ -138,6 +138,7 @@ class Heartbeat:
                         "keys": ring.ids if (ring := keyring()) else (),
                         "handlers": self._handlers,
                         "queues": [queue.name for queue in settings.queues],
+                        "threads": self._slots.count if settings.celery_threads else 1,  # Celery tasks per worker
                     }
                 ),
                 ttl_s=settings.heard_for_s,
