@@ -149,8 +149,7 @@ def _of_serializers(app: Any) -> Iterator[FeatureUse]:
     pickle = unsupported("A task cannot be sent with this serializer. Use `json`.", rule)
     custom = different(
         "The job stores the message as this serializer writes it. Unless that is JSON, the dashboard cannot show the "
-        "arguments, and `supervisor jobs correct` cannot edit them.",
-        NOTE,
+        "arguments, and `supervisor jobs correct` cannot edit them."
     )
     for call in check_queues.known_calls(app):
         serializer = call.options.get("serializer")

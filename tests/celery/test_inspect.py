@@ -11,7 +11,7 @@ from cryptography.fernet import Fernet
 from kombu import Connection
 
 from supervisor import enqueue, retry_jobs
-from supervisor.celery import inspection, queues
+from supervisor.celery import inspection, internals, queues
 from supervisor.runtime import encryption
 from tests.celery import shop
 from tests.celery.helpers import APP, PATIENCE_S, job_of
@@ -42,11 +42,15 @@ def test_each_supervisor_with_tasks_answers_for_itself(db, service, monkeypatch)
     service(name="mail", celery=APP, handlers="", queues="mail", **options)
     wait_until(lambda: len(inspect().ping()) == 2, PATIENCE_S)
 
-    assert {node: [one["name"] for one in found] for node, found in inspect().active_queues().items()} == {
+    alone = application(task_queues=shop.app.conf.task_queues)
+    with monkeypatch.context() as patched:  # other tests have added applications and queues to this process
+        patched.setattr(internals, "applications", lambda: [alone])
+        active_queues = alone.control.inspect().active_queues()
+    assert {node: [one["name"] for one in found] for node, found in active_queues.items()} == {
         "celery@all": ["celery", "chosen", "feeds", "mail", "named"],
         "celery@mail": ["mail"],
     }
-    assert inspect().active_queues()["celery@all"][2]["exchange"]["type"] == "topic"
+    assert active_queues["celery@all"][2]["exchange"]["type"] == "topic"
     assert inspect(destination=["celery@mail"]).stats()["celery@mail"]["pool"]["max-concurrency"] == 1
     registered = inspect(pattern="*@ma*", matcher="glob").registered()
     assert list(registered) == ["celery@mail"]
