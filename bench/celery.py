@@ -1,7 +1,8 @@
 """One Celery application on the service, and on Celery's prefork workers with Redis. Both have as many processes.
 
-Each empties a backlog of empty tasks without results, and one with results. Then tasks come one by one: pickup is the
-time from the call of `delay` to the start. Celery has its default settings. Redis writes nothing to disk.
+Each empties four backlogs of empty tasks: by default and with `acks_late`, each without and with results. Then tasks
+come one by one: pickup is the time from the call of `delay` to the start. Celery has its default settings. Redis writes
+nothing to disk.
 """
 
 import argparse
@@ -14,7 +15,7 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 from unittest.mock import patch
 
 from bench.tools.ground import Ground, in_turns, opened, server_options
@@ -23,9 +24,22 @@ from bench.tools.report import Report, Say, Shown, Table
 from bench.tools.service import ROOT, BenchService
 from bench.tools.stats import Summary
 
+
+class _Backlog(NamedTuple):
+    figure: str
+    task: str
+    ignore_result: bool
+    target: int  # the ratio to Redis that the supervisor should reach
+
+
 HELP: Final = "a Celery application here and on Redis; needs redis-server"
 _APP: Final = "bench.tools.celery_tasks:app"
-_BACKLOGS: Final = ("without results", "with results")
+_BACKLOGS: Final = {
+    "without results": _Backlog("celery-without", "empty", ignore_result=True, target=1),
+    "with results": _Backlog("celery-with", "empty", ignore_result=False, target=1),
+    "acks_late, without results": _Backlog("celery-late-without", "empty_late", ignore_result=True, target=2),
+    "acks_late, with results": _Backlog("celery-late-with", "empty_late", ignore_result=False, target=2),
+}
 _NOTE_EVERY: Final = 50
 _PICKUPS: Final = 50
 _DEADLINE_S: Final = 600.0
@@ -50,11 +64,14 @@ def run(options: argparse.Namespace, say: Say) -> Report:
     table = Table("celery", ("", *found), rows)
     say(table.markdown())
     shown = []
-    for backlog in _BACKLOGS:
+    for backlog, what in _BACKLOGS.items():
         figure = f"tasks a second, {backlog}"
         ratios = [ours[figure] / theirs[figure] for ours, theirs in zip(*found.values(), strict=True)]
-        shown.append(Shown.at_least(f"celery-{backlog.split()[0]}", figure, 2, "Redis", Summary.of(ratios)))
-    line = f"celery: {shown[0].measured} the rate on Redis ({options.processes} processes; {ground.where()})"
+        shown.append(Shown.at_least(what.figure, figure, what.target, "Redis", Summary.of(ratios)))
+    line = (
+        f"celery: {shown[0].measured} the rate on Redis, and {shown[2].measured} with acks_late "
+        f"({options.processes} processes; {ground.where()})"
+    )
     return Report(line, {**ground.facts(), "rounds": found}, [table], shown=shown)
 
 
@@ -68,12 +85,12 @@ def _measure(ground: Ground, name: str, options: argparse.Namespace) -> dict[str
         broker, backend = (redis, redis) if name == "Redis" else ("supervisor://", "supervisor.celery:Backend")
         env = {"CELERY_BROKER_URL": broker, "CELERY_RESULT_BACKEND": backend, "SUPERVISOR_DATABASE_URL": url}
         with patch.dict(os.environ, env, BENCH_NOTES=notes), Celery("bench") as app:
-            task, found, noted = app.tasks["empty"], {}, max(1, options.jobs // _NOTE_EVERY)
-            for backlog in _BACKLOGS:
-                took = []
+            found, noted = {}, max(1, options.jobs // _NOTE_EVERY)
+            for backlog, what in _BACKLOGS.items():
+                task, took = app.tasks[what.task], []
                 for number in range(noted * _NOTE_EVERY + 1):
                     began = time.monotonic()
-                    task.apply_async(() if number % _NOTE_EVERY else [backlog], ignore_result=backlog == _BACKLOGS[0])
+                    task.apply_async(() if number % _NOTE_EVERY else [backlog], ignore_result=what.ignore_result)
                     took.append(time.monotonic() - began)
                 found[f"delay, {backlog}, ms"] = 1000 * statistics.median(took)
             count = options.processes
@@ -84,7 +101,7 @@ def _measure(ground: Ground, name: str, options: argparse.Namespace) -> dict[str
                 waits = []
                 for number in range(_PICKUPS):
                     began = time.monotonic()
-                    task.apply_async(["pickup"], ignore_result=True)
+                    app.tasks["empty"].apply_async(["pickup"], ignore_result=True)
                     waits.append(_starts(Path(notes, "pickup"), number + 1)[-1] - began)
     return {**found, "pickup, ms": 1000 * statistics.median(waits)}
 

@@ -19,3 +19,4 @@ def empty(note: str = "") -> None:
 
 app = Celery("bench")
 app.task(empty, name="empty")
+app.task(empty, name="empty_late", acks_late=True)

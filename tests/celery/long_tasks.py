@@ -92,3 +92,10 @@ def hang() -> None:
 async def wait() -> None:
     note("waits")
     await asyncio.sleep(600)
+
+
+@app.task(name="count")
+def count(log, number):
+    with open(log, "a") as file:
+        file.write(f"{number} {os.getpid()}\n")
+    time.sleep(0.01)
