@@ -12,12 +12,14 @@ Always true: commands and tests that import the handlers send none of these.
 
 import os
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any
 
 from celery import signals
 
-from supervisor.celery import beat, internals, logs
+from supervisor.celery import beat, database, internals, logs
 from supervisor.celery.check import remarks
+from supervisor.errors import DatabaseUnavailable
 from supervisor.model.handler import registry
 from supervisor.model.hooks import on_worker_start
 from supervisor.runtime import this_worker
@@ -85,6 +87,9 @@ def prepare_workers(app: Any, declare_tasks: Callable[[], None]) -> None:
         with logs.redirecting_print(app, only_in_tasks=not lifecycle.is_alone()):
             app.loader.init_worker_process()
             signals.worker_process_init.send(sender=None)
+            # Connect before the first claim. A task that is claimed but has not begun is lost if the machine is.
+            with suppress(DatabaseUnavailable), database.connection():
+                pass
             yield
             wait_until_announced(facts.shared_dir)
             signals.worker_process_shutdown.send(sender=None, pid=os.getpid(), exitcode=0)
