@@ -56,7 +56,8 @@ TASK_OPTIONS: Final = table(
     )),
     ("acks_late", different(
         "If its process crashes, the task runs again even without `reject_on_worker_lost`. After "
-        f"{DEFAULT_MAX_CRASHES} crashes it is a dead job.",
+        f"{DEFAULT_MAX_CRASHES} crashes it is a dead job. Without `acks_late`, a task whose whole supervisor is killed "
+        "fails with `WorkerLostError`, whereas Celery leaves it without a final state.",
         when=lambda task: task.acks_late,
     )),
     ("reject_on_worker_lost", different(
