@@ -27,6 +27,7 @@ help: ## Show this list
 	@echo "make neighbours   handlers beside Sentry, ddtrace, gevent and others, against plain Python 3.11 and 3.14"
 	@echo "make debezium   send events through the real Debezium, with kills (needs a JDK; downloads 200 MB once)"
 	@echo "make celery  Celery's own tests and a bench, here and on Redis; 10,000 tasks under kills (needs redis-server)"
+	@echo "make celery-apps   move Nautobot, Weblate and SQUAD from Celery by their settings (downloads them once; tests/README.md)"
 	@echo "make citus   crash the Citus servers that TEST_CITUS_URLS names, and check the promises (docs/shards.md)"
 	@echo "make released   the public tests of each earlier release, against this code; ARGS=--quick for a minute of them"
 	@echo "make upgrades   rolling upgrades with kills, and 20 migrations from each release under load; TEST_ROUNDS=2 for less"
@@ -118,6 +119,11 @@ celery:
 	@sh scripts/venv.sh dev
 	@TEST_FULL=1 .venv/bin/python -m pytest -s tests/celery/upstream.py tests/celery/test_kills.py $(ARGS)
 	@.venv/bin/python -m bench celery
+
+.PHONY: celery-apps
+celery-apps:
+	@sh scripts/venv.sh dev
+	@.venv/bin/python -m pytest tests/celery/applications/moves.py $(ARGS)
 
 .PHONY: citus
 citus:
