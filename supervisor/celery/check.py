@@ -16,7 +16,8 @@ from typing import Any, Final
 
 from celery import Task
 
-from supervisor.celery import beat, check_queues, internals
+from supervisor import compatibility
+from supervisor.celery import beat, check_queues, internals, memory
 from supervisor.celery.allow_list.entry import (
     NOTE,
     PROBLEM,
@@ -102,6 +103,13 @@ def _of_transport(app: Any) -> Iterator[FeatureUse]:
     for one in internals.applications():
         if (one is app or one.main != "default") and not beat.has_moved(one):
             yield FeatureUse(unsupported(remedy, PROBLEM if one is app else WARNING), f"the application {one.main!r}")
+    if memory.is_placeholder(app) and beat.has_moved(app):
+        entry = different(
+            "With this URL, tasks stay in the memory of the caller, unless the database keeps the behaviour of release "
+            '0.4. Outside of tests, set `broker_url = "supervisor://"`.',
+            NOTE if compatibility.is_kept(memory.POINT) else PROBLEM,
+        )
+        yield FeatureUse(entry, "broker_url = 'memory://'")
     if has_left_broker(app):
         for name in sorted(app.conf.broker_transport_options):
             yield FeatureUse(TRANSPORT_OPTIONS.get(name, OTHER_TRANSPORT_OPTION), f"broker_transport_options[{name!r}]")

@@ -19,6 +19,7 @@ from supervisor.celery import database, internals, send_errors, store
 from supervisor.errors import SchemaMissing
 from supervisor.runtime import this_worker
 
+POINT: Final = "memory_broker"
 _URLS: Final = ("memory:", "memory://localhost")
 _releases: Final[dict[str | None, str]] = {}  # by the URL of the database
 
@@ -34,11 +35,18 @@ def stays_in_memory(client: Any) -> bool:
         return False
     if _is_in_test_runner():
         return True
-    if "memory_broker" in compatibility.kept_by(compatibility.chosen() or _expected_release()):
+    if POINT in compatibility.kept_by(compatibility.chosen() or _expected_release()):
         _warn("tasks become jobs, as in release 0.4, until you run `supervisor migrate --as-release`")
         return False
     _warn("tasks stay in the memory of this process, and no supervisor runs them")
     return True
+
+
+def is_placeholder(app: Any) -> bool:
+    """Whether *app* has the URL `memory://`, although its settings are not those of tests and all queues have moved."""
+    conf = app.conf
+    has_url = str(conf.broker_write_url).rstrip("/") in _URLS
+    return has_url and not _are_for_tests(conf) and conf.broker_transport_options.get("queues") is None
 
 
 def _are_for_tests(conf: Any) -> bool:

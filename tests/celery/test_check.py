@@ -8,6 +8,7 @@ from celery.app import defaults
 from kombu import Exchange, Queue
 from kombu.common import Broadcast
 
+from supervisor import compatibility
 from supervisor.celery import internals
 from supervisor.celery.allow_list.entry import NOTE, PROBLEM, WARNING
 from supervisor.celery.allow_list.tasks import TASK_OPTIONS
@@ -57,8 +58,9 @@ def only(found):
     return rule, *text.split(": ", 1)
 
 
-def needs(setting):
-    return pytest.mark.skipif(setting not in defaults.DEFAULTS, reason=f"this Celery has no {setting}")
+def if_known(setting, case):
+    """A list with *case* if the installed Celery has *setting*, and otherwise an empty one."""
+    return [case] if setting in defaults.DEFAULTS else []
 
 
 def test_an_application_that_uses_only_supported_features_has_no_findings(findings):
@@ -88,9 +90,7 @@ def test_an_application_that_uses_only_supported_features_has_no_findings(findin
         ({"worker_log_format": "%(message)s"}, "log_format", "json"),
         ({"broker_transport_options": {"queue_order_strategy": "priority"}}, "queues", "urgent*10,celery"),
         ({"broker_transport_options": {"global_keyprefix": "shop"}}, "schema", "shop"),
-        pytest.param(
-            {"worker_soft_shutdown_timeout": 9}, "drain_timeout_s", 9, marks=needs("worker_soft_shutdown_timeout")
-        ),
+        *if_known("worker_soft_shutdown_timeout", ({"worker_soft_shutdown_timeout": 9}, "drain_timeout_s", 9)),
     ],
     ids=lambda one: " ".join(one) if isinstance(one, dict) else "",
 )
@@ -107,6 +107,7 @@ def test_a_warning_ends_when_the_variable_that_it_names_is_set(findings, conf, v
         ({"task_protocol": 1}, PROBLEM, "Remove", {"task_protocol": 2}),
         ({"result_backend": "rpc://"}, PROBLEM, "supervisor.celery:Backend", SETTINGS),
         ({"broker_transport": "pyamqp"}, PROBLEM, "supervisor.celery:Transport", SETTINGS),
+        ({"broker_url": "memory://"}, PROBLEM, "supervisor://", {"broker_url": "supervisor://"}),
         ({"task_serializer": "pickle"}, PROBLEM, "`json`", {"task_serializer": "json"}),
         ({"accept_content": ["json", "pickle"]}, WARNING, "`json`", {"accept_content": ["json"]}),
         (
@@ -128,7 +129,7 @@ def test_a_warning_ends_when_the_variable_that_it_names_is_set(findings, conf, v
             {"task_queues": [Queue("celery"), Queue("first"), Queue("second")]},
         ),
     ],
-    ids=["protocol", "rpc", "transport", "pickle", "accept", "binding", "exchange type", "broadcast"],
+    ids=["protocol", "rpc", "transport", "memory", "pickle", "accept", "binding", "exchange type", "broadcast"],
 )
 def test_a_finding_ends_when_the_setting_is_changed_as_it_says(findings, conf, rule, advice, change):
     found, _, text = only(findings(conf))
@@ -137,7 +138,7 @@ def test_a_finding_ends_when_the_setting_is_changed_as_it_says(findings, conf, r
 
 
 @pytest.mark.parametrize(
-    "option", ["reject_on_worker_lost", pytest.param("retry_on_worker_lost", marks=needs("task_retry_on_worker_lost"))]
+    "option", ["reject_on_worker_lost", *if_known("task_retry_on_worker_lost", ("retry_on_worker_lost"))]
 )
 def test_an_option_for_crashes_needs_acks_late(findings, option):
     rule, subject, advice = only(findings({f"task_{option}": True}))
@@ -152,7 +153,7 @@ def test_an_option_for_crashes_needs_acks_late(findings, option):
         ({"Strategy": "celery_batches:strategy"}, WARNING),
         ({"acks_on_failure_or_timeout": False}, WARNING),
         ({"rate_limit": "1/s"}, NOTE),
-        pytest.param({"acks_on_failure": False}, NOTE, marks=needs("task_acks_on_failure")),
+        *if_known("task_acks_on_failure", ({"acks_on_failure": False}, NOTE)),
     ],
     ids=lambda one: " ".join(one) if isinstance(one, dict) else "",
 )
@@ -215,6 +216,15 @@ def test_signals_that_are_not_sent_and_bootsteps_are_warnings(findings):
 def test_a_time_limit_is_a_warning_with_threads(findings, conf, task):
     assert only(findings(conf, task, {"celery_threads": 8}))[:2] == (WARNING, "time_limit or soft_time_limit of job")
     assert findings(conf, task) == []
+
+
+def test_a_memory_broker_is_only_a_note_where_its_tasks_still_become_jobs(findings):
+    with compatibility.expecting("0.4"):
+        assert only(findings({"broker_url": "memory://"}))[0] == NOTE
+
+
+def test_a_custom_serializer_is_a_note(findings):
+    assert only(findings({"task_serializer": "sealed"}))[:2] == (NOTE, "the serializer 'sealed' of job")
 
 
 def by_arguments(name, args, kwargs, options, task=None):

@@ -64,6 +64,7 @@ INTERNAL = {
     "1234 e2e/test_bench.py": "it tests the benchmarks",
     "1234 unit/test_circles.py": "it judges the source",
     "1234 unit/test_names.py": "it judges the source",
+    "4 unit/test_quick.py": "it judges the source",
     "1234 unit/test_typing.py": "it lists all public names, and the internal modules of their types",
     "1234 unit/test_metrics.py": "it tests an internal module",
     "1234 unit/test_rest.py": "it tests an internal module",

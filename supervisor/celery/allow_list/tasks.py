@@ -42,7 +42,8 @@ TASK_OPTIONS: Final = table(
     ("pydantic pydantic_strict pydantic_context pydantic_dump_kwargs", supported()),
     ("max_retries default_retry_delay autoretry_for dont_autoretry_for retry_kwargs retry_backoff retry_backoff_max "
      "retry_jitter", supported("A retry is another attempt of the same job.")),
-    ("throws", supported("An expected error does not leave a dead job.")),
+    ("throws", supported("An expected error leaves no dead job, except in a database that keeps the "
+                         "behaviour of an earlier release.")),
     ("queue exchange exchange_type routing_key", _ROUTING),
     ("time_limit soft_time_limit", _TIME_LIMIT),
     ("priority", _PRIORITY),
