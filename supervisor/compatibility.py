@@ -81,6 +81,13 @@ POINTS: Final[Mapping[str, Point]] = {
         "its tasks stay in memory",
         since="0.5",
     ),
+    "celery_print": Point("a Celery task prints", "the text goes to stdout", "the text goes to the log", since="0.5"),
+    "celery_atexit": Point(
+        "a Celery application registers an `atexit` function at import",
+        "each worker calls it",
+        "only the companion process calls it",
+        since="0.5",
+    ),
 }
 
 LATEST: Final = max((point.since for point in POINTS.values()), key=RELEASES.index)

@@ -18,6 +18,7 @@ from celery import current_task, signals
 from celery.app.log import TaskFormatter
 from celery.utils.log import ColorFormatter
 
+from supervisor import compatibility
 from supervisor.celery import internals
 from supervisor.runtime.application_log import adopt_too
 
@@ -72,19 +73,20 @@ def redirecting_print(app: Any, *, only_in_tasks: bool) -> Iterator[None]:
     """Log what is written to stdout and stderr. With *only_in_tasks*, native handlers keep the real streams."""
     out, err = sys.stdout, sys.stderr
     with ExitStack() as stack:
-        if app.conf.worker_redirect_stdouts and not signals.setup_logging.receivers:
+        wanted = app.conf.worker_redirect_stdouts and not signals.setup_logging.receivers
+        if wanted and not compatibility.is_kept("celery_print"):
             app.log.redirect_stdouts(app.conf.worker_redirect_stdouts_level)
-            if only_in_tasks:
-                stack.enter_context(redirect_stdout(cast("TextIO", _InTasks(sys.stdout, out))))
-                stack.enter_context(redirect_stderr(cast("TextIO", _InTasks(sys.stderr, err))))
+            stack.enter_context(redirect_stdout(cast("TextIO", _Redirected(sys.stdout, out, only_in_tasks))))
+            stack.enter_context(redirect_stderr(cast("TextIO", _Redirected(sys.stderr, err, only_in_tasks))))
         yield
 
 
-class _InTasks:
-    """A stream that is *redirected* for a thread that runs a task, and *real* for any other."""
+class _Redirected:
+    """Celery's *proxy* for a *real* stream. What the proxy lacks, such as `fileno` and `buffer`, is the real one's."""
 
-    def __init__(self, redirected: TextIO, real: TextIO) -> None:
-        self._redirected, self._real = redirected, real
+    def __init__(self, proxy: TextIO, real: TextIO, only_in_tasks: bool) -> None:
+        self._proxy, self._real, self._only_in_tasks = proxy, real, only_in_tasks
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._redirected if current_task else self._real, name)
+        is_redirected = hasattr(self._proxy, name) and (not self._only_in_tasks or current_task)
+        return getattr(self._proxy if is_redirected else self._real, name)

@@ -39,6 +39,11 @@ def talk():
     print("printed")
 
 
+@app.task(name="echo_in_subprocess")
+def echo_in_subprocess():
+    subprocess.run(["echo", "of a subprocess"], stdout=sys.stdout, check=True)
+
+
 if "native" in PARTS:
 
     @handler("shout")

@@ -120,6 +120,21 @@ def test_native_handlers_keep_the_real_stdout(db, service):
     assert (running.stop(), running.stdout(), len(running.events("printed"))) == (0, "native\n", 1)
 
 
+def test_a_task_can_pass_its_redirected_stdout_to_a_subprocess(db, service):
+    running = service(**plant(""))
+    shop.app.send_task("echo_in_subprocess").get(timeout=PATIENCE_S)
+    assert (running.stop(), running.stdout()) == (0, "of a subprocess\n")
+
+
+def test_an_upgraded_database_keeps_print_on_stdout_and_exit_functions_in_workers(db, service):
+    db.execute("update supervisor.migration set as_release = '0.4'")
+    running = service(**plant("thread"))
+    worker = look()[0]
+    shop.app.send_task("talk").get(timeout=PATIENCE_S)
+    assert (running.stop(), running.stdout()) == (0, "printed\n")
+    assert (worker,) in db.rows("select pid from effects where note = 'atexit'")
+
+
 def test_a_setting_that_celeryd_init_changes_applies_to_tasks(db, service):
     service(**plant("limit"))
     with pytest.raises(TimeLimitExceeded):

@@ -168,7 +168,10 @@ def adopt_handlers(board: Scoreboard, *, is_companion: bool = False) -> None:
     """
     if replaced:
         os._exit(exit_codes.OK)  # the parent has already replaced the fork server and this worker
-    leaves_exit = this_worker.integration is not None and not is_companion  # Celery's children do not run them either
+    # Celery's children do not call the application's exit functions either.
+    leaves_exit = (
+        this_worker.integration is not None and not is_companion and not compatibility.is_kept("celery_atexit")
+    )
     exit_functions.adopt(of_application(exit_functions.places()) if leaves_exit else ())
     usual = "forkserver" if compatibility.is_kept("start_method") else None
     multiprocessing.set_start_method(_start_method or usual, force=True)  # the start of a worker has set our own
