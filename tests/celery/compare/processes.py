@@ -103,9 +103,8 @@ def kill_of_everything(side):
     side.send("wait_late", "late")
     side.send("quick", *WAITING)
     side.start(2, short_lease=True)
-    side.wait(lambda: len(*side.call("inspect", "active").values()) == 2, "two tasks are active")
-    for task_id in ("default", "late"):
-        side.wait_note(task_id, "started")
+    side.wait_active("default")
+    side.wait_active("late")
     side.kill()
     side.release("default", "late")
     side.start(2)

@@ -66,6 +66,9 @@ class Side:
     def begin(self, task, task_id, **options):
         """Send a task that waits for `release`, and return its pid when the worker reports it as active."""
         self.send(task, task_id, **options)
+        return self.wait_active(task_id)
+
+    def wait_active(self, task_id):
         self.wait_note(task_id, "started")
         self.wait(lambda: f"'{task_id}'" in repr(self.call("inspect", "active")), f"{task_id} is active")
         return self.pids(task_id)[0]
