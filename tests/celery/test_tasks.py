@@ -172,6 +172,13 @@ def test_revoked_and_expired_tasks_are_cancelled(db):
     assert after_retry(db, unsent.freeze(), unsent.freeze(), "cancelled") == 3
 
 
+def test_a_task_whose_body_workers_cannot_read_gets_its_final_state(db):
+    result = shop.add.apply_async((1, 1), serializer="yaml", countdown=600)
+    db.execute("select supervisor.cancel_job(array[%s::bigint])", [job_of(db, result, "queued")[0]])
+    with pytest.raises(TaskRevokedError):
+        get(result)
+
+
 def test_tasks_are_revoked_by_their_stamps():
     shop.app.control.revoke_by_stamped_headers({"order": [7, 8]})
     kept, revoked = (shop.add.s(1, 1).stamp(order=number).delay() for number in (6, 7))
