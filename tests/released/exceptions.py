@@ -20,6 +20,7 @@ CORRECTED = {
 """These expect a wrong result."""
 
 ADDED = {
+    "4 celery/test_sending.py::test_what_cannot_work_is_refused": "`inspect` and `purge` now work",
     "123 e2e/test_cli.py::test_version_completion": "there are more commands",
     "12 process/test_cron.py::test_orders_count_at_once": "a run by hand has the header `tick` too",
     "1 testing/test_drain.py::test_an_async_handler_on_a_sync_connection": "that now works",
