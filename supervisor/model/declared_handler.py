@@ -86,6 +86,7 @@ class Handler(BoundHandler[P]):
         rehearse: Whether a rehearsal may connect to other systems.
         when_dead: The handler that follows its dead and cancelled jobs. *follow_up* is the same as it is stored.
         expects_steps: Whether its function may make steps, as far as its declaration shows.
+        task_rules: How workers treat it if it runs a Celery task; None for any other handler.
         aliases, queue, priority, max_attempts, max_crashes, unique_key, replay, version, steps, main_thread: As they
             were given to `handler`.
     """
@@ -124,7 +125,7 @@ class Handler(BoundHandler[P]):
     steps: bool | None
     expects_steps: bool
     main_thread: bool
-    task_rules: TaskRules | None = None  # set by the integration of another framework
+    task_rules: TaskRules | None = None
 
     def __init__(
         self,
