@@ -134,7 +134,8 @@ def _of_skipped(app: Any, routed: set[str]) -> Iterator[FeatureUse]:
     }
     entry = different(
         "`celery worker` without `-Q` skips queues that are not in `task_queues`, but a supervisor works on all "
-        f"queues. To skip them here too, set `SUPERVISOR_QUEUES={','.join(sorted(declared | of_handlers))}`.",
+        "queues. If you ran it with `-Q`, give the supervisor the same list. If you ran it without, set "
+        f"`SUPERVISOR_QUEUES={','.join(sorted(declared | of_handlers))}` to skip them here too.",
         unless_set="queues",
     )
     for name in sorted(routed - declared):

@@ -5,6 +5,7 @@ The tests run it on the oldest and the newest Celery that pyproject.toml allows.
 
 from __future__ import annotations
 
+import logging
 import threading
 import weakref
 from collections.abc import Callable
@@ -20,6 +21,7 @@ from celery.app import defaults, trace
 from celery.app.routes import MapRoute
 from celery.app.task import Context, Task
 from celery.app.utils import find_app
+from celery.exceptions import NotRegistered, TimeLimitExceeded, WorkerLostError
 from celery.result import denied_join_result
 from celery.utils.nodenames import default_nodename
 from celery.worker.request import Request
@@ -201,6 +203,9 @@ def announce_failure(task: Any, request: dict[str, Any], error: Exception) -> No
     try:
         raise error
     except Exception:
+        if isinstance(error, TimeLimitExceeded | WorkerLostError | NotRegistered):
+            # Sentry ignores the tracer's logger. It learns of these errors from the log of Celery's main process.
+            logging.getLogger(Request.__module__).exception("Task %s[%s] failed: %r", task.name, request["id"], error)
         trace.TraceInfo(states.FAILURE, error).handle_error_state(task, task.request)
     finally:
         task.pop_request()

@@ -8,11 +8,11 @@ from typing import NamedTuple
 
 
 class TaskRules(NamedTuple):
-    """The rules for one task. Recycling a worker always waits for a running task.
+    """The rules for one task. Recycling waits for a running task, and so does the kill of its worker for another job.
 
     Attributes:
         at_most_once: Whether a task that was cut short never runs again. No second run can overlap it then, so it
-            keeps running without a lease, and its worker is not killed because of another job.
+            keeps running without a lease.
         interrupt: Called on the event loop when a run has to stop, with the job's id, its token and the reason.
         was_interrupted: Whether that has raised an exception in a task of this process, which is recycled then.
         max_per_worker: A worker is recycled after so many tasks; 0 means never.
@@ -24,3 +24,8 @@ class TaskRules(NamedTuple):
     was_interrupted: Callable[[], bool]
     max_per_worker: int
     max_peak_bytes: int
+
+    @property
+    def has_limits(self) -> bool:
+        """Whether the framework recycles workers. It leaves the subprocesses of finished tasks running then."""
+        return bool(self.max_per_worker or self.max_peak_bytes)

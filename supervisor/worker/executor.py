@@ -548,7 +548,8 @@ class Executor:
             if all(one.stop_reason is not None for one in run.together or (run,)):
                 self._end_programs(run, run.programs)
                 return
-            run.programs.detach(run.job.kind)
+            rules = None if run.handler is None else run.handler.task_rules
+            run.programs.detach(run.job.kind, every=rules is not None and rules.has_limits)
         self._leave_slot(run)
         run.task = None
         took_s = run.ended - run.started

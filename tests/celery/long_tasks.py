@@ -3,6 +3,7 @@
 import asyncio
 import os
 import signal
+import subprocess
 import time
 from pathlib import Path
 
@@ -56,6 +57,11 @@ def pid(megabytes=0):
 @app.task(name="pid_late", acks_late=True)
 def pid_late():
     return os.getpid()
+
+
+@app.task(name="leave_subprocess")
+def leave_subprocess(gate):
+    subprocess.Popen(["sh", "-c", 'until [ -e "$0" ]; do sleep 0.05; done; touch "$0.ended"', gate])
 
 
 @app.task(name="locked")

@@ -114,6 +114,7 @@ def wait_for_gate(sender, **_):
 if "sentry" in PARTS:
     import sentry_sdk
     from sentry_sdk.integrations.celery import CeleryIntegration
+    from sentry_sdk.integrations.logging import LoggingIntegration
     from sentry_sdk.transport import Transport
 
     long_ago = datetime.now(UTC) - timedelta(days=1)
@@ -124,12 +125,15 @@ if "sentry" in PARTS:
             for item in envelope.items:
                 if item.type == "check_in":
                     note(f"check-in {item.payload.json['status']}")
+                elif item.type == "event":
+                    for error in item.payload.json.get("exception", {}).get("values", []):
+                        note(f"event {error['type']}")
 
     sentry_sdk.init(
         "http://key@localhost/1",
         transport=Local,
         auto_enabling_integrations=False,
-        integrations=[CeleryIntegration(monitor_beat_tasks=True)],
+        integrations=[CeleryIntegration(monitor_beat_tasks=True), LoggingIntegration(event_level=logging.ERROR)],
     )
 
 

@@ -46,6 +46,13 @@ def test_sentry_monitors_a_schedule(db, service):
     assert (noted(db, "check-in in_progress"), noted(db, "tick"), running.events("celery.beat_failed")) == (1, 1, [])
 
 
+def test_sentry_learns_of_a_killed_task_and_of_a_time_limit(db, service):
+    service(**plant("sentry"))
+    shop.crash.delay("for Sentry")
+    shop.nap.apply_async(time_limit=1)
+    wait_until(lambda: noted(db, "event WorkerLostError") and noted(db, "event TimeLimitExceeded"), PATIENCE_S)
+
+
 def test_redbeat_fires_and_frees_its_lock_for_the_next_supervisor(db, service):
     tools.require("redis-server", "redis-server")
     path = ":".join(map(str, [ROOT, beside("celery-redbeat==2.4.2"), beside("tenacity==9.2.1")]))

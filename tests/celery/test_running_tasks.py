@@ -13,6 +13,7 @@ from supervisor import cancel_jobs, enqueue
 from tests.celery import long_tasks as tasks
 from tests.celery import shop
 from tests.celery.helpers import PATIENCE_S, job_of, noted
+from tests.support import without_linux
 from tests.support.proxy import Proxy
 from tests.support.waiting import wait_until
 
@@ -81,6 +82,15 @@ def test_recycling_waits_for_tasks_and_meanwhile_goes_on_with_other_workers(db, 
         one.release()
         running.wait_event("worker.exited", PATIENCE_S, pid=get(one.result)[0], code=0)
         assert job_of(db, one.result, "done")[1:] == (1, None)
+
+
+@pytest.mark.skipif(without_linux.EVERYWHERE, reason="subprocesses can be detached only on Linux")
+def test_a_subprocess_that_a_task_has_left_outlives_recycling(start, tmp_path):
+    running = start({"worker_max_tasks_per_child": 1})
+    get(tasks.leave_subprocess.delay(str(tmp_path / "gate")))
+    running.wait_event("worker.exited", PATIENCE_S)
+    (tmp_path / "gate").touch()
+    wait_until((tmp_path / "gate.ended").exists, PATIENCE_S)
 
 
 def test_a_shutdown_ends_a_task_that_recycling_waits_for(db, start):
@@ -225,12 +235,14 @@ def test_a_sigterm_from_outside_and_a_plain_revoke_let_the_task_finish(db, start
 
 def test_threads_run_many_tasks_in_one_process_and_a_time_limit_spares_the_others(db, start, tmp_path):
     running = start(arguments=["--celery-threads", "30"])
-    held = [Held(tasks.hold, tmp_path / str(number)) for number in range(29)]
+    held = [Held(task, tmp_path / str(number)) for number, task in enumerate([tasks.hold] * 28 + [tasks.hold_late])]
     overdue = tasks.locked.apply_async(["thread"], time_limit=0.5)
     running.wait_event("worker.kill_deferred", PATIENCE_S)
-    for one in held:
+    for one in held[:-1]:
         one.release()
+    pass_time(db, 1)
+    held[-1].release()
     assert len({get(one.result)[0] for one in held}) == 1
     with pytest.raises(TimeLimitExceeded):
         get(overdue)
-    assert db.value("select count(*) from supervisor.history where kind = 'hold'") == 29
+    assert db.value("select count(*) from supervisor.history where kind ^@ 'hold'") == 29

@@ -157,7 +157,7 @@ class Cancellations:
 
 
 def _may_kill(worker: WorkerProcess, doom: _Doom) -> bool:
-    """False while the run goes on beside a task that cannot run again."""
+    """False while the run goes on beside other Celery tasks."""
     entries = _started(worker, [doom[:2]])
     return not entries or worker.may_kill_for(entries, "cancel")
 

@@ -3,7 +3,7 @@ all slots.
 
 `timeout` asks a handler to stop. `kill_after` seconds later its process is killed, even if the handler is in C code.
 Before that the worker is asked where the job is, and the scoreboard is marked, so that the recovery charges this job
-and no other. The kill waits while the worker runs another task that cannot run again.
+and no other. The kill waits while the worker runs other Celery tasks.
 
 Elsewhere: the unstarted jobs of a blocked worker are given back (unstarted_jobs.py).
 """

@@ -120,14 +120,16 @@ class WorkerProcess:
 
     @property
     def runs_at_most_once(self) -> bool:
-        """Whether a kill would end a task that cannot run again, and that is not itself the reason for a kill."""
-        started = self.board.started()
-        return any(entry.at_most_once and (entry.job_id, entry.token) not in self._overdue for entry in started)
+        """Whether it runs a task that cannot run again."""
+        return any(entry.at_most_once for entry in self.board.started())
 
     def may_kill_for(self, entries: Iterable[ScoreboardEntry], reason: str) -> bool:
-        """Whether it may be killed now because these runs do not stop. If not, it drains; ask again later."""
+        """Whether it may be killed now because these runs do not stop.
+
+        It may not while it runs other tasks. It drains then, and the caller asks again later.
+        """
         self._overdue.update((entry.job_id, entry.token) for entry in entries)
-        if not self.runs_at_most_once:
+        if not any(entry.task and (entry.job_id, entry.token) not in self._overdue for entry in self.board.started()):
             return True
         if self.state is ProcessState.READY:
             log.warning(
@@ -135,8 +137,8 @@ class WorkerProcess:
                 slot=self.number,
                 pid=self.pid,
                 job_ids=sorted(job_id for job_id, _ in self._overdue)[:20],
-                reason="these jobs do not stop, but the worker also runs a Celery task that cannot run again",
-                did="stopped its claims; it is killed when that task has ended",
+                reason="these jobs do not stop, but the worker also runs other Celery tasks",
+                did="stopped its claims; it is killed when those tasks have ended",
             )
             self.drain(time.monotonic(), reason)
         return False

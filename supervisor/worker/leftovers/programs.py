@@ -123,14 +123,14 @@ class Programs:
             self._endings.append(asyncio.run_coroutine_threadsafe(_until_gone(range(mark, mark + 1), grace_s), _loop))
             logger.info("programs.ended", **run.log_fields(), pids=pids[:20], reason=run.stop_reason)
 
-    def detach(self, kind: str) -> None:
-        """Let go of each program that leads a session of its own, with that session: the handler has left a daemon."""
+    def detach(self, kind: str, *, every: bool = False) -> None:
+        """Let go of *every* program, or of each that leads a session of its own: the handler has left a daemon."""
         if _marks is None or not isinstance(_marks.way, LimitMarks):  # elsewhere every program leads one
             return
         pids = program_marks.marked(range(self.marks[-1], self.marks[-1] + 1))
         for pid in pids:
             with contextlib.suppress(ProcessLookupError, PermissionError):
-                if os.getsid(pid) in pids or compatibility.keeps("detached_program", kind):
+                if every or os.getsid(pid) in pids or compatibility.keeps("detached_program", kind):
                     _marks.way.take(_marks.none, pid)
 
     async def gone(self, run: StartingRun) -> None:
