@@ -33,6 +33,7 @@ from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
 TOPIC = "observed"
+WITH_BEAT = '{"task_acks_late": true, "beat_schedule": {"hourly": {"task": "echo", "schedule": 3600}}}'
 VARIABLES = {"$job": "supervisor", "$database": "", "$instance": ".*", "$queue": ".*", "$__rate_interval": "20s"}
 
 
@@ -122,7 +123,8 @@ def test_every_expression_of_rules_and_dashboard_finds_something(db: Database, s
         consume_url=broker.url, consume=f"{TOPIC}=t.noop", consumer="observer",
         handlers=f"{MODULES},tests.support.cron_handlers,tests.support.durable_handlers",
         processes=2, concurrency=4, prefetch=8, retry_base_s=0.1, target_age_s=60, drain_timeout_s=0.2,
-        restart_budget=1000, env={"CRON_ENTRIES": '{"o.tick": [{"cron": "* * * * * *"}]}'},
+        restart_budget=1000, celery="tests.celery.shop:app",
+        env={"CRON_ENTRIES": '{"o.tick": [{"cron": "* * * * * *"}]}', "SHOP_SETTINGS": WITH_BEAT},
     )  # fmt: skip
     db.execute("select supervisor.set_queue('orders', 50, 1000)")
     trouble = Trouble(db, one)

@@ -17,5 +17,8 @@ DJANGO_VARIABLE: Final = "_SUPERVISOR_DJANGO_SETTINGS"
 """What a custom manage.py has changed (django/launcher.py)."""
 REPORT_NAME: Final = "open-after-import.json"
 LATER_NAME: Final = "import-after-fork"
-HELD_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
+# By name: Windows lacks some, and commands import this module there.
+HELD_SIGNALS: Final = [
+    one for one in signal.Signals if one.name in ("SIGINT", "SIGTERM", "SIGHUP", "SIGUSR1", "SIGUSR2")
+]
 """A spare process begins with these blocked, and unblocks them when it has become a worker."""
