@@ -43,6 +43,10 @@ from supervisor.settings import Settings
 
 _MOST_NAMES: Final = 5
 _PLAIN_SERIALIZERS: Final = (None, "json", "msgpack", "yaml", "pickle")
+_SHUTDOWN: Final = (
+    "shutdown: Running tasks are interrupted {seconds:g} seconds after SIGTERM, whereas Celery waits for them. "
+    "If a task can take longer, raise `SUPERVISOR_DRAIN_TIMEOUT_S`."
+)
 _REMOTE_CONTROL: Final = (
     "remote control: `revoke`, `ping`, `purge` and the read-only `inspect` calls work. Other commands raise an error."
 )
@@ -68,6 +72,8 @@ def remarks(app: Any, settings: Settings | None = None) -> Iterator[tuple[str, s
             subject = f"{feature} of {_shortened(users)}" if feature else ", ".join(users)
             yield entry.rule, f"{subject}: {entry.text}"
     yield from _of_schedules(app)
+    if "drain_timeout_s" not in settings.model_fields_set:
+        yield NOTE, _SHUTDOWN.format(seconds=settings.drain_timeout_s)
     yield NOTE, _REMOTE_CONTROL
     yield NOTE, _priority_order(app)
 
