@@ -49,12 +49,12 @@ install "$extras" --requirement "$work/tools.txt" \
 
 # Celery needs newer time zones.
 .venv/bin/python scripts/lowest.py celery | grep -v '^tzdata==' > "$work/lowest.txt"
-install celery kombu==5.3.0 "$(grep '^django-celery-beat==' constraints.txt)"
+install celery kombu==5.3.0 "$(grep '^django-celery-beat==' constraints.txt)" "$(grep '^redis==' constraints.txt)"
 if [ -n "$quick" ]; then
     run_tests "$@" -n 0 tests/celery/test_allow_list.py tests/celery/test_check.py tests/celery/test_sending.py
     exit
 fi
-run_tests "$@" tests/celery
+run_tests "$@" tests/celery --ignore tests/celery/compare # the comparison makes its own environment with this Celery
 
 # The libraries of these two extras need newer releases of others, so only their own bounds hold here.
 .venv/bin/python scripts/lowest.py mcp,pydantic-ai | grep -E '^(mcp|pydantic-ai-slim)==' > "$work/lowest.txt"
