@@ -548,7 +548,7 @@ class Executor:
             if all(one.stop_reason is not None for one in run.together or (run,)):
                 self._end_programs(run, run.programs)
                 return
-            rules = None if run.handler is None else run.handler.task_rules
+            rules = run.task_rules
             run.programs.detach(run.job.kind, every=rules is not None and rules.has_limits)
         self._leave_slot(run)
         run.task = None

@@ -254,7 +254,7 @@ def judge(run: Run, error: BaseException) -> Outcome:
             late = Outcome.stalled(run.renewal.seconds).at(run.stack)
         else:
             late = Outcome.timed_out(timeout or 0.0).at(run.stack)
-        if run.is_task:  # it ends as if its worker had been killed, so that its follow-up reports the timeout
+        if run.task_rules is not None:  # it ends as after a kill, so that its follow-up reports the timeout
             return late
         return _lacking(run, _by_class(run, late, TimeoutError()), TimeoutError())
     if run.stop_reason == "cancel" and isinstance(error, asyncio.CancelledError):

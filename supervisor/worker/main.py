@@ -441,7 +441,7 @@ class Worker:
 
     async def _shut_down(self, claim_loop: asyncio.Task[None], link: Link, pools: HandlerPools) -> int:
         finished_before = self._claim_loop.jobs_done
-        while self._waits_for_tasks and any(run.is_task for run in self._executor.running.values()):
+        while self._waits_for_tasks and any(run.task_rules is not None for run in self._executor.running.values()):
             self._drain_deadline = self._default_deadline()
             await asyncio.sleep(_TASK_POLL_S)
         await self._wait_while(lambda: bool(self._executor.running))

@@ -68,7 +68,7 @@ class WorkerLimits:
 
     def ended(self, run: Run, running: int) -> None:
         """Check the limits after *run*, before the next job starts. *running* other jobs still run."""
-        if run.handler is not None and (rules := run.handler.task_rules) is not None:
+        if (rules := run.task_rules) is not None:
             if rules.was_interrupted():
                 self._reach("interrupted")
             elif rules.max_peak_bytes and peak_resident_bytes() > rules.max_peak_bytes:

@@ -38,6 +38,7 @@ from supervisor.model.outcome import Outcome
 from supervisor.model.progress_timeout import PROGRESS_HEADER, progress_timeout_of
 from supervisor.model.return_values import MOST_BYTES, Returns, returns_nothing
 from supervisor.model.steps import GATHERED_FOR_S, PARENT_HEADER
+from supervisor.model.task_rules import TaskRules
 from supervisor.runtime.encryption import seal
 from supervisor.runtime.log import get_logger
 from supervisor.worker.leftovers.programs import Programs, hit_by_sigterm
@@ -178,15 +179,14 @@ class Run:
         return {"job_id": job.id, "kind": job.kind, "queue": job.queue, "attempt": job.attempt}
 
     @property
-    def is_task(self) -> bool:
-        """Whether it has started, and is a task of another framework."""
-        return self.handler is not None and self.handler.task_rules is not None
+    def task_rules(self) -> TaskRules | None:
+        """The rules of its handler, if it has started and is a task of another framework."""
+        return None if self.handler is None else self.handler.task_rules
 
     @property
     def at_most_once(self) -> bool:
         """Whether it has started, and its job would never run again if it were cut short."""
-        rules = None if self.handler is None else self.handler.task_rules
-        return rules is not None and rules.at_most_once and bool(self.started)
+        return (rules := self.task_rules) is not None and rules.at_most_once and bool(self.started)
 
     def ack(self) -> Ack:
         """The acknowledgement of this run, for the database."""
@@ -325,8 +325,8 @@ class Run:
             if why in ("timeout", "cancel"):
                 self.stack = last_stack(self)  # first: the handler may leave that place as soon as it knows
             self.stop_reason = why
-        if self.handler is not None and self.handler.task_rules is not None:
-            self.handler.task_rules.interrupt(*self.key, why)  # an earlier request may not have interrupted it
+        if (rules := self.task_rules) is not None:
+            rules.interrupt(*self.key, why)  # an earlier request may not have interrupted it
         if not is_first:
             return False
         called = self if self.together is None else self.together[0]
