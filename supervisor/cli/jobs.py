@@ -229,6 +229,7 @@ def _show(
     from supervisor.cli import output
     from supervisor.control.story import status_word
     from supervisor.model.forecast import words
+    from supervisor.runtime.tracebacks import shorten_traceback, with_whole_errors
 
     grid = Table.grid(padding=(0, 2))
     grid.add_column(style="dim", no_wrap=True)
@@ -292,11 +293,11 @@ def _show(
             if step.asks:
                 out.print(Text(f"say what became of step {step.name}:", style="bold"))
                 out.print(Text(_answers(row["id"], step)), soft_wrap=True)
-    errors = row["errors"] or []
+    errors = with_whole_errors(row["errors"] or [], row["last_error"])
     if errors:
         table = output.table("Errors, oldest first", ("at", "event", "attempt", "error"), fold=("error",))
         for error in errors:
-            lines = str(error.get("error") or "").strip().splitlines()
+            lines = shorten_traceback(error.get("error") or "").strip().splitlines()
             table.add_row(
                 output.cell(str(error.get("at"))[:23]),
                 output.cell(error.get("event")),
@@ -305,4 +306,5 @@ def _show(
             )
         out.print(table)
     elif row["last_error"]:
-        out.print(Text("last error: " + output.clean(row["last_error"].strip())))
+        lines = shorten_traceback(row["last_error"]).strip().splitlines()
+        out.print(Text("last error: " + "\n".join(map(output.clean, lines))))

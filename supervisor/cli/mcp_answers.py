@@ -11,12 +11,16 @@ import json
 from collections.abc import Mapping
 from typing import Any, Final
 
+from supervisor.runtime.tracebacks import shorten_traceback
+
+_APPLICATION_DATA: Final = ("payload", "headers", "result", "value", "fields")
 _CUTS: Final = ((4000, 100), (1000, 50), (300, 20), (100, 10), (40, 5))
 """The longest text and the longest list, from the mildest cut to the hardest."""
 
 
 def fitted(document: Mapping[str, Any], most: int) -> str:
     """*document* as JSON of at most *most* characters."""
+    document = _folded(document)
     text = _text(document)
     if len(text) <= most:
         return text
@@ -31,6 +35,17 @@ def fitted(document: Mapping[str, Any], most: int) -> str:
         if len(made) <= most:
             break
     return made
+
+
+def _folded(value: Any, name: str = "") -> Any:
+    """*value* with our own frames folded in each error. The application's own data is left as it is."""
+    if isinstance(value, str) and name in ("error", "last_error"):
+        return shorten_traceback(value)
+    if isinstance(value, list):
+        return [_folded(one) for one in value]
+    if isinstance(value, Mapping):
+        return {key: one if key in _APPLICATION_DATA else _folded(one, key) for key, one in value.items()}
+    return value
 
 
 def _text(document: Mapping[str, Any]) -> str:

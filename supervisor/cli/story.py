@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from supervisor.control.story import Story
 
 
-_MOST_OF_ERROR = 2000
+_MOST_OF_VALUE = 2000
 
 
 def story(
@@ -33,8 +33,8 @@ def story(
     settings = load(database_url=database_url, schema=schema)
     with connection(settings) as conn:
         row = operator_sql.show_job(conn, settings.schema_, job_id, most=0)
-        steps = operator_sql.job_steps(conn, settings.schema_, job_id, chars=_MOST_OF_ERROR)
-        mailbox = messages_sql.waiting(conn, settings.schema_, job_id, chars=_MOST_OF_ERROR)
+        steps = operator_sql.job_steps(conn, settings.schema_, job_id, chars=_MOST_OF_VALUE)
+        mailbox = messages_sql.waiting(conn, settings.schema_, job_id, chars=_MOST_OF_VALUE)
         now = operator_sql.now(conn, settings.schema_)
     if row is None:
         raise no_such_job(job_id, settings.schema_)
@@ -51,6 +51,7 @@ def _show(out: Console, story: Story, status: str) -> None:
     from supervisor.cli import output
     from supervisor.control.time_spent import summary
     from supervisor.runtime.formatting import clean, length
+    from supervisor.runtime.tracebacks import shorten_traceback
 
     title = Text.assemble((f"job {story.id}", "bold"), "  ", output.status_cell(status), "  ", clean(story.kind))
     out.print(title)
@@ -62,7 +63,7 @@ def _show(out: Console, story: Story, status: str) -> None:
         text = Text(clean(step.text), style=output.STYLES.get(step.what, ""))
         if step.to_come and step.at is not None:
             text.append(f" (in {length((step.at - datetime.now(UTC)).total_seconds())})", style="dim")
-        for line in (step.error or step.value or "").strip().splitlines():
+        for line in (shorten_traceback(step.error or "") or step.value or "").strip().splitlines():
             text.append("\n  " + clean(line), style="dim")
         table.add_row(at, after, text)
     out.print(table)

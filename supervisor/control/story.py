@@ -27,6 +27,7 @@ from supervisor.control.handler_steps import HandlerStep, steps_of, utc
 from supervisor.control.time_spent import KeptRun, Period
 from supervisor.model.transitions import RUN_ENDS
 from supervisor.runtime.formatting import length
+from supervisor.runtime.tracebacks import with_whole_errors
 
 KEPT_ENTRIES: Final = 10  # the SQL function `noted` keeps as many
 _AT_ONCE_S: Final = 1.0
@@ -140,7 +141,7 @@ def tell(row: Mapping[str, Any], now: datetime) -> Story:
     kept = row["errors"]
     entries = [entry for entry in (kept if isinstance(kept, list) else ()) if isinstance(entry, Mapping)]
     until, of_handler = row["finished_at"] or now, steps_of(row)
-    past = list(_past(entries))
+    past = list(_past(with_whole_errors(entries, row.get("last_error"))))
     of_runs = [*past, *_now(row, until, past, of_handler)]
     steps = [
         *_beginning(row, entries),

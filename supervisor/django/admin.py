@@ -50,6 +50,7 @@ from supervisor.django.models import Job, Queue, Schedule
 from supervisor.errors import InvalidJob, SupervisorError
 from supervisor.runtime.encryption import key_of
 from supervisor.runtime.formatting import clean, first_line, length, rate
+from supervisor.runtime.tracebacks import shorten_traceback
 
 if TYPE_CHECKING:
     Base = admin.ModelAdmin[Any]
@@ -59,7 +60,7 @@ else:
 MOST_COUNTED: Final = 10_000
 _MOST_BYTES: Final = 100_000
 _MOST_STEPS: Final = 100
-_MOST_OF_ERROR: Final = 2_000
+_MOST_OF_VALUE: Final = 2_000
 _ENCRYPTED: Final = re.compile(r'{"key_id": "([^"]*)", "encrypted": "[^"]*$')  # the beginning of a long one
 _NOT_DONE: Final = {"retry": "Not dead, or its unique key is taken", "cancel": "Had ended already"}
 
@@ -326,9 +327,9 @@ def _story(job: Any) -> list[dict[str, Any]]:
     row = operator.show_job(conn, schema, job.pk, most=_MOST_BYTES)
     if row is None:
         return []
-    row["steps"] = operator.job_steps(conn, schema, job.pk, most=_MOST_STEPS, chars=_MOST_OF_ERROR)
+    row["steps"] = operator.job_steps(conn, schema, job.pk, most=_MOST_STEPS, chars=_MOST_OF_VALUE)
     return [
-        {"at": step.at, "text": clean(step.text), "error": step.error}
+        {"at": step.at, "text": clean(step.text), "error": shorten_traceback(step.error or "")}
         for step in tell(row, operator.now(conn, schema)).steps
     ]
 

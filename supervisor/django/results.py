@@ -33,6 +33,7 @@ from supervisor.django.database import belongs, has_queue, is_one_of_several, qu
 from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultStatus
 from supervisor.model.steps import WAITS
 from supervisor.patches.django_internals import set_return_value
+from supervisor.runtime.tracebacks import KEPT_START_CHARS
 
 _STATUS: Final = {
     "queued": TaskResultStatus.READY,
@@ -172,8 +173,8 @@ def _errors(job: Mapping[str, Any]) -> list[TaskError]:
     kept = job["errors"] if isinstance(job["errors"], list) else []
     texts = [str(entry.get("error") or "") for entry in kept if entry.get("event") in _FAILURES]
     last = job["last_error"]
-    if texts and last and last.startswith(texts[-1]):
-        texts[-1] = last  # the entries have only the beginning of long texts
+    if texts and last and last.startswith(texts[-1][:KEPT_START_CHARS]):
+        texts[-1] = last  # long texts are shortened in the entries
     return [as_error(text) for text in texts if text]
 
 

@@ -32,6 +32,7 @@ Elsewhere: what an event does to the job (model/transitions.py); the wait (backo
 
 from __future__ import annotations
 
+import linecache
 import math
 import time
 import traceback
@@ -57,6 +58,7 @@ from supervisor.model.steps import Waiting
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.causes import leaves, shown_before, with_causes
 from supervisor.runtime.secrets import mask
+from supervisor.runtime.tracebacks import cut_middle, is_application_file, shorten_traceback
 
 #: The most bytes of an error text that are kept, UTF-8.
 MAX_ERROR_BYTES: Final = 8192
@@ -76,7 +78,7 @@ RECYCLED: Final = (
 
 _MAX_MESSAGE_CHARS: Final = 2000
 _MAX_MASKED_CHARS: Final = 8000
-_MAX_FRAMES: Final = 20
+_MAX_FRAMES: Final = 200
 _MAX_CAUSES: Final = 3
 _MAX_MEMBERS: Final = 3
 _MAX_MEMBER_CHARS: Final = 200
@@ -372,7 +374,10 @@ def _error_text(exc: BaseException) -> str:
         parts.append(f"  class: {kind.__module__}.{kind.__qualname__}")
     try:
         _, *causes = with_causes(exc, shown_before, depth=1 + _MAX_CAUSES)
-        parts += [f"  caused by {_headline(cause)}" for cause in causes]
+        parts += [f"  caused by {_headline(cause)}{_origin(cause)}" for cause in causes]
+        for group in causes:
+            if isinstance(group, BaseExceptionGroup):
+                parts += _members("which contains", errors_in(group))
         if isinstance(exc, BaseExceptionGroup):
             parts += _members("contains", errors_in(exc))
         frames = _frames(exc.__traceback__)
@@ -385,10 +390,23 @@ def _error_text(exc: BaseException) -> str:
 
 
 def _members(word: str, errors: list[BaseException]) -> list[str]:
-    """Return a line for each of the first *errors* of a group."""
-    lines = [f"  {word} {_headline(one)[:_MAX_MEMBER_CHARS]}" for one in errors[:_MAX_MEMBERS]]
+    """Return the headline and the origin of each of the first *errors* of a group."""
+    lines = [f"  {word} {_headline(one)[:_MAX_MEMBER_CHARS]}{_origin(one)}" for one in errors[:_MAX_MEMBERS]]
     more = len(errors) - len(lines)
     return [*lines, f"  and {more} more"] if more else lines
+
+
+def _origin(exc: BaseException) -> str:
+    """Return the innermost frame of the application in the traceback of *exc*, or else the frame that raised.
+
+    The frame is indented more than those of the main traceback, so it does not decide how failures are grouped.
+    """
+    places = [(frame.f_code, line) for frame, line in traceback.walk_tb(exc.__traceback__)]
+    if not places:
+        return ""
+    code, line = next((one for one in reversed(places) if is_application_file(one[0].co_filename)), places[-1])
+    source = mask(linecache.getline(code.co_filename, line or 0).strip())[:_MAX_MEMBER_CHARS]
+    return f'\n    File "{code.co_filename}", line {line}, in {code.co_name}' + (source and f"\n      {source}")
 
 
 def _frames(trace: TracebackType | None) -> str:
@@ -407,12 +425,11 @@ def _frames(trace: TracebackType | None) -> str:
 
 
 def _written(trace: TracebackType | None) -> str:
-    """Write the innermost frames. If they do not fit, the outermost are dropped first."""
+    """Write the frames, with our own folded. Half of the space is left for the message."""
     frames = [mask(frame) for frame in traceback.format_tb(trace, limit=-_MAX_FRAMES)]
-    # Half of the space is for the message. A frame's source line can be long.
-    while len(frames) > 1 and sum(map(len, frames)) > MAX_ERROR_BYTES // 2:
-        frames.pop(0)
-    return "".join(frames).rstrip()
+    if (outer := sum(1 for _ in traceback.walk_tb(trace)) - _MAX_FRAMES) > 0:
+        frames.insert(0, f"  [... {outer} outer frames ...]\n")
+    return shorten_traceback("".join(frames).rstrip(), MAX_ERROR_BYTES // 2)
 
 
 def _headline(exc: BaseException) -> str:
@@ -437,8 +454,8 @@ def _without_passwords(message: str) -> str:
 
 
 def _fit(text: str) -> str:
-    """Return *text* as the database can store it, at most MAX_ERROR_BYTES long."""
-    data = text.replace("\x00", "").encode("utf-8", "replace")
-    if len(data) > MAX_ERROR_BYTES:
-        data = data[: MAX_ERROR_BYTES - 3] + b"..."
-    return data.decode("utf-8", "ignore")
+    """Return *text* as the database can store it, at most MAX_ERROR_BYTES long. A longer text loses its middle."""
+    fitting = whole = text.replace("\x00", "").encode("utf-8", "replace").decode()
+    while (size := len(fitting.encode())) > MAX_ERROR_BYTES:
+        fitting = cut_middle(whole, len(fitting) * MAX_ERROR_BYTES // size)
+    return fitting

@@ -45,6 +45,7 @@ from supervisor.runtime.log_throttle import LogThrottle, Outage
 from supervisor.runtime.log_writer import LogWriter
 from supervisor.runtime.secrets import HIDDEN, SECRET_KEYWORDS, mask, may_hold_password
 from supervisor.runtime.short_line import ShortLine
+from supervisor.runtime.tracebacks import shorten_traceback
 
 __all__ = [
     "LogThrottle",
@@ -314,6 +315,8 @@ def _clean(key: str, value: Any, depth: int = 0) -> Any:
     try:
         text = value if isinstance(value, str) else str(value)
         length = len(text)
+        if length > MAX_TEXT and key in ("traceback", "exception", "stack"):  # these end with the line that raised
+            return shorten_traceback(mask(text), MAX_TEXT)
         # Mask twice as much as is kept: a cut through a password would leave half of it readable.
         text = mask(text[: 2 * MAX_TEXT])
     except Exception as error:  # a handler may log its own types, and their __str__ may fail

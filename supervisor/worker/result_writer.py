@@ -36,6 +36,7 @@ from supervisor.model.claims import SettledJob, Settlement, WorkAnswer
 from supervisor.model.outcome import MAX_ERROR_BYTES, Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.runtime.tracebacks import cut_middle
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.job_log import JobLog
@@ -374,7 +375,7 @@ class ResultWriter:
             self._set_aside(run, f"{error.sqlstate}: {first_line(error)}")
             return
         if error.sqlstate == _NOT_IN_ENCODING and not (whole := run.outcome.error or "").isascii():
-            escaped = whole.encode("ascii", "backslashreplace")[:MAX_ERROR_BYTES].decode()
+            escaped = cut_middle(whole.encode("ascii", "backslashreplace").decode(), MAX_ERROR_BYTES)
             run.outcome = replace(run.outcome, error=escaped)
             await self._settle(batch)
             return

@@ -108,3 +108,21 @@ def test_metrics_name_a_bounded_number_of_classes(db: Database) -> None:
     assert len(values["failed_jobs"]) == 2 * 21
     assert sum(values["failed_jobs"].values()) == 1500
     assert values["failures"] == {("new",): 500, ("recent",): 0, ("past",): 0}
+
+
+@pytest.mark.parametrize("dead", [True, False])
+def test_the_latest_failures_lead_the_list_if_there_are_too_many_to_read(
+    db: Database, monkeypatch: pytest.MonkeyPatch, dead: bool
+) -> None:
+    monkeypatch.setattr("supervisor.db.queries.failures._MOST_KINDS", 3)
+    for letter in "abcdefghijkl":
+        fail(db, f"ValueError: {letter}", dead=dead)
+        db.execute("update supervisor.job set run_at = now() + interval '1 day'")
+    assert [one.message for one in failures(db.connect(), db.schema, limit=3)] == ["l", "k", "j"]
+
+
+def test_a_long_error_keeps_its_start_and_its_end_in_the_list_of_attempts(db: Database) -> None:
+    text = error("x" * 6000)
+    [job] = fail(db, text, dead=True)
+    [(stored,)] = db.rows("select errors -> 0 ->> 'error' from supervisor.jobs where id = %s", [job])
+    assert stored == f"{text[:2000]}\n[... {len(text) - 4000} characters left out ...]\n{text[-2000:]}"

@@ -3,7 +3,8 @@
 Errors are one failure if their type, message and place are alike; numbers in the message make no difference. Each job
 counts for its last error. A retried job counts for a week after its last failure, whatever has become of it.
 
-Always true: every count stops at a limit, and so does the number of failures that are read.
+Always true: every count stops at a limit, and so does the number of failures that are read. The failures of the
+latest jobs are always among those.
 
 Elsewhere: which errors are alike, and how they are stored (functions/058_failures.sql); retrying all jobs of a failure
 (control/jobs.py).
@@ -23,7 +24,7 @@ from supervisor.runtime.formatting import count
 
 MOST_COUNTED: Final = 10_000
 """The most jobs that are counted per failure."""
-_MOST_KINDS: Final = 2_000
+_MOST_KINDS: Final = 10_000
 _NUMBERS: Final = "[[:alnum:]_]*[0-9][[:alnum:]_.:+-]*"  # as in failure_of
 _ID: Final = re.compile("[0-9a-f]{12}")
 

@@ -1,6 +1,7 @@
 -- failures: list the kinds of failure, the one that happened last first.
 --
--- Params   most: the limit of each count; a count of most means "or more". kinds: the most kinds of failure that are read.
+-- Params   most: the limit of each count; a count of most means "or more". kinds: the most kinds of failure that are read;
+--          if there are more, the failures of as many of the latest dead and of the latest retried jobs are read too.
 --          limit: the most that are returned. within_s: only failures that happened within so many seconds. text: only
 --          those with it in "type: message place kind", in any case. A number in the text matches any number, unless
 --          the text has only numbers. Null matches any. numbers: the pattern of a word with a digit.
@@ -9,15 +10,22 @@
 --          the last hour and within the hour before, and how many kinds of failure match.
 -- Locks    none.
 -- Index    failed_job_last, once per kind of failure, then failed_job_first and failed_job_dead. At most 4 * most entries
---          per row returned.
+--          per row returned. With too many kinds also failed_job_old, dead_letter_status and failed_job_pkey.
 with recursive one as (
     (select f.failure from {schema}.failed_job f order by f.failure limit 1)
     union all
     select (select f.failure from {schema}.failed_job f where f.failure > o.failure order by f.failure limit 1)
       from one o where o.failure is not null),
+by_id as materialized (select o.failure from one o where o.failure is not null limit %(kinds)s),
+-- No index sorts all failures by time. If there are too many to read, those of the latest jobs are added.
+by_time as (
+    (select f.failure from {schema}.failed_job f where not f.dead order by f.at desc limit %(kinds)s)
+    union all
+    (select (select f.failure from {schema}.failed_job f where f.job_id = d.id)
+       from {schema}.dead_letter d where d.status || '' = 'dead' order by d.finished_at desc limit %(kinds)s)),
 latest as (
     select l.*, count(*) over () as kinds
-      from (select o.failure from one o where o.failure is not null limit %(kinds)s) o
+      from (table by_id union select t.failure from by_time t where (select count(*) from by_id) = %(kinds)s) o
      cross join lateral (select f.failure, f.type, f.message, f.place, f.kind, f.job_id, f.at
                            from {schema}.failed_job f where f.failure = o.failure order by f.at desc limit 1) l
      cross join lower(concat(l.type, ': ', l.message, ' ', l.place, ' ', l.kind collate "default")) as words

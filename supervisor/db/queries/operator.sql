@@ -40,7 +40,7 @@ select id, kind, status, run_at, started_at, finished_at, {row_is_waiting} as wa
 
 -- job_steps: read the steps of one job, for people.
 --
--- Params   id. most: the most steps; null: all. chars: the most characters of a value or an error; null: all. Values
+-- Params   id. most: the most steps; null: all. chars: the most characters of a value; null: all. Values
 --          that take more than 8 KiB of storage are then left out, because the server would have to read them in full.
 -- Returns  a row per step, in the order in which the job began them. If there are more than most: those that have not
 --          ended, and the latest ones. value: JSON text. cut: whether it is not all of the value. jobs: some of the jobs
@@ -78,8 +78,7 @@ select c.name, c.number, c.kind,
        c.again is not distinct from 'answer' as needs_answer,
        left(v.text, coalesce(%(chars)s::integer, length(v.text))) as value,
        c.value is not null and not c.erred and (v.text is null or length(v.text) > %(chars)s::integer) is true as cut, c.failures,
-       left(c.last_error, coalesce(%(chars)s::integer, length(c.last_error))) as last_error,
-       c.began_at, c.ended_at, nullif(c.until, {parked_at}) as until, c.signal,
+       c.last_error, c.began_at, c.ended_at, nullif(c.until, {parked_at}) as until, c.signal,
        case when %(most)s::integer is null then c.jobs else c.jobs[:10] end as jobs, cardinality(c.jobs) as jobs_all,
        case when c.kind = 'jobs' and c.state = 'failed' and json_typeof(c.value -> 'failed') = 'array' then (
            select json_build_object('count', json_array_length(c.value -> 'failed'), 'total', c.value -> 'total', 'jobs',

@@ -15,7 +15,7 @@ select (select count(*) from (select from {schema}.dead_letter where status || '
 -- Returns  id, kind, queue, reason, attempts, crashes, finished_at, last_error; latest first.
 -- Locks    none.
 -- Index    dead_letter_status.
-select d.id, d.kind, d.queue, d.reason, d.attempts, d.crashes, d.finished_at, left(d.last_error, 2000) as last_error
+select d.id, d.kind, d.queue, d.reason, d.attempts, d.crashes, d.finished_at, {short_last_error} as last_error
   from {schema}.dead_letter d
  where d.status || '' = 'dead'
  order by d.finished_at desc

@@ -26,6 +26,7 @@ from supervisor.model.steps import (
 from supervisor.model.streams import KEPT_HOURS
 from supervisor.model.transitions import RUN_ENDS, JobEvent
 from supervisor.runtime import id_ranges
+from supervisor.runtime.tracebacks import KEPT_START_CHARS
 
 PARKED_AT: Final = "9999-12-31 00:00:00.000000+00"
 """The latest possible run_at. Jobs that wait at a gate have it, so claims never reach them."""
@@ -93,6 +94,15 @@ ENCRYPTED: Final = {
 _IN_ORDER: Final = [str(number) for number in GATES.values()]
 _NAMES: Final = {number: f"'{name}'" for name, number in GATES.items()}
 
+
+def _shortened(error: str) -> str:
+    """SQL for the start and the end of the text *error*, with a mark between them (runtime/tracebacks.py)."""
+    kept = KEPT_START_CHARS
+    mark = f"chr(10) || '[... ' || length({error}) - {2 * kept} || ' characters left out ...]' || chr(10)"
+    short = f"left({error}, {kept}) || {mark} || right({error}, {kept})"
+    return f"case when length({error}) > {2 * kept} then {short} else {error} end"
+
+
 PLACEHOLDERS: Final = {
     "encrypted_start": """'[{]"key_id": "([0-9a-f]{8})", "encrypted": "gAAAAA'""",
     "encrypted_values": " union all ".join(
@@ -143,6 +153,8 @@ PLACEHOLDERS: Final = {
     "begun_by_header": f"'{BEGUN_BY_HEADER}'",
     "step_columns": "job_id, name, number, place, kind, state, value, failures, last_error, began_at, ended_at, jobs, "
     "origin, seen, identity, item",
+    "short_error": _shortened("x.error"),
+    "short_last_error": _shortened("last_error"),
     "max_ended_bytes": str(MAX_ENDED_BYTES),
     "progress_header": f"'{PROGRESS_HEADER}'",
     "wanted_header": f"'{WANTED_HEADER}'",

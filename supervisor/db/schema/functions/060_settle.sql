@@ -234,7 +234,7 @@ begin
                         then case when x.reason = 'no_key' then x.reason else 'unknown_kind' end end as over,
                    case when x.error is not null
                         then jsonb_build_object('at', v_now, 'event', x.ends, 'attempt', x.attempts, 'claims', x.claims,
-                                                'began', x.started_at, 'error', left(x.error, 2000)) end as entry
+                                                'began', x.started_at, 'error', {short_error}) end as entry
               from counted x),
         queued as (
             update {schema}.job j

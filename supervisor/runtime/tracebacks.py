@@ -1,0 +1,142 @@
+"""Shortens error texts, so that a traceback shows the application's code.
+
+    text --> our own frames are folded --> too long? other frames are left out --> still too long? its middle is cut
+
+Always true: the start of the text and the frame that raised are kept, and a line in the text marks each omission.
+
+It works on text, so it also shortens errors that other machines and older workers have stored.
+
+Elsewhere: the text that is stored for an exception (model/outcome.py); the limit on the errors of earlier attempts
+(db/schema/constants.py).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from itertools import groupby
+from pathlib import Path
+from typing import Any, Final
+
+KEPT_START_CHARS: Final = 2000
+"""Where the database shortens an error, it keeps this many characters of the start, and as many of the end."""
+
+_PACKAGE: Final = Path(__file__).parents[1].as_posix() + "/"
+_INSTALLED: Final = ("/site-packages/", "/dist-packages/", "/lib/python3", "/Lib/", "<frozen")
+_PLUMBING: Final = re.compile(
+    r"/(python3[^/]*|Lib)/(asyncio/|concurrent/|importlib/|threading\.py|contextlib\.py)|<frozen"
+)
+# A frame with its source lines. Python puts "|" before the lines of an exception group.
+_FRAME: Final = re.compile(r'^([ |]+)File "([^"\n]+)", line \d+.*\n(?:\1  (?! *File ").*\n)*', re.MULTILINE)
+
+
+def shorten_traceback(text: str, most_chars: int | None = None) -> str:
+    """Return the error *text* with the frames of pg-supervisor folded into one line per group.
+
+    If it is still longer than *most_chars*, frames are left out: first those of libraries, then the outermost of the
+    application. After that, the middle of the text is cut. Chained exceptions and exception groups are handled too.
+    """
+    parts = _parse(text)
+    for is_internal, group in groupby(parts, key=_is_internal):
+        frames = [one for one in group if isinstance(one, _Frame)] if is_internal else []
+        if any(is_own_file(one.file) for one in frames):
+            for one in frames:
+                one.omitted = "of pg-supervisor"
+    if most_chars is None:
+        return _render(parts)
+    optional = [one for one in parts if isinstance(one, _Frame) and not one.raised and not one.omitted]
+    for one in sorted(optional, key=lambda one: is_application_file(one.file)):
+        if len(_render(parts)) <= most_chars:
+            break
+        one.omitted = "of the application" if is_application_file(one.file) else "of libraries"
+    return cut_middle(_render(parts), most_chars)
+
+
+def cut_middle(text: str, most_chars: int) -> str:
+    """Return *text* with at most *most_chars* characters. A mark replaces the middle, if the limit has room for one."""
+    if len(text) <= most_chars:
+        return text
+    room = most_chars - len(_cut_mark(len(text)))
+    if room < 2:
+        return text[:most_chars]
+    start, end = text[: room // 2], text[-(room - room // 2) :]
+    return start + _cut_mark(len(text) - room) + end
+
+
+def with_whole_errors(entries: Sequence[Mapping[str, Any]], last_error: str | None) -> list[Mapping[str, Any]]:
+    """Return the *entries* of a job's column `errors`, where the latest error is *last_error*, which is not shortened.
+
+    An entry of which only the start was stored gets a line that says so.
+    """
+    whole = list(entries)
+    failed = [index for index, entry in enumerate(entries) if entry.get("error")]
+    for index in failed:
+        error = str(entries[index]["error"])
+        if index == failed[-1] and last_error and last_error[:KEPT_START_CHARS] == error[:KEPT_START_CHARS]:
+            error = last_error
+        elif len(error) == KEPT_START_CHARS:
+            error += "\n[... the rest was not stored ...]"
+        whole[index] = {**entries[index], "error": error}
+    return whole
+
+
+def is_own_file(file: str) -> bool:
+    """Whether *file* belongs to pg-supervisor, here or in another installation. The demo counts as an application."""
+    path = file.replace("\\", "/")
+    inside = path.removeprefix(_PACKAGE) if path.startswith(_PACKAGE) else path.partition("-packages/supervisor/")[2]
+    return bool(inside) and not inside.startswith("demo/")
+
+
+def is_application_file(file: str) -> bool:
+    """Whether *file* belongs neither to pg-supervisor, nor to Python, nor to an installed library."""
+    path = file.replace("\\", "/")
+    return not is_own_file(path) and not any(part in path for part in _INSTALLED)
+
+
+@dataclass(slots=True)
+class _Frame:
+    text: str
+    indent: str
+    file: str
+    raised: bool = True
+    omitted: str = ""  # whose frame it is, if it is left out
+
+
+def _parse(text: str) -> list[str | _Frame]:
+    """Split *text* into frames and the text between them. Each part ends with a newline."""
+    text += "\n"
+    parts: list[str | _Frame] = []
+    position = 0
+    for found in _FRAME.finditer(text):
+        if found.start() > position:
+            parts.append(text[position : found.start()])
+        elif parts and isinstance(parts[-1], _Frame):
+            parts[-1].raised = False
+        parts.append(frame := _Frame(found[0], found[1], found[2]))
+        position = found.end()
+        frame.raised = not text.startswith(f"{frame.indent}[", position)  # more frames follow such a remark
+    return [*parts, text[position:]]
+
+
+def _is_internal(part: str | _Frame) -> bool:
+    """Whether *part* is a frame of ours, or of the parts of Python through which we call handlers."""
+    if isinstance(part, str) or part.raised:
+        return False
+    return is_own_file(part.file) or _PLUMBING.search(part.file.replace("\\", "/")) is not None
+
+
+def _render(parts: Sequence[str | _Frame]) -> str:
+    pieces = []
+    for whose, group in groupby(parts, key=lambda one: "" if isinstance(one, str) else one.omitted):
+        members = list(group)
+        if isinstance(first := members[0], _Frame) and whose:
+            frames = "1 frame" if len(members) == 1 else f"{len(members)} frames"
+            pieces.append(f"{first.indent}[... {frames} {whose} ...]\n")
+        else:
+            pieces += [one if isinstance(one, str) else one.text for one in members]
+    return "".join(pieces)[:-1]
+
+
+def _cut_mark(chars: int) -> str:
+    return f"\n[... {chars} characters left out ...]\n"

@@ -1,0 +1,116 @@
+"""A traceback that is stored or shown has the application's code and the line that raised, and marks each cut."""
+
+import json
+import traceback
+
+import pytest
+
+from supervisor.cli.mcp_answers import fitted
+from supervisor.model.outcome import MAX_ERROR_BYTES, Outcome
+from supervisor.runtime import log
+from supervisor.runtime.causes import with_causes
+from supervisor.runtime.tracebacks import shorten_traceback, with_whole_errors
+
+HEAD = "KeyError: 'anvil'\nTraceback (most recent call last):\n"
+PACKAGES = "/venv/lib/python3.12/site-packages"
+
+
+def frame(file: str, function: str = "run") -> str:
+    return f'  File "{file}", line 7, in {function}\n    call()\n    ^^^^^^\n'
+
+
+OURS = frame(f"{PACKAGES}/supervisor/worker/invoke.py")
+THREAD = frame("/usr/lib/python3.12/concurrent/futures/thread.py")
+LIBRARY = frame(f"{PACKAGES}/httpx/_api.py")
+APP = frame("/srv/supervisor/shop.py", "weigh")
+
+
+def test_our_frames_are_folded_and_a_second_pass_changes_nothing() -> None:
+    short = shorten_traceback(HEAD + OURS + THREAD + OURS + APP + OURS + APP)
+    assert short == f"{HEAD}  [... 3 frames of pg-supervisor ...]\n{APP}  [... 1 frame of pg-supervisor ...]\n{APP}"
+    assert shorten_traceback(short) == short
+
+
+def test_our_frames_of_a_worker_on_windows_are_folded() -> None:
+    assert "invoke" not in shorten_traceback(HEAD + frame(r"C:\v\Lib\site-packages\supervisor\invoke.py") + APP)
+
+
+def test_the_frame_that_raised_stays_even_if_it_is_ours() -> None:
+    assert shorten_traceback(HEAD + APP + OURS + OURS).endswith(f"[... 1 frame of pg-supervisor ...]\n{OURS}")
+
+
+def test_frames_of_libraries_are_left_out_before_those_of_the_application() -> None:
+    short = shorten_traceback(HEAD + APP + LIBRARY * 50, 300)
+    assert short == f"{HEAD}{APP}  [... 49 frames of libraries ...]\n{LIBRARY}"
+
+
+def test_a_long_message_loses_its_middle() -> None:
+    short = shorten_traceback("x" * 5000 + HEAD + APP, 500)
+    assert len(short) <= 500
+    assert short.startswith("xxx")
+    assert short.endswith(APP)
+    assert " characters left out ...]" in short
+
+
+def weigh(message: str = "anvil") -> None:
+    raise KeyError(message)
+
+
+def raised_through_us() -> BaseException:
+    with pytest.raises(KeyError) as caught:
+        list(with_causes(ValueError(), lambda _: weigh()))
+    return caught.value
+
+
+def test_members_of_groups_and_causes_are_folded_in_the_format_of_python() -> None:
+    group = BaseExceptionGroup("two", [raised_through_us(), raised_through_us()])
+    group.__cause__ = raised_through_us()
+    short = shorten_traceback("".join(traceback.format_exception(group)))
+    assert "causes.py" not in short
+    assert short.count("[... 1 frame of pg-supervisor ...]") == short.count("in weigh") == 3
+
+
+def test_a_stored_error_has_our_frames_folded() -> None:
+    stored = str(Outcome.failed(raised_through_us()).error)
+    assert "causes.py" not in stored
+    assert "in weigh" in stored
+
+
+def test_a_stored_error_names_where_causes_and_members_were_raised() -> None:
+    chained, around_group = RuntimeError("outer"), RuntimeError("outer")
+    group = BaseExceptionGroup("one", [raised_through_us()])
+    chained.__cause__, around_group.__cause__ = raised_through_us(), group
+    for error in (chained, group, around_group):
+        assert "in weigh\n      raise KeyError(message)" in str(Outcome.failed(error).error)
+
+
+@pytest.mark.parametrize("letter", ["x", "語"])
+def test_long_messages_do_not_push_the_line_that_raised_out_of_a_stored_error(letter: str) -> None:
+    with pytest.raises(KeyError) as caught:
+        weigh(letter * 3000)
+    error: BaseException = caught.value
+    for _ in range(3):
+        error.__cause__ = cause = ValueError(letter * 3000)
+        error = cause
+    stored = str(Outcome.failed(caught.value).error)
+    assert len(stored.encode()) <= MAX_ERROR_BYTES
+    assert stored.startswith(f"KeyError: '{letter}")
+    assert stored.endswith("raise KeyError(message)")
+
+
+def test_an_entry_with_only_the_start_of_its_error_is_completed_or_marked() -> None:
+    whole = HEAD + OURS * 30 + APP
+    entries = [{"error": whole[:2000]}, {"error": whole[:2000]}, {"event": "retried"}]
+    first, last, command = with_whole_errors(entries, whole)
+    assert first["error"].endswith("[... the rest was not stored ...]")
+    assert (last["error"], command) == (whole, {"event": "retried"})
+
+
+def test_an_answer_for_an_assistant_has_folded_errors_and_the_exact_payload() -> None:
+    text = HEAD + OURS + APP
+    answer = json.loads(fitted({"errors": [{"error": text}], "payload": {"error": text}}, 10_000))
+    assert answer == {"errors": [{"error": shorten_traceback(text)}], "payload": {"error": text}}
+
+
+def test_a_long_traceback_in_a_log_line_keeps_its_end() -> None:
+    assert log._clean("traceback", HEAD + LIBRARY * 200 + APP).endswith(APP)
