@@ -5,6 +5,9 @@
 Always true: POINTS has every such behaviour, and docs/upgrades.md has the same rows. The code asks for each by its
 name, in one place. A point belongs here only if right programs need the old behaviour, and others need the new one.
 
+Release 0.4.0 changed some points in every database. A database that it has migrated keeps the behaviour of 0.4.0 in
+those points, although it stores an earlier release. Its expected release then ends with VIA_0_4.
+
 Elsewhere: storing and reading the release (db/schema/expected_release.py).
 """
 
@@ -17,15 +20,20 @@ from supervisor.errors import SettingsInvalid
 
 VARIABLE: Final = "SUPERVISOR_AS_RELEASE"
 RELEASES: Final = ("0.1", "0.2", "0.3", "0.4", "0.5")
+VIA_0_4: Final = " via 0.4"
 
 
 class Point(NamedTuple):
-    """A behaviour that the release *since* has changed: what happens in a *case*, *before* and *now*."""
+    """A behaviour that the release *since* has changed: what happens in a *case*, *before* and *now*.
+
+    *forced_by_0_4* means that release 0.4.0 had the new behaviour in every database.
+    """
 
     case: str
     before: str
     now: str
     since: str = "0.3"
+    forced_by_0_4: bool = False
 
 
 POINTS: Final[Mapping[str, Point]] = {
@@ -71,6 +79,13 @@ POINTS: Final[Mapping[str, Point]] = {
         "the block commits at its end, and an error or crash before the step's end needs `jobs answer`",
         "it commits with the step",
         since="0.4",
+    ),
+    "follow_ups": Point(
+        "a job has a failure handler (`when_dead`) or child jobs",
+        "they are independent jobs, and a retry repeats every step after a compensated one",
+        "they inherit the job's tags, and the failure handler holds its keys and cancels its child jobs",
+        since="0.4",
+        forced_by_0_4=True,
     ),
     "expected_error": Point(
         "a Celery task raises an error that its `throws` lists", "the job is dead", "the job is done", since="0.5"
@@ -120,12 +135,12 @@ def keeps(name: str, kind: str | None) -> bool:
 
 def is_kept(name: str) -> bool:
     """Do what `keeps` does, without the warning: for a choice that comes before any difference shows."""
-    return _precedes(chosen() or _of_databases[-1], POINTS[name].since)
+    return _is_kept_by(chosen() or _of_databases[-1], POINTS[name])
 
 
 def kept_by(release: str) -> list[str]:
     """The names of the points that have their old behaviour for programs of *release*."""
-    return [name for name, point in POINTS.items() if _precedes(release, point.since)]
+    return [name for name, point in POINTS.items() if _is_kept_by(release, point)]
 
 
 def difference(name: str) -> str:
@@ -166,6 +181,8 @@ def expecting(release: str) -> Iterator[None]:
         del _of_databases[_of_databases.index(release, 1)]
 
 
-def _precedes(release: str, other: str) -> bool:
+def _is_kept_by(release: str, point: Point) -> bool:
     """A release that this code does not know was stored by a later one."""
-    return release in RELEASES[: RELEASES.index(other)]
+    if not point.forced_by_0_4:
+        release = release.removesuffix(VIA_0_4)
+    return release in RELEASES[: RELEASES.index(point.since)]

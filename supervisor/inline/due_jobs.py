@@ -28,6 +28,7 @@ from supervisor.inline import own_loop
 from supervisor.inline.job_services import OnConnection, on_connection
 from supervisor.inline.perform import Performance
 from supervisor.inline.ran import Ran
+from supervisor.model import follow_up_rules
 from supervisor.model.backoff import Backoff
 from supervisor.model.claims import SettledJob
 from supervisor.model.handler import registry
@@ -173,8 +174,10 @@ def carry_out(adapter: SyncAdapter | AsyncAdapter, actions: Actions[T]) -> T | C
 def _draining(runs: Runs, ahead_s: float, limit: int) -> Actions[list[Ran]]:
     ran: list[Ran] = []
     yield from runs.start()
-    if any(handler.follow_up for handler in registry().values()):
-        yield follow_ups_sql.declare(runs.schema, {kind: one.follow_up for kind, one in registry().items()})
+    with compatibility.expecting(runs.release):
+        follow_ups = {kind: follow_up_rules.declaration(one) for kind, one in registry().items()}
+    if any(follow_ups.values()):
+        yield follow_ups_sql.declare(runs.schema, follow_ups)
     if ahead_s:
         yield testing_sql.bring_forward(runs.schema, ahead_s, runs.queue)
     while len(ran) < limit:
@@ -207,12 +210,12 @@ class Runs:
         self.schema = schema
         self.queue = queue
         self.session = secrets.randbits(63)
-        self._release = compatibility.LATEST
+        self.release = compatibility.LATEST
         self._steps: OnConnection | None = None
 
     def start(self) -> Actions[None]:
         """Open the session under which the jobs run."""
-        self._release = yield testing_sql.start(self.schema, self.session)
+        self.release = yield testing_sql.start(self.schema, self.session)
 
     def end(self) -> Actions[None]:
         """Close the session."""
@@ -244,7 +247,7 @@ class Runs:
         with (
             self.adapter.kept_open() if guarded else nullcontext(),
             self.adapter.running_job(),
-            compatibility.expecting(self._release),
+            compatibility.expecting(self.release),
         ):
             yield performance
         self.ended(performance)

@@ -35,6 +35,7 @@ from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.connections.link import Link, first_line
 from supervisor.durable.inferred.watch import around_start_hooks
 from supervisor.errors import DatabaseUnavailable
+from supervisor.model import follow_up_rules
 from supervisor.model.claims import Lane, Mark, mark_at
 from supervisor.model.handler import Handler
 from supervisor.model.hooks import hooks
@@ -248,7 +249,10 @@ class Worker:
                 self._board.set_header(state=WorkerState.READY)
                 kinds, queues = tuple(sorted(self._handlers)), metrics.known_labels("queue")
                 entries = tuple(entry for kind in kinds for entry in self._handlers[kind].entries if entry.kind == kind)
-                declared = {kind: json.dumps(self._handlers[kind].for_service(settings.kill_after_s)) for kind in kinds}
+                declared = {
+                    kind: json.dumps(one.for_service(settings.kill_after_s) | follow_up_rules.for_service(one))
+                    for kind, one in sorted(self._handlers.items())
+                }
                 rss = self._limits.birth_rss = resident_bytes()
                 self._channel.send(Ready(os.getpid(), self._session.id, kinds, rss, queues, entries, declared))
                 self._claim_loop.wake()

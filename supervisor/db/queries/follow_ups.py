@@ -15,7 +15,9 @@ from supervisor.db.statements import render
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
 
-_UNDECLARED: Final = "select array(select unnest(%s::text::text[]) except select kind from {schema}.follow_up)::text"
+_UNDECLARED: Final = """
+select array(select unnest(%s::text::text[])
+             except select kind from {schema}.follow_up where job -> 'job' is not null)::text"""
 
 
 def step_undone(schema: str, job_id: int, follow_up: int, name: str, number: int) -> tuple[str, list[object]]:

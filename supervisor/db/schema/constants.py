@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from supervisor import compatibility
 from supervisor.model.backoff import JITTER
 from supervisor.model.claims import CLAIM_BYTES, SUSPECTS
+from supervisor.model.follow_up_rules import POINT as FOLLOW_UPS
 from supervisor.model.outcome import RECYCLED
 from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_PAYLOAD_BYTES
 from supervisor.model.progress_timeout import PROGRESS_HEADER
@@ -28,6 +29,7 @@ from supervisor.model.transitions import RUN_ENDS, JobEvent
 from supervisor.runtime import id_ranges
 from supervisor.runtime.tracebacks import KEPT_START_CHARS
 
+EXACT_RELEASE: Final = "0.0"  # see expected_release.py
 PARKED_AT: Final = "9999-12-31 00:00:00.000000+00"
 """The latest possible run_at. Jobs that wait at a gate have it, so claims never reach them."""
 
@@ -121,6 +123,8 @@ PLACEHOLDERS: Final = {
     " where x.id = jobs.id and x.lease is null and {is_waiting} offset 0)",
     "jitter": f"({1 - JITTER:g} + {2 * JITTER:g} * random())",
     "keep_sql_limits": f"array{[one for one in compatibility.RELEASES if 'sql_limits' in compatibility.kept_by(one)]}",
+    "keep_follow_ups": f"array{[one for one in compatibility.RELEASES if FOLLOW_UPS in compatibility.kept_by(one)]}",
+    "exact_release": f"'{EXACT_RELEASE}'",
     "max_payload_bytes": str(MAX_PAYLOAD_BYTES),
     "max_headers_bytes": str(MAX_HEADERS_BYTES),
     "max_step_bytes": str(MAX_STEP_BYTES),

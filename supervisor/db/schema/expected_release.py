@@ -2,6 +2,9 @@
 
 Always true: an upgrade does not change it. Until a migration has stored it, the version of the schema tells it.
 
+The release is the greatest value of the column `as_release`. The row of version 1 has the value EXACT instead, if the
+database came straight from that release or its owner chose it. Release 0.4.0 ignores that value and never stores it.
+
 Elsewhere: what depends on it (supervisor/compatibility.py).
 """
 
@@ -10,11 +13,15 @@ from typing import Any, Final
 from psycopg import AsyncConnection, Connection
 from psycopg.rows import tuple_row
 
-from supervisor.compatibility import LATEST, release_of
+from supervisor.compatibility import LATEST, VIA_0_4, release_of
 from supervisor.db import statements
+from supervisor.db.schema.constants import EXACT_RELEASE as EXACT
 
 QUERY: Final = f"""
-select coalesce(max(to_jsonb(m) ->> 'as_release'),
+select coalesce(max(to_jsonb(m) ->> 'as_release')
+                || case when max(to_jsonb(m) ->> 'as_release') < '0.4'
+                         and min(to_jsonb(m) ->> 'as_release') <> '{EXACT}'
+                        then '{VIA_0_4}' else '' end,
                 case when max(m.version) <= 29 then '0.2' when max(m.version) <= 42 then '0.3' else '{LATEST}' end)
   from {{schema}}.migration m"""
 """It reads the schema of any release."""
@@ -22,10 +29,16 @@ select coalesce(max(to_jsonb(m) ->> 'as_release'),
 NOTE: Final = f"perform set_config('pg_supervisor.as_release', ({QUERY}), true);"
 """PL/pgSQL that comes before the migrations. The one that adds the column stores this value."""
 
+MARK_EXACT: Final = f"""
+    update {{schema}}.migration set as_release = '{EXACT}'
+     where version = 1 and current_setting('pg_supervisor.as_release', true) in ('0.2', '0.3');"""
+"""PL/pgSQL that comes after the migrations."""
+
 
 def storing(release: str) -> str:
     """The statement that lets the database expect *release*. Raises ValueError for an unknown one."""
-    return f"update {{schema}}.migration set as_release = '{release_of(release)}';"
+    value = f"case version when 1 then '{EXACT}' else '{release_of(release)}' end"
+    return f"update {{schema}}.migration set as_release = {value};"
 
 
 def read(conn: Connection[Any], schema: str) -> str:

@@ -28,7 +28,7 @@ import psycopg
 from psycopg import sql
 from psycopg.rows import tuple_row
 
-from supervisor.compatibility import kept_by
+from supervisor.compatibility import VIA_0_4, kept_by
 from supervisor.db import statements
 from supervisor.db.connections.link import connect_sync, first_line, service_conninfo
 from supervisor.db.schema import (
@@ -212,7 +212,9 @@ def migrate(
                 raise
         if unfinished:
             _build_indexes(conn, made, schema, lock_timeout_s)
-    return replace(report, as_release=release) if as_release or (report.applied and kept_by(release)) else report
+    if as_release or (report.applied and kept_by(release)):
+        return replace(report, as_release=release.removesuffix(VIA_0_4))
+    return report
 
 
 def _build_indexes(guard: psycopg.Connection, conninfo: str, schema: str, patience_s: float) -> None:
@@ -312,7 +314,7 @@ def _migrate(
         cur.execute(sql.SQL("insert into {}.migration (version, name) values (%s, %s)").format(name), (version, script))
         applied.append(script)
     if install:
-        for text in (*installing.files(), carried_rights.carry()):
+        for text in (expected_release.MARK_EXACT, *installing.files(), carried_rights.carry()):
             _run_block(cur, schema, text)
         cur.execute(
             sql.SQL("update {}.migration set functions = %s, functions_by = %s where version = %s").format(name),

@@ -259,6 +259,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "overdue_error": _WORKER,
     "end_overdue": _WORKER,
     "declare_follow_ups": _WORKER,
+    "keeps_follow_ups": _WORKER,
     "pending_follow_up": (),
     "ended_steps": (),
     "follow_up_jobs": _WORKER,

@@ -206,7 +206,7 @@ def script(
     parts.append(
         _UNLESS_NEWER.format(known=known, digest=digest, is_newer=older_in_sql(VERSION, "m.functions_by"), then=then)
     )
-    parts.extend([*installing.files(), carried_rights.carry()])
+    parts.extend([expected_release.MARK_EXACT, *installing.files(), carried_rights.carry()])
     parts.append(_END.format(digest=digest, partitions=migrate.PARTITIONS_AHEAD, **named))
     made = statements.render("".join(parts), schema)
     if role_prefix is not None:

@@ -202,7 +202,7 @@ CASES = [
     *(case(f"select delete_job('{{{job}}}')") for job in ("$plain", "$done", "$old")),
     case("select delete_job('{$dead,$gathering,$gated}')", grows=ROWS),  # notes have no index of their keys
     case("select cancel_jobs(kind => 'saga', after => $done)"),
-    case("select ended_jobs($gathering), was_served(), unless_kept('too long')"),
+    case("select ended_jobs($gathering), was_served(), unless_kept('too long'), keeps_follow_ups('saga')"),
     case("select follows_up('{\"supervisor-parent-job\": $gathering}')"),
     case("set_queue", max_running=5, rate_limit=5, rate_period_s=1, max_per_worker=1),
     case("unset_queue", queue="limited", what="max_running"),

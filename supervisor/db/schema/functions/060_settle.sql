@@ -98,11 +98,12 @@ begin
     if v_cleared is not null then
         delete from {schema}.failed_job f where f.job_id = any (v_cleared);
     end if;
-    v_followed := exists (select from {schema}.follow_up f where f.kind = any (v_ended));
+    v_followed := exists (select from {schema}.follow_up f where f.kind = any (v_ended) and f.job ? 'job');
     if v_gated is not null then
         perform {schema}.cancel_gathered(b.id) from unnest(v_gated, v_statuses) as b (id, status)
           where b.status = 'cancelled' or p_reasons[array_position(p_ids, b.id)] = 'deadline'
-             or v_followed and exists (select from {schema}.follow_up f where f.kind = v_ended[array_position(v_buried, b.id)]);
+             or v_followed and exists (select from {schema}.follow_up f where f.kind = v_ended[array_position(v_buried, b.id)]
+                                          and f.job ? 'job' and not {schema}.keeps_follow_ups(f.kind));
     end if;
     if v_followed then
         perform {schema}.follow_up_jobs(v_buried);

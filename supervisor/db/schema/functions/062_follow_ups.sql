@@ -9,7 +9,8 @@
 
 -- declare_follow_ups: store the follow-up of each kind. Internal; called by declare_kinds.
 --
--- Params   p_kinds: a JSON object with each kind and what follow_up.job holds, or null if it has no follow-up.
+-- Params   p_kinds: a JSON object with each kind and what follow_up.job holds, or null if it needs no row. The object has
+--          `job` and `parameter` if the kind has a follow-up, and may have `as_0_3` (keeps_follow_ups).
 create or replace function {schema}.declare_follow_ups(p_kinds jsonb) returns void
 language sql as $fn$
     with gone as (delete from {schema}.follow_up f where p_kinds -> f.kind = 'null')
@@ -17,6 +18,16 @@ language sql as $fn$
     select k.kind, k.job from jsonb_each(p_kinds) as k (kind, job)
      where k.job <> 'null' and not exists (select from {schema}.follow_up o where o.kind = k.kind and o.job = k.job)
         on conflict (kind) do update set job = excluded.job
+$fn$;
+
+-- keeps_follow_ups: whether the jobs of a kind have the rules of release 0.3.0 (model/follow_up_rules.py). Internal.
+--
+-- The declaration of the kind decides. Without one, as for the workers of earlier releases, the database does.
+create or replace function {schema}.keeps_follow_ups(p_kind text) returns boolean
+language sql stable as $fn$
+    select coalesce((select f.job -> 'as_0_3' = 'true' from {schema}.follow_up f where f.kind = p_kind),
+                    (select min(m.as_release) = {exact_release} and max(m.as_release) = any ({keep_follow_ups}) from {schema}.migration m),
+                    false)
 $fn$;
 
 -- pending_follow_up: the follow-up that a job with these headers has got, unless that is done or gone. Internal.
@@ -112,7 +123,8 @@ begin
      where j.id = p_id and j.claims = 0 and j.headers ->> {follows_header} ~ '^[0-9]{1,18}$';
     if not found then
         return true;
-    elsif {schema}.wait_behind(p_id, {schema}.unstopped(v_ended)) then
+    elsif not {schema}.keeps_follow_ups((select d.kind from {schema}.dead_letter d where d.id = v_ended))
+          and {schema}.wait_behind(p_id, {schema}.unstopped(v_ended)) then
         return false;
     end if;
     v_jobs := {schema}.ended_jobs(v_ended);
@@ -140,12 +152,12 @@ begin
     select array_agg(d.id order by d.id),
            jsonb_agg(jsonb_set(f.job, array['job'], {schema}.celery_follow_up(f.job -> 'job', d.queue) || coalesce(k.permit, '{}')) order by d.id)
       into v_ended, v_jobs
-      from {schema}.dead_letter d join {schema}.follow_up f on f.kind = d.kind
+      from {schema}.dead_letter d join {schema}.follow_up f on f.kind = d.kind and f.job ? 'job'
       left join lateral (
            select jsonb_build_object('concurrency_key', g.concurrency_key, 'concurrency_limit', g.concurrency_limit) as permit
              from {schema}.gated g
             where g.job_id = d.id and g.concurrency_key is not null and d.claims > 0
-              and f.job -> 'job' ->> 'concurrency_key' is null offset 0) k on true
+              and f.job -> 'job' ->> 'concurrency_key' is null and not {schema}.keeps_follow_ups(d.kind) offset 0) k on true
      where d.id = any (p_ids) and (d.errors -> -1 ? 'purged') is not true
        and (d.headers -> {follow_up_header} -> 'claims' = to_jsonb(d.claims) and {schema}.pending_follow_up(d.headers) is not null) is not true;
     if v_ended is null then
@@ -159,12 +171,14 @@ begin
                                       where w.concurrency_key = g.concurrency_key and w.gate = {concurrency_gate}))
       from unnest(v_ended, v_added) as n (ended, added)
      where g.job_id = any (v_added) and g.job_id = n.added and g.due_at <= clock_timestamp()
-       and g.concurrency_key = (select e.concurrency_key from {schema}.gated e where e.job_id = n.ended);
+       and g.concurrency_key = (select e.concurrency_key from {schema}.gated e where e.job_id = n.ended)
+       and not {schema}.keeps_follow_ups((select d.kind from {schema}.dead_letter d where d.id = n.ended));
     with filled as (
         update {schema}.job j
            set payload = jsonb_build_object(v_jobs -> (n.ord::integer - 1) ->> 'parameter', s.steps || jsonb_build_object(
                    'id', d.id, 'kind', d.kind, 'status', d.status, 'reason', d.reason, 'error', d.last_error, 'payload', d.payload)),
-               tags = tsvector_to_array(array_to_tsvector(j.tags || d.tags)),
+               tags = case when d.tags is null or {schema}.keeps_follow_ups(d.kind) then j.tags
+                           else tsvector_to_array(array_to_tsvector(j.tags || d.tags)) end,
                headers = jsonb_build_object({follows_header}, d.id) || (
                    select coalesce(jsonb_object_agg(h.key, h.value), '{}') from jsonb_each(d.headers) h
                     where left(h.key, 11) <> 'supervisor-' or h.key = {inherited_header})
@@ -172,7 +186,8 @@ begin
           join {schema}.dead_letter d on d.id = n.ended
          cross join lateral {schema}.ended_steps(d.id, {max_ended_bytes} - octet_length(d.payload::text)) as s (steps)
          where j.id = n.added
-        returning d.id as ended, j.id as added, s.steps -> 'steps' <> '[]' or s.steps @? '$.*[0]' as has_steps)
+        returning d.id as ended, j.id as added,
+                  s.steps -> 'steps' <> '[]' or s.steps @? '$.*[0]' and not {schema}.keeps_follow_ups(d.kind) as has_steps)
     update {schema}.dead_letter d
        set headers = d.headers || jsonb_build_object({follow_up_header}, jsonb_build_object('id', f.added, 'claims', d.claims, 'steps', f.has_steps))
       from filled f where d.id = f.ended;
@@ -190,7 +205,7 @@ $fn$;
 create or replace function {schema}.catch_up_follow_ups(p_kinds text[], p_since timestamptz) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 begin
-    p_kinds := array(select f.kind from {schema}.follow_up f where f.kind = any (p_kinds));
+    p_kinds := array(select f.kind from {schema}.follow_up f where f.kind = any (p_kinds) and f.job ? 'job');
     if p_kinds <> '{}' then
         perform {schema}.follow_up_jobs(array(
             select d.id from {schema}.dead_letter d
@@ -212,7 +227,8 @@ begin
     with waits as materialized (
         select d.id, {schema}.pending_follow_up(d.headers) as follow_up,
                d.headers -> {follow_up_header} -> 'steps' = 'true'
-               or exists (select from {schema}.step s where s.job_id = d.id and s.kind = 'step' offset 0) as holds
+               or exists (select from {schema}.step s where s.job_id = d.id and s.kind = 'step' offset 0)
+                  and not {schema}.keeps_follow_ups(d.kind) as holds
           from {schema}.dead_letter d where d.id = any (p_ids) and d.headers ? {follow_up_header}
          order by d.id for update),
     linked as (

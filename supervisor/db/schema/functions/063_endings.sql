@@ -52,7 +52,7 @@ $fn$;
 -- hold_keys: keep the keys of jobs that have just ended for the work that they leave. Internal; called by bury_jobs.
 --
 -- A job that has never run has done nothing that the next one could meet. A dead one's gathered jobs go on by themselves,
--- unless it has a follow-up or has passed its deadline.
+-- unless it has a follow-up or has passed its deadline. A kind with the rules of release 0.3.0 holds no keys.
 -- Rights   those of its owner: a worker may not add links.
 create or replace function {schema}.hold_keys(p_ids bigint[]) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
@@ -63,7 +63,8 @@ begin
          cross join lateral (values ((select g.ordering_key from {schema}.gated g where g.job_id = d.id), true),
                                     ({schema}.key_of(d.id, d.unique_key), false)) as k (key, ordering)
          where d.id = any (p_ids) and d.claims > 0 and k.key is not null
-           and (d.status = 'cancelled' or d.reason = 'deadline' or d.headers ? {follow_up_header})),
+           and (d.status = 'cancelled' or d.reason = 'deadline' or d.headers ? {follow_up_header})
+           and not {schema}.keeps_follow_ups(d.kind)),
     linked as (
         insert into {schema}.job_after (parent, child, failed) select e.follow_up, e.id, 'run' from ended e where e.follow_up <> e.id
             on conflict do nothing)

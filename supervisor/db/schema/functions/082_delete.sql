@@ -71,7 +71,7 @@ end
 $fn$;
 
 -- bequeath_tags: give the tags of jobs that are being deleted to their follow-ups and to the own members of their gathers,
--- so that a delete by tag still finds these. Only those that release 0.3.0 has added lack them. Internal.
+-- so that a delete by tag still finds these. They lack them under the rules of release 0.3.0. Internal.
 create or replace function {schema}.bequeath_tags(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 declare

@@ -1,0 +1,43 @@
+"""Which rules apply to what a job leaves behind: its failure handler (`when_dead`) and its child jobs.
+
+Today a failure handler is treated as a compensation. It holds the keys of the failed job, and the child jobs are
+cancelled for it. In release 0.3.0 it was an ordinary job. Workers tell the database which rules each kind has.
+
+Elsewhere: the same question in SQL (`keeps_follow_ups` in db/schema/functions/062_follow_ups.sql).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final
+
+from supervisor import compatibility
+
+if TYPE_CHECKING:
+    from supervisor.model.declared_handler import Handler
+
+POINT: Final = "follow_ups"
+
+
+def keeps_follow_ups(handler: Handler[...]) -> bool:
+    """Whether the jobs of *handler* have the rules of release 0.3.0."""
+    handlers = [handler] if handler.when_dead is None else [handler, handler.when_dead]
+    return compatibility.is_kept(POINT) and not any(map(_uses_later_option, handlers))
+
+
+def declaration(handler: Handler[...]) -> dict[str, Any] | None:
+    """The row of the table `follow_up` for *handler*, or None if it needs none."""
+    row = dict(handler.follow_up or {})
+    if compatibility.is_kept(POINT) or compatibility.chosen():  # otherwise the database's default is right
+        row["as_0_3"] = keeps_follow_ups(handler)
+    return row or None
+
+
+def for_service(handler: Handler[...]) -> dict[str, Any]:
+    """The same, as a part of what a supervisor declares about *handler*."""
+    return {"when_dead": row} if (row := declaration(handler)) else {}
+
+
+def _uses_later_option(handler: Handler[...]) -> bool:
+    """Whether *handler* declares something that release 0.3.0 did not have."""
+    options = (handler.replay, handler.version, handler.steps, handler.progress_timeout, handler.task_rules)
+    return handler.main_thread or any(option is not None for option in options)
