@@ -10,7 +10,7 @@ import typer
 from supervisor.cli.options import DatabaseUrl, Json, Schema
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
 
     from supervisor.doctor import Level, Report
     from supervisor.settings import Settings
@@ -141,12 +141,15 @@ def _examiner(settings: Settings, role: Purpose, long_s: float) -> Callable[[Set
     return examine
 
 
-async def _ask(settings: Settings, url: str, role: Purpose, limits: object, known: frozenset[str] | None) -> Report:
+async def _ask(
+    settings: Settings, url: str, role: Purpose, limits: object, handlers: Mapping[str, str] | None
+) -> Report:
     from supervisor.db.queries.doctor import asking
     from supervisor.doctor import Thresholds, examine
     from supervisor.errors import DatabaseUnavailable
 
     assert isinstance(limits, Thresholds)
+    known = None if handlers is None else frozenset(handlers)
     direct = settings.listen_database_url
     address = (direct.get_secret_value() if direct else url) if role is Purpose.WORKER else None
     try:

@@ -24,6 +24,7 @@ from typing import Annotated, Any, Final
 import typer
 from typer.core import TyperCommand, TyperGroup
 
+from supervisor.cli.single_names import warn_of_lists
 from supervisor.errors import SettingsInvalid
 
 OPTION: Final = "--env-file"
@@ -46,6 +47,7 @@ class CommandWithEnvFile(TyperCommand):
         """Read the files, then run the command."""
         with _chosen(ctx.meta.get(_DATABASE)):
             _take(ctx.meta.get(OPTION, ()))
+            warn_of_lists(ctx)
             return super().invoke(ctx)
 
 

@@ -19,10 +19,10 @@ PATIENCE_S = 30.0
 _MARK = "kinds-known-here "
 
 
-def kinds(modules: Sequence[str], *, patience_s: float = PATIENCE_S) -> tuple[frozenset[str] | None, str]:
-    """The kinds and aliases that *modules* declare. If they cannot be imported: None, and the reason."""
+def kinds(modules: Sequence[str], *, patience_s: float = PATIENCE_S) -> tuple[dict[str, str] | None, str]:
+    """The queue of each kind and alias that *modules* declare. If they cannot be imported: None, and the reason."""
     found = _ask(modules, patience_s)
-    return (frozenset(found["kinds"]), "") if "kinds" in found else (None, str(found["reason"]))
+    return (found["kinds"], "") if "kinds" in found else (None, str(found["reason"]))
 
 
 def import_problem(modules: Sequence[str], *, patience_s: float = PATIENCE_S) -> str:
@@ -73,7 +73,7 @@ def _answer(modules: Sequence[str]) -> None:
     job = sys.stdin.read()
     try:
         import_handlers(modules)
-        document: dict[str, object] = {"kinds": sorted(registry())}
+        document: dict[str, object] = {"kinds": {kind: one.queue for kind, one in registry().items()}}
         if job:
             document["written"] = check_with_handler(*json.loads(job))
     except InvalidJob as error:

@@ -4,6 +4,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from supervisor.cli.error_report import wrong_use
+from supervisor.errors import InvalidJob
 
 
 def write(path: str, ids: Iterable[int]) -> None:
@@ -17,12 +18,22 @@ def write(path: str, ids: Iterable[int]) -> None:
 
 
 def read(path: str) -> frozenset[int]:
-    """Read what `write` has written."""
+    """Read the ids of a plan. An editor or a shell may have saved it in UTF-16, or added empty lines."""
+    from supervisor.model.payload import json_text
+    from supervisor.settings.quoting import plain
+
     try:
-        lines = Path(path).read_bytes().splitlines()
+        lines = json_text(Path(path).read_bytes()).splitlines()
     except OSError as error:
         raise wrong_use("--plan", f"{path} cannot be read: {error.strerror}. Make it with --dry-run") from None
-    for number, line in enumerate(lines, 1):
-        if not line.strip().isdigit() or len(line) > 30:
-            raise wrong_use("--plan", f"{path} has no id in line {number}")
-    return frozenset(map(int, lines))
+    except InvalidJob as error:
+        raise wrong_use("--plan", f"{path} {error.reason}") from None
+    ids = set()
+    for number, line in enumerate(map(plain, lines), 1):
+        if line.isascii() and line.isdigit() and len(line) <= 30:
+            ids.add(int(line))
+        elif line:
+            raise wrong_use(
+                "--plan", f"{path} has no id in line {number}: write one id on each line, not {line[:40]!r}"
+            )
+    return frozenset(ids)

@@ -11,9 +11,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from supervisor.cli.error_report import wrong_use
+from supervisor.cli.error_report import say, wrong_use
 from supervisor.cli.options import DatabaseUrl, DryRun, Json, Schema
 from supervisor.model.cron import read_timing
+from supervisor.model.cron_pitfalls import pitfalls
 from supervisor.runtime.formatting import length
 
 if TYPE_CHECKING:
@@ -118,18 +119,17 @@ def add(
 
     if cron is None and every is None:
         raise wrong_use("--cron", "or --every must be given")
-    cron, tz = read_timing(cron, _seconds("--every", every), tz)
-    jitter_s = _seconds("--jitter", jitter)
-    with warnings.catch_warnings(action="ignore"):  # add_schedule says what is wrong with a step
-        ticks = next_ticks(cron, tz=tz, count=_TICKS_SHOWN)
+    every_s, jitter_s = _seconds("--every", every), _seconds("--jitter", jitter)
+    with warnings.catch_warnings(action="ignore"):  # add_schedule gives the same warnings
+        ticks = next_ticks(cron, every=every_s, tz=tz, count=_TICKS_SHOWN)
     arguments = check_json(payload)
     most = read_missed(missed)
     policy = "skip" if most == 0 else most
     _send(
         name, dry_run, database_url, schema, as_json,
         lambda conn, where: add_schedule(
-            conn, name, kind, json.loads(arguments), cron=cron, tz=tz, missed=policy, queue=queue, jitter=jitter_s,
-            schema=where,
+            conn, name, kind, json.loads(arguments), cron=cron, every=every_s, tz=tz, missed=policy, queue=queue,
+            jitter=jitter_s, schema=where,
         ),
         "added", "changed", ticks,
     )  # fmt: skip
@@ -248,15 +248,14 @@ def set_(
         raise wrong_use("nothing to set:", "give --cron, --tz or --missed, or --every or --jitter")
     most = None if missed is None else read_missed(missed)
     policy = "skip" if most == 0 else most
-    if cron is not None or every is not None:
-        cron, tz = read_timing(cron, _seconds("--every", every), tz)
-    jitter_s = _seconds("--jitter", jitter)
+    every_s, jitter_s = _seconds("--every", every), _seconds("--jitter", jitter)
+    stored, zone = (None, tz) if cron is None and every is None else read_timing(cron, every_s, tz)
     who = user_name(by)
-    check_command(name, by=who, cron=cron, tz=tz, missed=most)
+    check_command(name, by=who, cron=stored, tz=zone, missed=most)
     _send(
         name, dry_run, database_url, schema, as_json,
         lambda conn, where: set_schedule(
-            conn, name, cron=cron, jitter=jitter_s, tz=tz, missed=policy, by=who, schema=where
+            conn, name, cron=cron, every=every_s, jitter=jitter_s, tz=tz, missed=policy, by=who, schema=where
         ),
         "set", "set",
     )  # fmt: skip
@@ -297,8 +296,13 @@ def _send(
 
     settings = load(database_url=database_url, schema=schema)
     with connection(settings, dry_run=dry_run) as conn:
-        changed = command(conn, settings.schema_) is not False
+        with warnings.catch_warnings(record=True, action="always", category=RuntimeWarning) as caught:
+            changed = command(conn, settings.schema_) is not False
         now = _read(conn, settings.schema_, name)
+    # The command may have set only the interval or only the time zone, so the stored entry is checked too.
+    of_entry = pitfalls(None, now.cron, now.tz) if now and now.problem is None else ()
+    for warning in dict.fromkeys([*(str(one.message) for one in caught), *of_entry]):
+        say(warning)
     if now:
         ticks = next_runs(now, len(ticks) or 1)
     if as_json:

@@ -38,6 +38,7 @@ from supervisor.db.queries.schedules import Schedule
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, InvalidSchedule
 from supervisor.model.cron import check_missed, read_timing
+from supervisor.model.cron_pitfalls import pitfalls, year_field
 from supervisor.model.handler import Handler
 from supervisor.model.intervals import check_jitter, interval_of
 from supervisor.model.keys import filled_for_schedule
@@ -138,10 +139,12 @@ def next_ticks(
     Raises:
         InvalidSchedule: A value is bad.
     """
+    typed = cron
     cron, tz = read_timing(cron, every, tz)
     ticks = Timetable(cron, tz or "UTC").upcoming(after.astimezone(UTC) if after else datetime.now(UTC), count)
-    if (reason := misleading_step(cron)) is not None:
+    if (reason := year_field(typed) or misleading_step(cron)) is not None:
         warnings.warn(f"cron {reason}", RuntimeWarning, stacklevel=2)
+    _warn_of_pitfalls(typed, cron, tz)
     return [tick.astimezone(check_zone(tz or "UTC")) for tick in ticks]
 
 
@@ -216,7 +219,7 @@ def add_schedule(
         kind: The name of a handler, or the Handler, which checks the payload.
         payload: The arguments of each job, at most 16 KiB as JSON.
         cron: Five fields, or six with the second first. A line of a crontab is accepted too. A step beyond its
-            field, as in "*/90", is refused, unless a schedule has this expression already. One query finds that out.
+            field, as in "*/90", or a year at the end is refused, unless a schedule has this expression already.
         every, jitter: An interval in place of *cron*, and the most time by which jobs are due later, as for Cron.
         tz: The name of a time zone, such as Europe/Paris. The default is UTC.
         missed: How many missed ticks are fired later: "skip", "once" or a number up to 1,000.
@@ -231,10 +234,11 @@ def add_schedule(
             sent. Or a handler declares this name; then the database's error aborted the transaction.
         SchemaMissing: the database is not migrated; its error aborted the transaction.
     """
-    most = check_missed(missed)
+    typed, most = cron, check_missed(missed)
     cron, tz = read_timing(cron, every, tz)
     zone, jitter_s = tz or "UTC", check_jitter(jitter)
     check_command(name, cron=cron, tz=zone)
+    _warn_of_pitfalls(typed, cron, tz)
     if not isinstance(kind, str) and not hasattr(kind, "kind"):
         raise InvalidJob(
             "kind",
@@ -251,7 +255,7 @@ def add_schedule(
     where = queue_schema(schema)
 
     def operation() -> Operation[bool]:
-        timing = yield from _timing(where, cron)
+        timing = yield from _timing(where, typed, cron)
         chosen = job.chosen("skip")
         if encryption.keyring() is not None:  # the database cannot fill keys from an encrypted payload
             declared = (yield from enqueue_sql.declared(where, [job.kind])).get(job.kind, {})
@@ -407,7 +411,7 @@ def set_schedule(
 
     Args:
         cron: Five fields, or six with the second first. A line of a crontab is accepted too. A step beyond its
-            field, as in "*/90", is refused, unless a schedule has this expression already. One query finds that out.
+            field, as in "*/90", or a year at the end is refused, unless a schedule has this expression already.
         every, jitter: An interval in place of *cron*, and the most time by which jobs are due later, as for Cron.
         tz: The name of a time zone, such as Europe/Paris.
         missed: How many missed ticks are fired later: "skip", "once" or a number up to 1,000.
@@ -420,14 +424,16 @@ def set_schedule(
     """
     if all(one is None for one in (cron, every, jitter, tz, missed)):
         raise InvalidSchedule("cron", "or tz or missed must be given, or every or jitter: there is nothing to set")
-    most = None if missed is None else check_missed(missed)
+    typed, most = cron, None if missed is None else check_missed(missed)
     if cron is not None or every is not None:
         cron, tz = read_timing(cron, every, tz)
     check_command(name, by=by, cron=cron, tz=tz, missed=most)
+    if cron is not None:
+        _warn_of_pitfalls(typed, cron, tz)
     where, jitter_s = queue_schema(schema), None if jitter is None else check_jitter(jitter)
 
     def operation() -> Operation[None]:
-        timing = yield from _timing(where, cron)
+        timing = yield from _timing(where, typed, cron)
         yield from schedules_sql.command(
             where, "set_schedule", name=name, tz=tz, missed=most, by=by, jitter=jitter_s, **timing
         )
@@ -458,11 +464,16 @@ def _added(row: Row) -> Added:
     return Added(*row)
 
 
-def _timing(schema: str, cron: str | None) -> Operation[dict[str, object]]:
+def _warn_of_pitfalls(typed: str | None, stored: str, zone: str | None) -> None:
+    for pitfall in pitfalls(typed, stored, zone):
+        warnings.warn(pitfall, RuntimeWarning, stacklevel=3)
+
+
+def _timing(schema: str, typed: str | None, cron: str | None) -> Operation[dict[str, object]]:
     """The arguments `cron` and `every` of a statement. A refusal here leaves the caller's transaction usable."""
     if (seconds := interval_of(cron)) is not None:
         return {"cron": None, "every": float(seconds)}
-    if cron is not None and (reason := misleading_step(cron)) is not None:
+    if cron is not None and (reason := year_field(typed) or misleading_step(cron)) is not None:
         if not _first((yield from schedules_sql.command(schema, "cron_in_use", cron=cron))):
             raise InvalidSchedule("cron", reason)
         warnings.warn(f"cron {reason}", RuntimeWarning, stacklevel=1)

@@ -69,6 +69,7 @@ class Context:
         address: The address that LISTEN is tried on. None skips that test.
         kinds: The kinds that the configured handlers declare. None if they are not known.
         purpose: The role whose rights are checked: worker, operator, reader or producer (db/schema/rights.py).
+        queues: The queues that the configured handlers declare.
     """
 
     settings: Settings
@@ -78,6 +79,7 @@ class Context:
     purpose: str = "worker"
     limits: Thresholds = field(default_factory=Thresholds)
     cgroup: Path = ROOT
+    queues: frozenset[str] = frozenset()
     _known: dict[str, Any] = field(default_factory=dict)
 
     @property

@@ -14,6 +14,7 @@ from datetime import timedelta
 from typing import Any, Final, Literal, NamedTuple
 
 from supervisor.errors import InvalidSchedule
+from supervisor.model.cron_pitfalls import pitfalls, year_field
 from supervisor.model.intervals import check_jitter, interval_text
 from supervisor.model.timetable import FORM, SKIP_AFTER_S, Due, Timetable, check_zone, misleading_step
 
@@ -64,9 +65,9 @@ class Cron:
 
     Args:
         expression: Five fields, or six with a second before them. A line of a crontab works too. A step beyond its
-            field, as in "*/90", only gets a warning here, because an error would keep the service from starting.
+            field, as in "*/90", or a year at the end only gets a warning here, so that the service still starts.
         every: An interval in place of an expression: whole seconds or a timedelta, up to 366 days. Its ticks are its
-            multiples since 1970 in UTC, whatever *tz* is. Supervisors before release 0.4 do not fire them.
+            multiples since 1970 in UTC, so a *tz* only causes a warning. Supervisors before 0.4 do not fire them.
         jitter: Its jobs are due up to so long after their ticks. The entry's name decides how long, so its jobs keep
             their distance. They are added at their ticks. With a unique key, keep it below the time between two ticks.
         tz: The name of its time zone.
@@ -90,15 +91,18 @@ class Cron:
     """Whether the zone was given, and is not UTC only by default."""
 
     def __post_init__(self) -> None:
-        expression, zone = read_timing(self.expression, self.every, None if self.tz == "UTC" else self.tz)
+        typed = self.expression
+        expression, zone = read_timing(typed, self.every, None if self.tz == "UTC" else self.tz)
         object.__setattr__(self, "expression", expression)
         object.__setattr__(self, "names_zone", zone is not None or self.tz is not _NO_ZONE)
         object.__setattr__(self, "tz", zone or "UTC")
         Timetable(self.expression, self.tz)
         check_missed(self.missed)
         check_jitter(self.jitter)
-        if (reason := misleading_step(self.expression)) is not None:
-            warnings.warn(f"cron {self.expression!r} {reason}", RuntimeWarning, stacklevel=3)
+        if (reason := year_field(typed) or misleading_step(expression)) is not None:
+            warnings.warn(f"cron {typed!r} {reason}", RuntimeWarning, stacklevel=3)
+        for pitfall in pitfalls(typed, expression, zone):
+            warnings.warn(f"schedule {typed or expression!r}: {pitfall}", RuntimeWarning, stacklevel=3)
 
 
 class CronEntry(NamedTuple):

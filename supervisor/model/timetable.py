@@ -26,6 +26,7 @@ Elsewhere: parsing (cronsim); zones (zoneinfo, tzdata); entries of handlers (cro
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta, tzinfo
 from itertools import islice
@@ -262,6 +263,10 @@ def _checked(expression: object) -> str:
     if len(expression.encode("utf-8", "replace")) > MAX_EXPRESSION_BYTES:
         raise InvalidSchedule("cron", f"must be at most {MAX_EXPRESSION_BYTES} bytes long")
     fields = expression.split()
+    if expression.lstrip().lower().startswith(("cron(", "rate(")):
+        raise InvalidSchedule("cron", "is in the format of AWS: write five fields without the year, or use every")
+    if (len(fields) in (6, 7) and re.fullmatch(r"20[0-9]{2}[-,/0-9]*", fields[-1])) or fields[6:] == ["*"]:
+        raise InvalidSchedule("cron", f"has {len(fields)} fields and ends with a year: leave it out ({FORM})")
     if len(fields) not in (5, 6):
         hint = "; a command does not belong here: the handler is what runs" if len(fields) > 6 else ""
         raise InvalidSchedule("cron", f"has {len(fields)} fields, must have 5 or 6: {FORM}{hint}")

@@ -38,6 +38,7 @@ from supervisor.settings.environment import (
     variable,
 )
 from supervisor.settings.fields import PREFETCH_SHORT, Fields
+from supervisor.settings.odd_lists import odd_lists
 from supervisor.settings.quoting import surrounded
 from supervisor.settings.values import is_loopback, read_port
 
@@ -49,6 +50,7 @@ class Settings(Fields):
 
     # The files from which addresses were read. Each new connection reads them again, in workers too.
     _files: dict[str, str] = PrivateAttr(default_factory=dict)
+    _odd_lists: tuple[str, ...] = PrivateAttr(default=())
 
     @classmethod
     def load(cls, **flags: Any) -> Self:
@@ -74,6 +76,8 @@ class Settings(Fields):
             problems += unknown_variables()  # a misspelt name is often the cause of the other problems
             raise SettingsInvalid(problems) from None  # the cause would contain the values, secrets included
         settings._files = files
+        texts = {name.upper(): text for name, text in os.environ.items()}
+        settings._odd_lists = tuple(odd_lists(settings, texts | {variable(key): one for key, one in given.items()}))
         settings._remember()
         return settings.of(settings.database_name) if settings.databases and settings.database_name else settings
 
@@ -289,6 +293,10 @@ class Settings(Fields):
             for field in WORDS
             if (value := getattr(self, field)) and surrounded(value.get_secret_value())
         ]
+
+    def odd_lists(self) -> list[str]:
+        """One line for each name in a list that looks like several names, a weight or a pattern."""
+        return list(self._odd_lists)
 
     def open_dashboard(self) -> str | None:
         """The problem, if other machines could open the dashboard without a token or a password. Otherwise None."""

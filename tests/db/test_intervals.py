@@ -8,7 +8,7 @@ from itertools import pairwise
 import psycopg
 import pytest
 
-from supervisor import handler
+from supervisor import Cron, handler
 from supervisor.errors import InvalidSchedule
 from supervisor.model.timetable import Due, misleading_step
 from supervisor.parent.maintenance.cron import _parts
@@ -20,6 +20,7 @@ pytestmark = shares_db
 Refused = psycopg.errors.InvalidParameterValue
 
 
+@pytest.mark.filterwarnings("ignore:the time zone Europe/Paris has no effect")
 def test_ticks_keep_their_interval_across_clock_changes_wherever_the_search_begins(db):
     rng, conn = random.Random(1), db.connect()
     for _ in range(50):
@@ -132,3 +133,60 @@ def test_a_range_across_midnight_is_refused_with_its_cause(db):
     with pytest.raises(InvalidSchedule, match="must go upwards"):
         next_ticks("0 22-2 * * *")
     assert "must go upwards" in db.value("select supervisor.cron_problem('0 0 * * SAT-SUN')")
+
+
+@pytest.mark.parametrize("cron", ["0 12 * * ? *", "15 10 ? * * *", "CRON_TZ=Asia/Tokyo 0/15 * * * ? *"])
+def test_an_expression_from_aws_is_refused_unless_it_is_in_use(db, cron):
+    conn = db.connect()
+    with pytest.raises(InvalidSchedule, match="Leave out the year"):
+        add_schedule(conn, "one", "k", cron=cron)
+    with pytest.warns(RuntimeWarning, match="Leave out the year"):
+        declared = Cron(cron)
+    add_schedule(conn, "one", "k", cron=declared.expression)  # as an earlier release has stored it
+    with pytest.warns(RuntimeWarning, match="Leave out the year"):
+        add_schedule(conn, "one", "k", cron=cron)
+    assert [one.cron for one in schedules(conn)] == [declared.expression]
+
+
+@pytest.mark.parametrize("cron", ["0 12 * * ? 2030", "0 0 12 * * ? *", "cron(0 12 * * ? *)", "rate(5 minutes)"])
+def test_other_forms_of_aws_and_quartz_are_refused_with_the_cause(cron):
+    with pytest.raises(InvalidSchedule, match="year"):
+        next_ticks(cron)
+
+
+@pytest.mark.parametrize(
+    ("timing", "warning"),
+    [
+        ({"every": 86_400, "tz": "America/Los_Angeles"}, "has no effect on an interval"),
+        ({"cron": "0 0 12 ? * 2"}, "weekday 2 is Tuesday here"),
+        ({"cron": "*/45 * * * *"}, "minutes 0, 45"),
+        ({"cron": "0 0 */18 * * *"}, "hours 0, 18"),
+        ({"cron": "0 3 * * *", "tz": "Etc/GMT+5"}, "is UTC-5"),
+    ],
+)
+def test_a_schedule_that_is_easy_to_misread_is_accepted_with_a_warning(db, timing, warning):
+    conn = db.connect()
+    with pytest.warns(RuntimeWarning, match=warning):
+        assert add_schedule(conn, "one", "k", **timing)
+    with pytest.warns(RuntimeWarning, match=warning):
+        set_schedule(conn, "one", **timing)
+    with pytest.warns(RuntimeWarning, match=warning):
+        Cron(**{"expression" if name == "cron" else name: value for name, value in timing.items()})
+
+
+@pytest.mark.filterwarnings("error::RuntimeWarning")
+@pytest.mark.parametrize("cron", ["0 0 12 * * ?", "0 0 3 ? * MON", "*/30 */12 * * *", "*/7 * * * 1", "? 3 * * *"])
+def test_a_clear_schedule_gets_no_warning(db, cron):
+    assert add_schedule(db.connect(), "one", "k", cron=cron, tz="Europe/Paris")
+
+
+def test_sql_warns_of_an_interval_with_a_time_zone(db):
+    conn, said = db.connect(), []
+    conn.add_notice_handler(lambda notice: said.append(notice.message_primary))
+    conn.execute("select supervisor.add_schedule('one', 'k', every => '1 day', tz => 'Asia/Tokyo')")
+    conn.execute("select supervisor.set_schedule('one', tz => 'Europe/Paris')")
+    conn.execute("select supervisor.set_schedule('one', cron => '0 3 * * *')")
+    assert [line.partition(" has no effect")[0] for line in said] == [
+        "the time zone Asia/Tokyo",
+        "the time zone Europe/Paris",
+    ]

@@ -15,6 +15,7 @@ async def settings(context: Context) -> Iterable[Verdict]:
     """Finds misspelt names, and settings that do not fit together although the service starts with them."""
     chosen = context.settings
     found = [warning(line, "correct its name, or unset it") for line in unknown_variables()]
+    found += [warning(line, "correct this setting") for line in chosen.odd_lists()]
     if chosen.statement_timeout_s > chosen.lease_s:
         found.append(
             warning(

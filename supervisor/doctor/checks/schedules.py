@@ -5,6 +5,7 @@ from collections.abc import Iterable
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
 from supervisor.errors import InvalidSchedule
+from supervisor.model.cron_pitfalls import pitfalls
 from supervisor.model.timetable import Timetable, misleading_step
 from supervisor.runtime.formatting import count, length
 
@@ -27,6 +28,7 @@ async def schedules(context: Context) -> Iterable[Verdict]:
             )
         )
     misleading: dict[str, list[str]] = {}
+    doubtful: dict[str, list[str]] = {}
     for one in live:
         if one.problem is not None:
             found.append(
@@ -49,12 +51,18 @@ async def schedules(context: Context) -> Iterable[Verdict]:
         else:
             if (reason := misleading_step(one.cron)) is not None:
                 misleading.setdefault(reason, []).append(one.name)
+            for pitfall in pitfalls(None, one.cron, one.tz):
+                doubtful.setdefault(pitfall, []).append(one.name)
     found += [
         warning(
             f"the expression of {_named(names)} {reason}",
             "correct it where it is declared or added; `supervisor schedules list --runs 3` shows when it fires now",
         )
         for reason, names in misleading.items()
+    ]
+    found += [
+        note(f"{_named(names)}: {pitfall}", "`supervisor schedules list --runs 3` shows when it fires")
+        for pitfall, names in doubtful.items()
     ]
     retired = [one.name for one in entries if one.retired_at is not None]
     if retired:

@@ -313,7 +313,12 @@ begin
            next_at = case when set_schedule.cron is null and set_schedule.tz is null then s.next_at end,
            plan_from = case when set_schedule.cron is null and set_schedule.tz is null then s.plan_from else clock_timestamp() end,
            problem = null, revision = s.revision + 1, updated_at = clock_timestamp()
-     where s.name = v_row.name;
+     where s.name = v_row.name
+    returning s.* into v_row;
+    if coalesce(v_row.set_cron, v_row.cron) like 'every %' and coalesce(v_row.set_tz, v_row.tz) <> 'UTC' then
+        raise warning 'the time zone % has no effect on an interval, whose ticks count from 1970 in UTC', coalesce(v_row.set_tz, v_row.tz)
+            using hint = 'For a local time of day, use a cron expression.';
+    end if;
 end
 $fn$;
 
@@ -368,6 +373,10 @@ begin
     end if;
     perform {schema}.check_timing(add_schedule.cron, add_schedule.tz, add_schedule.missed);
     add_schedule.cron := {schema}.timing_of(upper(add_schedule.cron collate "C"), add_schedule.every, add_schedule.jitter);
+    if add_schedule.every is not null and add_schedule.tz <> 'UTC' then
+        raise warning 'the time zone % has no effect on an interval, whose ticks count from 1970 in UTC', add_schedule.tz
+            using hint = 'For a local time of day, use a cron expression.';
+    end if;
     if jsonb_typeof(add_schedule.options) <> 'object' then
         raise exception 'options must be a JSON object, not %', jsonb_typeof(add_schedule.options) using errcode = '22023';
     end if;

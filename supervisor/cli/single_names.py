@@ -1,0 +1,24 @@
+"""Warns when an option that takes one name is given what looks like a list, as in `--queue mail,billing`.
+
+Names may contain commas and spaces, so the command still uses the text as one name.
+"""
+
+import re
+from typing import Any, Final
+
+from supervisor.cli.error_report import say
+
+_NAMES: Final = ("queue", "kind", "ignore_kind", "need", "remove")
+_LIST: Final = re.compile(r"[\w.:-]+(?:(?:\s*[,;|]\s*|\s+)[\w.:-]+)+")
+
+
+def warn_of_lists(ctx: Any) -> None:
+    """Print a warning for each such value among the parsed parameters of a command."""
+    for parameter in ctx.command.params:
+        if parameter.name not in _NAMES:
+            continue
+        given = ctx.params.get(parameter.name) or ()
+        for value in [given] if isinstance(given, str) else given:
+            if _LIST.fullmatch(value):
+                option = parameter.opts[0] if parameter.opts[0].startswith("-") else parameter.name.upper()
+                say(f"{option} takes one name, so {value!r} is not read as a list")

@@ -1,0 +1,66 @@
+"""Recognizes schedules that are valid, but probably do not fire when their author expects.
+
+Elsewhere: steps beyond their field (`misleading_step` in timetable.py); the warning about intervals in SQL
+(functions/085_cron.sql).
+"""
+
+import re
+from collections.abc import Iterator
+from typing import Final
+
+from supervisor.model.intervals import interval_of
+
+_STEPPED: Final = (("second", 60), ("minute", 60), ("hour", 24))
+_WEEKDAYS: Final = ("Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday")
+
+
+def year_field(line: str | None) -> str | None:
+    """Describe the mistake if the valid *line* is in the format of AWS, whose sixth field is the year.
+
+    AWS requires `?` as one of the two day fields. If the first field is the second, `?` is then an hour or a month.
+    """
+    fields = _fields(line)
+    if len(fields) != 6 or fields.count("?") != 1 or fields.index("?") not in (2, 4) or fields[5] != "*":
+        return None
+    five = " ".join(fields[:5]).replace("?", "*")
+    weekdays = ", with names such as MON for the weekdays" if re.search("[0-9]", fields[4]) else ""
+    return (
+        "seems to end with a year, as in AWS, but the first of six fields is the second here. "
+        f'Leave out the year: "{five}"{weekdays}'
+    )
+
+
+def pitfalls(line: str | None, stored: str, zone: str | None) -> Iterator[str]:
+    """Yield a warning for each part of a valid schedule that is easy to misread.
+
+    Args:
+        line: The expression as it was typed, if that is known.
+        stored: The expression or the interval as it is stored.
+    """
+    if interval_of(stored) is not None:
+        if zone not in (None, "UTC"):
+            yield (
+                f"the time zone {zone} has no effect on an interval, whose ticks count from 1970 in UTC. "
+                "For a local time of day, use a cron expression"
+            )
+        return
+    if zone is not None and (offset := re.fullmatch("Etc/GMT([+-])([1-9][0-9]?)", zone)):
+        meaning = f"UTC{'-' if offset[1] == '+' else '+'}{offset[2]}"
+        yield f"the time zone {zone} is {meaning}, because these names invert the sign. Use a name such as Europe/Paris"
+    typed = _fields(line)
+    if typed[-3:-2] == ["?"] and year_field(line) is None and (number := re.match("[0-7]", typed[-1])):
+        yield (
+            f"the weekday {number[0]} is {_WEEKDAYS[int(number[0])]} here, but Quartz and AWS count from Sunday as 1. "
+            "Use names such as MON"
+        )
+    times = stored.split()[:-3]
+    for field, (name, size) in zip(times, _STEPPED[-len(times) :], strict=True):
+        step = re.fullmatch("[*0]/([0-9]+)", field)
+        if step and size / 3 < int(step[1]) < size and size % int(step[1]):
+            values = ", ".join(map(str, range(0, size, int(step[1]))))
+            yield f"{field} fires at {name}s {values}, so its gaps are uneven. For even gaps, use the option every"
+
+
+def _fields(line: str | None) -> list[str]:
+    """The fields of *line*, without a time zone before them."""
+    return re.sub(r"^\s*(?:CRON_)?TZ\s*=\s*\S+", "", line or "").split()

@@ -1,0 +1,68 @@
+"""Finds lists in the settings that are valid, but probably do not mean what their author intended.
+
+Names may contain almost any character, so `critical default` is a valid name of one queue. Such a list keeps that
+meaning, and gets a warning. A JSON list says exactly where each name ends, and gets none.
+
+Elsewhere: reading lists (quoting.py, values.py); names that match no handler (doctor/checks/names.py).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any, Final
+
+from supervisor.settings.environment import variable
+from supervisor.settings.fields import Fields
+from supervisor.settings.quoting import plain
+from supervisor.settings.values import ALL_QUEUES
+
+_SEPARATOR: Final = (r"[\s;|\u3001\uff0c\uff1b]", "only commas separate items")
+_TWO_RULES: Final = ("=", "each item has one =, and only commas separate items")
+_PATTERN: Final = (r"[*?%]", "names are not patterns, so list each name")
+_HOST: Final = (
+    _SEPARATOR,
+    ("/", "write only the host, not a URL"),
+    (r"\*|^\.", "hosts are not patterns, so list each host"),
+)
+_MISTAKES: Final = {
+    "queue": (
+        _SEPARATOR,
+        (r"[:=]\d{1,3}$|^\d+\*", "a weight is written as in critical*4"),
+        (r"^[-!^]", "a queue cannot be excluded, so list the others"),
+        _PATTERN,
+    ),
+    "rule": (_TWO_RULES, _SEPARATOR, _PATTERN),
+    "topic": (_SEPARATOR,),
+    "kind": (_TWO_RULES, _SEPARATOR),
+    "host": _HOST,
+}
+"""For each sort of name: the patterns that suggest a mistake, each with its explanation."""
+
+
+def odd_lists(settings: Fields, texts: Mapping[str, Any]) -> Iterator[str]:
+    """Yield a warning for each odd name in a list. *texts* has the settings as they were given, by variable."""
+    for field, sort, name in _names(settings):
+        text = texts.get(variable(field))
+        if not isinstance(text, str) or plain(text).startswith(("[", "{", "(")):
+            continue
+        why = next((why for pattern, why in _MISTAKES[sort] if re.search(pattern, name)), None)
+        if sort == "queue" and name.isdecimal() and not settings.queues[0].name.isdecimal():
+            why = "a weight is written as in critical*4"  # Sidekiq has critical,4
+        if why is not None:
+            yield (
+                f"{variable(field)} reads {name!r} as one name: {why}. "
+                "If the name is right, write the setting as a JSON list"
+            )
+
+
+def _names(settings: Fields) -> Iterator[tuple[str, str, str]]:
+    """The field, the sort and the text of each name in a list."""
+    yield from (("queues", "queue", one.name) for one in settings.queues if one.name != ALL_QUEUES)
+    for field in ("keep_history_by", "keep_dead_by"):
+        yield from ((field, "rule", jobs.partition(":")[2]) for jobs, _ in getattr(settings, field))
+    for topic, kind in settings.consume:
+        yield "consume", "topic", topic
+        yield "consume", "kind", kind
+    for field in ("direct_hosts", "dashboard_allowed_hosts"):
+        yield from ((field, "host", host) for host in getattr(settings, field))

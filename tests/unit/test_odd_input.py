@@ -1,0 +1,77 @@
+"""A list or a duration that users type means what it seems to say, or gets a warning or an error with the cause."""
+
+from pathlib import Path
+
+import pytest
+
+from supervisor.cli import plan
+from supervisor.cli.app import run
+from supervisor.cli.error_report import CommandFailed
+from supervisor.model.needs import Needs
+from supervisor.runtime.durations import seconds
+from supervisor.settings import Settings, variable
+
+
+@pytest.mark.parametrize(
+    ("field", "text", "cause"),
+    [
+        ("queues", "critical default", "only commas"),
+        ("queues", "critical*4;default", "only commas"),
+        ("queues", "critical:4,default", "a weight is written"),
+        ("queues", "critical,4,default", "a weight is written"),
+        ("queues", "mail.*", "not patterns"),
+        ("queues", "*,-bulk", "cannot be excluded"),
+        ("keep_history_by", "kind:ping=1h;queue:billing=365d", "only commas"),
+        ("keep_dead_by", "kind:ping=1h queue:billing=365d", "only commas"),
+        ("keep_dead_by", "kind:mail.*=1h", "not patterns"),
+        ("consume", "orders=order;payments=payment", "only commas"),
+        ("consume", "orders payments=event", "only commas"),
+        ("direct_hosts", "one two", "only commas"),
+        ("dashboard_allowed_hosts", "https://jobs.example.com", "not a URL"),
+        ("dashboard_allowed_hosts", ".example.com", "not patterns"),
+    ],
+)
+def test_a_list_that_looks_like_a_mistake_is_accepted_with_a_warning(
+    monkeypatch: pytest.MonkeyPatch, field: str, text: str, cause: str
+) -> None:
+    if field == "consume":
+        monkeypatch.setenv("SUPERVISOR_CONSUME_URL", "nats://127.0.0.1")
+    [of_flag] = Settings.load(**{field: text}).odd_lists()
+    monkeypatch.setenv(variable(field), text)
+    assert Settings.load().odd_lists() == [of_flag]
+    assert of_flag.startswith(variable(field))
+    assert cause in of_flag
+
+
+@pytest.mark.parametrize("text", ["critical*4, default,*", '["critical default"]', "0,1,2", "tenant:acme"])
+def test_a_clear_list_of_queues_gets_no_warning(text: str) -> None:
+    assert Settings.load(queues=text).odd_lists() == []
+
+
+def test_a_list_in_an_option_for_one_name_gets_a_warning(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["jobs", "list", "--queue", "mail,billing", "--within", "soon"], "supervisor") == 2
+    assert "--queue takes one name, so 'mail,billing' is not read as a list" in capsys.readouterr().err
+
+
+def test_a_number_without_a_unit_after_hours_is_refused() -> None:
+    assert (seconds("90"), seconds("1m30"), seconds("1h30m")) == (90, 90, 5400)
+    with pytest.raises(ValueError, match="write 1h30m"):
+        seconds("1h30")
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("text", ["7\n12\n\n", "\r\n7 \r\n\r\n12", '"7"\r"12"\r'])
+def test_a_plan_may_have_been_saved_by_an_editor(tmp_path: Path, text: str, encoding: str) -> None:
+    (file := tmp_path / "plan").write_bytes(text.encode(encoding))
+    assert plan.read(str(file)) == {7, 12}
+
+
+def test_a_plan_with_another_line_is_refused_with_its_number(tmp_path: Path) -> None:
+    (file := tmp_path / "plan").write_text("7\n\n8,9\n")
+    with pytest.raises(CommandFailed, match="no id in line 3"):
+        plan.read(str(file))
+
+
+def test_several_dependencies_in_one_text_get_a_warning() -> None:
+    with pytest.warns(RuntimeWarning, match="is one name"):
+        assert Needs("stripe, s3", {}).names == ("stripe, s3",)
