@@ -183,6 +183,15 @@ groups:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}Jobs of kind {{ $labels.kind }} have been interrupted in each of the last six hours.'
           description: 'That uses no attempt, so a job that outlasts each of its supervisors starts again for ever.'
           runbook: docs/operations.md#supervisorjobsinterrupted
+      - alert: SupervisorJobStuck
+        expr: max by (job, database, kind) (supervisor_stuck_jobs) > 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ with $labels.database }}{{ . }}: {{ end }}Jobs of kind {{ $labels.kind }} may be stuck: {{ $value }}.'
+          description: 'They have shown no progress for far longer than this kind usually runs. `supervisor doctor` names the jobs, and `supervisor jobs stack` shows which line one is at.'
+          runbook: docs/operations.md#supervisorjobstuck
       - alert: SupervisorStepWaiting
         expr: max by (job, database, waits_for) (supervisor_waiting_oldest_seconds) > 604800
         for: 5m

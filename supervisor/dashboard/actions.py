@@ -195,7 +195,7 @@ async def _answer(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[st
     step = fields.get("step", "")
     if len(ids) != 1 or not step or "\0" in step:
         raise RequestRefused(400, "One job and one of its steps must be chosen.")
-    said: dict[str, Any] = {"again": True} if fields.get("again") else {"value": _value(fields.get("value", ""))}
+    said: dict[str, Any] = {"again": True} if fields.get("again") else {"value": json_value(fields.get("value", ""))}
     try:
         known = await answers.pool.command(
             lambda conn, schema: ids[0] > 0 and jobs.answer_step(conn, ids[0], step, **said, schema=schema)
@@ -212,7 +212,7 @@ async def _signal(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[st
     name = unquote(fields.get("signal", ""))
     if len(ids) != 1 or not name:
         raise RequestRefused(400, "One job and one of its signals must be chosen.")
-    value = _value(fields.get("value", "").strip() or "null")
+    value = json_value(fields.get("value", "").strip() or "null")
     try:
         first = await answers.pool.command(signals.send_awaited, ids[0], name, value)
     except InvalidJob as error:
@@ -227,7 +227,7 @@ async def _send(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str,
     topic = unquote(fields.get("topic", ""))
     if len(ids) != 1 or not topic:
         raise RequestRefused(400, "One job and a topic must be chosen.")
-    value = _value(fields.get("value", "").strip() or "null")
+    value = json_value(fields.get("value", "").strip() or "null")
     try:
         await answers.pool.command(signals.send_message, ids[0], topic, value)
     except MessageRefused as error:
@@ -239,7 +239,8 @@ async def _send(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str,
     return Done("send", done=1)
 
 
-def _value(text: str) -> object:
+def json_value(text: str) -> object:
+    """The value that an operator has typed. Raises RequestRefused if it is not JSON."""
     try:
         return parse_json(text, "value")
     except InvalidJob as error:

@@ -1,12 +1,35 @@
-"""The form that corrects a job (templates/job_correction.html)."""
+"""The form that edits a job (templates/job_correction.html).
 
+The field `payload` has all arguments, and `opened` says which version of them the form began with. Only those that the
+operator has changed are stored. The fields `arguments` and `remove` name changes directly, for programs and for
+payloads that a page cannot show.
+"""
+
+import hashlib
+import json
 from collections.abc import Mapping, Sequence
+from typing import Any, Final
+from urllib.parse import quote_plus
 
 from supervisor.control.correction import Corrected, Correction
 from supervisor.dashboard.error_pages import RequestRefused
+from supervisor.dashboard.render import pretty
 from supervisor.dashboard.shared_answers import SharedAnswers
+from supervisor.db.queries import operator as operator_sql
 from supervisor.errors import CannotDecrypt, InvalidJob
 from supervisor.model.payload import parse_json
+from supervisor.runtime.encryption import key_of
+
+_MOST_BYTES: Final = 32 * 1024  # half of what a form may have
+
+
+def editable(payload: object) -> dict[str, str] | None:
+    """The fields `payload` and `opened` for a job's form. None if there are no arguments that a form can show."""
+    if not payload or not isinstance(payload, dict) or key_of(payload):
+        return None
+    if len(text := pretty(payload)) > _MOST_BYTES or len(quote_plus(text)) > _MOST_BYTES:
+        return None
+    return {"payload": text, "opened": hashlib.sha256(text.encode()).hexdigest()}
 
 
 async def correct(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str, str]) -> Corrected:
@@ -21,10 +44,14 @@ async def correct(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[st
     except ValueError:
         raise RequestRefused(400, "The priority must be a whole number.") from None
     try:
+        if "opened" in fields:
+            changed, removed = await _edits(answers, ids[0], fields)
+        else:
+            changed, removed = parse_json(arguments or "{}", "arguments"), remove.replace(",", " ").split()
         wanted = Correction(
             ids[0],
-            parse_json(arguments or "{}", "arguments"),
-            remove=remove.replace(",", " ").split(),
+            changed,
+            remove=removed,
             queue=queue or None,
             priority=number,
             retry=bool(fields.get("retry")),
@@ -37,3 +64,24 @@ async def correct(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[st
         raise RequestRefused(status, f"Nothing was changed. {error.field}: {error.reason}.") from None
     except CannotDecrypt as error:
         raise RequestRefused(409, f"Nothing was changed: {error}.") from None
+
+
+async def _edits(answers: SharedAnswers, job_id: int, fields: Mapping[str, str]) -> tuple[object, list[str]]:
+    """The arguments that the field `payload` changes or adds, and the names of those that it removes."""
+    after = parse_json(fields.get("payload", ""), "arguments")
+    if not isinstance(after, dict):
+        raise InvalidJob("arguments", 'must be a JSON object, such as {"to": "ann@example.com"}')
+    row = await answers.pool.look(operator_sql.show_job, job_id, most=_MOST_BYTES)
+    present = editable(row and row["payload"])
+    if row is None or present is None or present["opened"] != fields["opened"]:
+        raise InvalidJob("job", "its arguments have changed since you opened the form. Open the job again")
+    before: dict[str, Any] = row["payload"]
+    removed = before.keys() - after.keys()
+    if "args" in before and isinstance(before.get("kwargs"), dict) and isinstance(after.get("kwargs"), dict):
+        removed |= before["kwargs"].keys() - after["kwargs"].keys()  # a task keeps the kwargs that are left out
+    return {name: new for name, new in after.items() if name not in before or _differ(before[name], new)}, [*removed]
+
+
+def _differ(one: object, other: object) -> bool:
+    """Compare as JSON, where true is not 1."""
+    return json.dumps(one, sort_keys=True) != json.dumps(other, sort_keys=True)

@@ -8,6 +8,8 @@ from datetime import UTC, datetime
 from math import ceil, floor, inf, log10
 from typing import Final, NamedTuple
 
+from supervisor.dashboard.backlog import size_words
+from supervisor.db.queries.backlog import BacklogSize
 from supervisor.db.queries.run_stats import Stats, Times
 from supervisor.runtime.formatting import length
 
@@ -56,10 +58,21 @@ def ticks(first: int, seconds: int) -> list[tuple[float, str]]:
 def of_ends(periods: Sequence[Stats], ends: Sequence[str]) -> Plot:
     """Stacked bars: how many runs of each period had each of *ends*."""
     counts = [{end: one.ends.get(end, 0) for end in ends} for one in periods]
+    readings = [", ".join(f"{n:,} {end}" for end, n in one.items() if n) or "none" for one in counts]
+    return _bars(counts, ends, readings)
+
+
+def of_backlog(sizes: Sequence[BacklogSize | None]) -> Plot:
+    """Bars: how many jobs were due in each period."""
+    readings = [f"{size_words(one)} due" if one else "none recorded" for one in sizes]
+    return _bars([{"due": one.jobs if one else 0} for one in sizes], ("due",), readings)
+
+
+def _bars(counts: Sequence[dict[str, int]], parts: Sequence[str], readings: list[str]) -> Plot:
     half = max(1, ceil(max(sum(one.values()) for one in counts) / 2))
     unit = 10 ** floor(log10(half))
     top = 2 * ceil(half / unit) * unit
-    paths = dict.fromkeys(ends, "")
+    paths = dict.fromkeys(parts, "")
     for x, one in enumerate(counts):
         y = 100.0
         for end, count in one.items():
@@ -67,7 +80,6 @@ def of_ends(periods: Sequence[Stats], ends: Sequence[str]) -> Plot:
                 height = max(0.8, 100 * count / top)  # a single run among thousands must be seen
                 paths[end] += f"M{x}.1 {y:.1f}v-{height:.1f}h.8v{height:.1f}z"
                 y -= height
-    readings = [", ".join(f"{n:,} {end}" for end, n in one.items() if n) or "none" for one in counts]
     return Plot(paths, [(0, _short(top)), (50, _short(top // 2)), (100, "0")], readings)
 
 

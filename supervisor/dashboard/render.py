@@ -22,12 +22,13 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
 from supervisor.control.selection import CONDITIONS
-from supervisor.dashboard import csrf, plots
+from supervisor.dashboard import backlog, csrf, plots
 from supervisor.dashboard.navigation import NAV
 from supervisor.dashboard.ranges import RANGES
 from supervisor.dashboard.sparkline import spark
 from supervisor.db.schema import job_columns
 from supervisor.runtime import formatting
+from supervisor.runtime.tracebacks import shorten_traceback
 
 _DIRECTION_CHANGES: Final = re.compile("[\u061c\u200e\u200f\u202a-\u202e\u2066-\u2069]")
 TOP: Final = "supervisor.top"
@@ -141,6 +142,8 @@ def environment() -> Environment:
         span=formatting.length,
         size=formatting.size,
         first_line=formatting.first_line,
+        traceback=shorten_traceback,
+        backlog=backlog.size_words,
         duration=plots.duration,
         within=plots.within,
         ident=ident,

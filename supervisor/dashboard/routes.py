@@ -7,6 +7,7 @@ GET, POST  /jobs/all, /queues/all                  order=..., and the filter of 
 POST  /jobs/order                                  order=retry|cancel|force|reschedule|release, id=..., and a time
                                                    order=signal, id=..., signal=... (percent-encoded), value=JSON
                                                    order=send, id=..., topic=... (percent-encoded), value=JSON
+                                                   with ask=1, these two only show what would be sent
 POST  /failures/order                              order=retry|rehearse|canary|stop, failure=...
 POST  /queues/order, /schedules/order, /needs/order          order=..., and the name of the queue, the entry or the need
 POST  /outbox/order                                order=replay|drop, id=...
@@ -48,6 +49,7 @@ from supervisor.dashboard.pages import (
     overview,
     queues,
     schedules,
+    sending,
 )
 from supervisor.dashboard.render import Page, as_json, set_cookie, wants_json
 from supervisor.runtime.id_ranges import DEFAULT, ids_of
@@ -56,6 +58,7 @@ PageEndpoint = Callable[[Request], Awaitable[Page]]
 Endpoint = Callable[[Request], Awaitable[Response]]
 _FILTERS = (*jobs.FILTERS, "before", "after")
 _MOST_BACK = 4_000
+_TYPED = ("correct", "answer", "signal", "send")  # a refusal shows their form again, with what was typed
 
 
 class Answering(Protocol):
@@ -141,7 +144,14 @@ def _job_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
         given = await dashboard.command_form(request)
         fields = dict(given)
         ids = actions.chosen_ids([value for name, value in given if name == "id"])
-        done = await actions.carry_out(view.answers, fields.get("order", ""), ids, fields)
+        try:
+            if fields.get("ask"):
+                return dashboard.answer(request, sending.ask(ids[0], fields), here="jobs")
+            done = await actions.carry_out(view.answers, fields.get("order", ""), ids, fields)
+        except RequestRefused as refusal:
+            if wants_json(request) or len(ids) > 1 or fields.get("order") not in _TYPED:
+                raise
+            return dashboard.answer(request, await job.refused(view.answers, ids[0], fields, refusal), here="jobs")
         if wants_json(request):
             return as_json({"text": done.text(), **done.query()}, 200 if done.good else 409)
         back = fields.get("back")

@@ -21,6 +21,7 @@ from supervisor.control import paging
 from supervisor.control.selection import Selection
 from supervisor.db.connections.dashboard_pool import DashboardPool
 from supervisor.db.queries import dashboard as dashboard_sql
+from supervisor.db.queries import stuck as stuck_sql
 from supervisor.errors import SupervisorError
 from supervisor.runtime.log import LogThrottle, get_logger
 
@@ -32,6 +33,7 @@ _WAITING_AND_ALL_S: Final = 0.6
 _LEAST_PATIENCE_S: Final = 0.03
 _LOOK_EVERY_S: Final = 2.0
 _LOOK_LASTS_S: Final = 6.0
+_STUCK_EVERY_S: Final = 5.0
 
 log = get_logger("dashboard")
 
@@ -121,6 +123,10 @@ class SharedAnswers:
         while place is not None:
             ids, place = await self.read(partial(paging.next_batch, wanted=wanted, place=place, window=window))
             yield ids, place
+
+    async def stuck_jobs(self) -> list[stuck_sql.StuckJob]:
+        """The running jobs that seem to be stuck, as of some seconds ago."""
+        return await self.shared("stuck", _STUCK_EVERY_S, lambda: self.pool.look(stuck_sql.stuck_jobs))
 
     def forget(self, *names: str) -> None:
         """Drop the results of these *names*, or all, so that the next page shows what a command has changed."""

@@ -18,7 +18,7 @@ def spark(counts: Sequence[int], kind: str, label: str, minutes: int = 1) -> Mar
     """A bar chart with one bar per count, the oldest first.
 
     Args:
-        kind: "good" or "bad". The style sheet chooses the colour by it.
+        kind: "good", "bad" or "due". The style sheet chooses the colour by it.
         label: What is counted, such as "done per minute". Screen readers read it.
         minutes: The time that one count covers.
     """
@@ -44,7 +44,7 @@ def _drawn(counts: tuple[int, ...], kind: str, label: str, minutes: int) -> Mark
         'aria-label="{description}"><title>{description}</title>'
         '<path class="base" d="M0 {line}h{width}"/><path d="{bars}"/></svg>'
     ).format(
-        kind="bad" if kind == "bad" else "good",
+        kind=kind if kind in ("bad", "due") else "good",
         width=_WIDTH,
         height=_HEIGHT,
         line=_HEIGHT - 0.5,

@@ -25,6 +25,7 @@ from supervisor.doctor.checks import (
     replication,
     schedules,
     server,
+    stuck,
     tables,
     vacuum,
 )
@@ -82,6 +83,7 @@ CHECKS: Final[tuple[Check, ...]] = (
     Check("presence", Prerequisite.SCHEMA, jobs.presence),
     Check("leases", Prerequisite.SCHEMA, jobs.leases),
     Check("kinds", Prerequisite.SCHEMA, jobs.kinds),
+    Check("stuck", Prerequisite.SCHEMA, stuck.stuck),
     Check("queues", Prerequisite.SCHEMA, gates.queues),
     Check("keys", Prerequisite.SCHEMA, gates.keys),
     Check("parents", Prerequisite.SCHEMA, gates.parents),

@@ -69,6 +69,12 @@ _OF_DATABASE: Final = (
         ("queue", "status"),
     ),
     (
+        "stuck_jobs",
+        "Running jobs that have shown no progress for far longer than their kind usually runs. docs/operations.md has "
+        "the rule, under SupervisorJobStuck.",
+        ("kind",),
+    ),
+    (
         "workers_wanted",
         "How many workers the queue needs for its running jobs, and so that its due jobs wait no longer than "
         "SUPERVISOR_TARGET_AGE_S. Missing without this setting.",

@@ -49,9 +49,11 @@ def test_the_page_of_a_job_that_waits_says_what_another_time_does(db, dashboard,
     holder = Holder(db)
     asleep, signalled = waiting(db, holder, "sleep", 86400), waiting(db, holder)
     page = dashboard()
-    for job_id, button, notice in ((signalled, "Run now", "still waiting"), (asleep, "End its sleep now", "another")):
-        browser.open(f"{page.address}/jobs/{job_id}")
-        [found] = [one for one in browser.all("#orders button") if one.text == button]
-        found.click()
-        browser.wait_text(notice, ".notice.good")
+    browser.open(f"{page.address}/jobs/{signalled}")
+    assert "Run now" not in browser.text("#orders")
+    assert "still waiting" in page.get(page.order(order="reschedule", id=signalled).headers["location"]).text
+    browser.open(f"{page.address}/jobs/{asleep}")
+    [found] = [one for one in browser.all("#orders button") if one.text == "End its sleep now"]
+    found.click()
+    browser.wait_text("another", ".notice.good")
     assert ends(db, asleep) == [("done", None)]

@@ -148,6 +148,9 @@ def test_an_order_is_followed_and_approved_in_the_browser(db, service, dashboard
 
     browser.one("#signals form:nth-of-type(2) input[name=value]").send_keys('{"by": "ann"}')
     browser.one("#signals form:nth-of-type(2) button").click()
+    browser.wait_text('"by": "ann"', "#value")
+    assert db.rows("select name from supervisor.signal") == []
+    browser.one("#command button").click()
     browser.wait_text("The signal was sent", ".notice.good")
     browser.wait_text("done", "#job h1 .status")
     assert browser.all("#signals form") == []

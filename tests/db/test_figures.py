@@ -79,7 +79,7 @@ def test_all_show_what_one_supervisor_has_counted_until_counting_is_cheap(db, se
     db.execute("select supervisor.discover()")
     settings = {"processes": 1, "queues": "default"}
     service(**settings, watch_every_s=3600, health_port="off")
-    db.wait_for("select count(*) from supervisor.figure", 1, 30)
+    db.wait_for("select count(*) from supervisor.figure where name = 'depths'", 1, 30)
     db.execute("delete from supervisor.job where id > 5")
 
     def bulk(**how):

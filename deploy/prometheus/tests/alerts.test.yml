@@ -971,6 +971,36 @@ tests:
       - eval_time: 30m
         alertname: SupervisorProviderAway
         exp_alerts: []
+  - name: SupervisorJobStuck fires
+    interval: 1m
+    input_series:
+      - series: 'supervisor_stuck_jobs{job="s",instance="a",kind="report"}'
+        values: '0x5 2x20'
+      - series: 'supervisor_stuck_jobs{job="s",instance="b",kind="report"}'
+        values: '0x5 2x20'
+      - series: 'supervisor_stuck_jobs{job="s",instance="a",kind="mail"}'
+        values: '0x26'
+    alert_rule_test:
+      - eval_time: 9m
+        alertname: SupervisorJobStuck
+        exp_alerts:
+          - exp_labels: {job: s, kind: report, severity: warning}
+            exp_annotations:
+              summary: 'Jobs of kind report may be stuck: 2.'
+              description: 'They have shown no progress for far longer than this kind usually runs. `supervisor doctor` names the jobs, and `supervisor jobs stack` shows which line one is at.'
+              runbook: 'docs/operations.md#supervisorjobstuck'
+  - name: SupervisorJobStuck is silent
+    interval: 1m
+    input_series:
+      - series: 'supervisor_stuck_jobs{job="s",instance="a",kind="report"}'
+        values: '0x5 1 1 0x20'
+    alert_rule_test:
+      - eval_time: 7m
+        alertname: SupervisorJobStuck
+        exp_alerts: []
+      - eval_time: 10m
+        alertname: SupervisorJobStuck
+        exp_alerts: []
   - name: SupervisorStepWaiting fires
     interval: 1m
     input_series:

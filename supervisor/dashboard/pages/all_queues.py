@@ -25,7 +25,7 @@ async def ask(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     command, text = parameters.choice(params, "order", ("pause", "resume")), parameters.text(params, "q")
     if command is None:
         raise RequestRefused(400, "order must be one of pause, resume")
-    depths, settings, _ = await known(answers)
+    depths, settings, *_ = await known(answers)
     paused = {name for name, one in settings.items() if one.paused_at}
     names = {one.queue for one in matching(depths, text)}
     data = {"order": command, "q": text, "queues": sorted(names - paused if command == "pause" else names & paused)}

@@ -1,4 +1,4 @@
-"""The page Charts: throughput, failures, run time and waiting time over a range of time, and for each kind or queue.
+"""The page Charts: backlog, throughput, failures, run time and waiting time over time, and for each kind or queue.
 
 The charts omit the times of runs whose worker died, and the last seconds of a supervisor that was killed. In JSON, a
 percentile above the last bucket is null.
@@ -11,13 +11,17 @@ from datetime import UTC, datetime
 from math import inf
 from typing import Any, Final
 
-from supervisor.dashboard import parameters, plots
+from supervisor.dashboard import backlog, parameters, plots
+from supervisor.dashboard.pages.queues import known
 from supervisor.dashboard.ranges import RANGES
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.connections.dashboard_pool import Conn
+from supervisor.db.queries import backlog as backlog_sql
 from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.db.queries import run_stats
+from supervisor.db.queries.backlog import ALL_QUEUES, BacklogSize
+from supervisor.db.queries.depths import MOST_COUNTED
 from supervisor.db.queries.run_stats import ENDS, MINUTE_S, Stats, StatsSelection, Times
 from supervisor.metrics import MAX_LABELS, OTHER
 
@@ -48,10 +52,29 @@ async def page(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
         "by": parameters.choice(params, "by", ("kind", "queue")) or ("queue" if kind else "kind"),
         "sort": parameters.choice(params, "sort", SORTS) or "done",
     }
-    return await answers.shared(f"charts {asked}", 2.0, lambda: answers.pool.look(_read, asked))
+    return await answers.shared(f"charts {asked}", 2.0, lambda: _gather(answers, asked))
 
 
-def _read(conn: Conn, schema: str, asked: Mapping[str, Any]) -> Page:
+async def _gather(answers: SharedAnswers, asked: Mapping[str, Any]) -> Page:
+    due = None
+    if not asked["kind"]:  # backlogs are counted by queue only
+        queues = await known(answers)
+        depths = [one for one in queues.depths if asked["queue"] in (None, one.queue)]
+        due = backlog.described(depths, asked["queue"] or ALL_QUEUES, queues.history, 0)
+    return await answers.pool.look(_read, asked, due)
+
+
+def _backlogs(conn: Conn, schema: str, asked: Mapping[str, Any], now: BacklogSize) -> list[BacklogSize | None]:
+    """The backlog in each period. The last period includes the one of *now*."""
+    span = RANGES[asked["range"]]
+    history = backlog_sql.samples(conn, schema, span.period_s, span.points)
+    sizes = backlog.over_time(asked["queue"] or ALL_QUEUES, history, span.points)
+    # The history does not say which sizes were estimated, but those above the limit of a count may be.
+    *earlier, last = (one._replace(margin=1) if one and one.jobs > MOST_COUNTED else one for one in sizes)
+    return [*earlier, max(last, now) if last and span.period_s > MINUTE_S else now]
+
+
+def _read(conn: Conn, schema: str, asked: Mapping[str, Any], due: Mapping[str, Any] | None) -> Page:
     span = RANGES[asked["range"]]
     now = dashboard_sql.now(conn, schema)
     first = (now // span.period_s + 1) * span.period_s - span.seconds
@@ -61,8 +84,10 @@ def _read(conn: Conn, schema: str, asked: Mapping[str, Any]) -> Page:
     lines = run_stats.lines(conn, schema, chosen, names[:MOST_SHOWN], bars=span.bars)
     whole = sum(named.values(), Stats())
     starts = [datetime.fromtimestamp(at, UTC) for at in range(first, first + span.seconds, span.period_s)]
+    sizes = _backlogs(conn, schema, asked, BacklogSize(due["jobs"], due["margin"], due["at_least"])) if due else []
     data = {
         "filter": asked,
+        "backlog": due and {**due, "line": [one and one.jobs for one in sizes]},
         "period_s": span.period_s,
         "totals": _document(whole),
         "periods": [{"at": at, **_document(one)} for at, one in zip(starts, periods, strict=True)],
@@ -82,6 +107,7 @@ def _read(conn: Conn, schema: str, asked: Mapping[str, Any]) -> Page:
         "starts": [f"{at:%H:%M}" if span.period_s == MINUTE_S else f"{at:%b %d %H:%M}" for at in starts],
         "ticks": plots.ticks(first, span.seconds),
         "plots": {
+            "backlog": plots.of_backlog(sizes) if sizes else None,
             "done": plots.of_ends(periods, ("done",)),
             "bad": plots.of_ends(periods, _BAD),
             "run": plots.of_times([one.run for one in periods]),

@@ -89,6 +89,10 @@ async def page(lines: Mapping[str, DatabaseLine]) -> Page:
         "totals": {
             **{key: sum(one[key] for one in counted) for key in _SUMMED},
             **{f"{key}_at_least": any(one[f"{key}_at_least"] for one in counted) for key in _CAPPED},
+            "backlog": {
+                key: combine(one["backlog"][key] for one in counted)
+                for key, combine in (("jobs", sum), ("margin", sum), ("at_least", any))
+            },
             "oldest_due_s": max(ages, default=None),
         },
         "databases": databases,

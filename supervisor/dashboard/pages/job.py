@@ -2,7 +2,8 @@
 
 import asyncio
 import time
-from dataclasses import asdict
+from collections.abc import Mapping
+from dataclasses import asdict, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from typing import Final
@@ -14,6 +15,7 @@ from supervisor.control.stacks import LOOK_EVERY_S, JobStack, described
 from supervisor.control.story import tell
 from supervisor.control.time_spent import Period, fine_length, summary
 from supervisor.dashboard.actions import FORCE_S, JOB_COMMANDS
+from supervisor.dashboard.correction import editable
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import PATIENCE_S, SharedAnswers
@@ -59,6 +61,16 @@ async def _stack(answers: SharedAnswers, job_id: int) -> JobStack | None:
     return None if found is None else described(job_id, found)
 
 
+async def refused(answers: SharedAnswers, job_id: int, fields: Mapping[str, str], refusal: RequestRefused) -> Page:
+    """The page of this job, with a form as it was sent and the reason for its *refusal*."""
+    try:
+        shown = await page(answers, job_id)
+    except RequestRefused:  # there is no such job
+        raise refusal from None
+    hints = {**shown.hints, "refused": {"fields": fields, "text": refusal.detail}, "document": f"/jobs/{job_id}.json"}
+    return replace(shown, hints=hints, refresh_s=None, status=refusal.status_code)
+
+
 async def page(answers: SharedAnswers, job_id: int) -> Page:
     """The page of this job. Raises RequestRefused if it does not exist."""
     await answers.report_viewer()
@@ -86,6 +98,14 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     names = await answers.pool.look(operator_sql.job_names, linked) if linked else {}
     living = row["status"] in ("queued", "running")
     will_run = await answers.pool.look(forecast_sql.forecast_of, job_id) if living else None
+    stuck = [one for one in await answers.stuck_jobs() if one.id == job_id] if row["status"] == "running" else []
+    sleeps = any(
+        step.waits and step.kind in ("step", "sleep") and step.name.partition("#")[0] != TIMER_STEP for step in steps
+    )
+    # A job that is due already would only lose its place in the queue.
+    later = not row["waiting"] and row["run_at"] > datetime.now(UTC)
+    can_retry = row["status"] in ("dead", "cancelled")
+    asking = [step for step in steps if step.asks and can_retry]
     return Page(
         "job.html",
         f"Job {job_id}",
@@ -120,7 +140,10 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "fine_length": fine_length,
             "will_run": None if will_run is None else words(will_run, datetime.now(UTC)),
             "steps": steps,
-            "asking": [step for step in steps if step.asks and row["status"] in ("dead", "cancelled")],
+            "asking": asking,
+            "refused": None,
+            "stuck": stuck[0].words if stuck else None,
+            "editable": editable(row["payload"]),
             "waits": [step for step in steps if step.waits and (row["waiting"] or row["status"] == "running")],
             "names": names,
             "gathers": any(step.jobs for step in steps),
@@ -134,14 +157,13 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "result_key": key_of(row["result"]),
             "payload_kept": row["payload_bytes"] is not None,
             "most_text": _MOST_TEXT,
-            "can_retry": row["status"] in ("dead", "cancelled"),
+            "can_retry": can_retry,
+            "plain_retry": can_retry and row["reason"] != "handled",
             "can_cancel": living and row["cancel_at"] is None,
             "can_force": row["status"] == "running",
             "can_move": row["status"] == "queued",
-            "sleeps": any(
-                step.waits and step.kind in ("step", "sleep") and step.name.partition("#")[0] != TIMER_STEP
-                for step in steps
-            ),
+            "can_run_now": row["status"] == "queued" and (sleeps or later),
+            "sleeps": sleeps,
             "other_commands": {
                 order: kind
                 for order, kind in JOB_COMMANDS.items()

@@ -13,17 +13,24 @@ from starlette.datastructures import QueryParams
 
 from supervisor.control import paging
 from supervisor.control.selection import CONDITIONS, Selection, from_texts, select, status_words
-from supervisor.dashboard import parameters
+from supervisor.dashboard import backlog, parameters
 from supervisor.dashboard.actions import JOB_COMMANDS
 from supervisor.dashboard.error_pages import RequestRefused
+from supervisor.dashboard.pages.queues import known
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import PATIENCE_S, SharedAnswers
 from supervisor.db.queries import dashboard as dashboard_sql
+from supervisor.db.queries import status as status_sql
+from supervisor.db.queries.backlog import BacklogSize
 from supervisor.errors import InvalidJob
+from supervisor.runtime.formatting import count
 
 SIZE: Final = 50
 MOST_RUNNING: Final = 200
 _MOST_REREAD: Final = 20_000  # a search that reads more jobs is not repeated by itself
+_COUNTS_EVERY_S: Final = 1.0
+_ENDED_EVERY_S: Final = 10.0
+_NO_TIME_HELPS: Final = ("signal", "message", "jobs")
 FILTERS: Final = {one.address or name: name for name, one in CONDITIONS.items()}
 """The name of each condition, by its name in addresses."""
 
@@ -76,18 +83,22 @@ async def page(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
         first = asked.before is None and asked.after is None
         refresh_s = 5.0 if first and not found.stopped and found.looked <= _MOST_REREAD else None
     ids = [row.id for row in found.rows]
+    running = any(row.status == "running" for row in found.rows)
     commands = {}
     for order, kind in JOB_COMMANDS.items():
         with suppress(RequestRefused):  # it cannot change jobs with this status
             asked.selection(kind.select)
             commands[order] = kind
+    if asked.filters["waits_for"] in _NO_TIME_HELPS:
+        commands.pop("reschedule", None)
     return Page(
         "jobs.html",
         "Jobs",
-        {"jobs": found.rows, "filter": asked.filters}
+        {"jobs": found.rows, "filter": asked.filters, "counts": await _counts(answers, asked.filters)}
         | {name: getattr(found, name) for name in ("older", "newer", "looked", "stopped")},
         {
             "payloads": await answers.pool.look(dashboard_sql.payload_starts, ids) if ids else {},
+            "stuck": {one.id for one in await answers.stuck_jobs()} if running else (),
             "commands": commands,
             "choices": status_words(),
             "fields": [(address, name, CONDITIONS[name]) for address, name in FILTERS.items() if name != "status"],
@@ -96,3 +107,22 @@ async def page(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
         },
         refresh_s=refresh_s,
     )
+
+
+async def _counts(answers: SharedAnswers, filters: Mapping[str, str | None]) -> dict[str, str]:
+    """The number of jobs of each status, in words. Those that are not known for these *filters* are missing."""
+    if any(value for name, value in filters.items() if name not in ("status", "queue")):
+        return {}
+    queue = filters["queue"]
+    queues = await answers.shared("counts", _COUNTS_EVERY_S, lambda: known(answers))
+    depths = [one for one in queues.depths if queue in (None, one.queue)]
+    counts = {"queued": f"{backlog.size_words(BacklogSize.of(*depths))} due"}
+    for status in ("scheduled", "waiting", "running", "dead"):
+        at_least = any(status in one.at_least or getattr(one, status) is None for one in depths)
+        counts[status] = count(sum(getattr(one, status) or 0 for one in depths), at_least)
+    if queue is None:
+        counts["running"] = count(sum(worker["running"] for one in queues.supervisors for worker in one["workers"]))
+        # This reads every day of the history. If one of them is locked, the list does not wait for it.
+        if ended := await answers.soon("ended", _ENDED_EVERY_S, partial(answers.pool.look, status_sql.ended), 1.0):
+            counts |= {name: count(getattr(ended, name), name in ended.at_least) for name in ("done", "cancelled")}
+    return counts

@@ -1,19 +1,24 @@
 """The page Overview: what needs attention, the queues, and the jobs that each worker runs now."""
 
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from supervisor.dashboard.pages.queues import MINUTES, as_lines, described, hour, known
+from supervisor.dashboard import backlog
+from supervisor.dashboard.pages.queues import MINUTES, Lines, as_lines, described, hour, known
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
+from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.db.queries import needs as needs_sql
 from supervisor.db.queries import status as status_sql
+from supervisor.db.queries.backlog import ALL_QUEUES
 from supervisor.runtime.formatting import count, length
 
 _SHOWN: Final = 50
 _DEAD_SHOWN: Final = 5
+_STUCK_SHOWN: Final = 3
 _LATE_S: Final = 60.0
 
 
@@ -29,31 +34,32 @@ async def figures(answers: SharedAnswers) -> dict[str, Any]:
 
 
 async def _gather(answers: SharedAnswers) -> dict[str, Any]:
-    pool = answers.pool
-    depths, settings, supervisors = await known(answers)
+    depths, settings, supervisors, history = await known(answers)
     shown = depths[:_SHOWN]
-    lines = as_lines(await pool.look(dashboard_sql.lines, minutes=MINUTES, queues=[one.queue for one in shown]))
-    whole = as_lines(await pool.look(dashboard_sql.lines, minutes=MINUTES))
-    dead = await pool.look(status_sql.recent_dead, limit=_DEAD_SHOWN)
-    away = [one for one in await pool.look(needs_sql.needs) if one.away]
+    lines, whole, away, dead = await answers.pool.look(_read, [one.queue for one in shown])
+    running = sum(worker["running"] for one in supervisors for worker in one["workers"])
+    stuck = await answers.stuck_jobs() if running else []
     data = {
+        "stuck": [one._asdict() | {"words": one.words} for one in stuck[:_SHOWN]],
+        "stuck_all": len(stuck),
         "needs": [one._asdict() | {"words": one.words} for one in away[:_DEAD_SHOWN]],
         "asked_at": datetime.now(UTC),
         "minutes": MINUTES,
         "totals": {
             "due": sum(one.due for one in depths),
             "due_at_least": any("due" in one.at_least for one in depths),
+            "backlog": backlog.described(depths, ALL_QUEUES, history, MINUTES),
             "scheduled": sum(one.scheduled for one in depths),
             "scheduled_at_least": any("scheduled" in one.at_least for one in depths),
             "waiting": sum(one.waiting or 0 for one in depths),
             "waiting_at_least": any(one.waiting is None or "waiting" in one.at_least for one in depths),
-            "running": sum(worker["running"] for one in supervisors for worker in one["workers"]),
+            "running": running,
             "dead": sum(one.dead for one in depths),
             "dead_at_least": any("dead" in one.at_least for one in depths),
             "oldest_due_s": max((one.oldest_due_s for one in depths if one.oldest_due_s is not None), default=None),
             **hour(whole.get("", {})),
         },
-        "queues": [described(one, lines, settings.get(one.queue)) for one in shown],
+        "queues": [described(one, lines, settings.get(one.queue), history) for one in shown],
         "left_out": len(depths) - len(shown),
         "supervisors": supervisors,
         "recent_dead": dead,
@@ -61,12 +67,24 @@ async def _gather(answers: SharedAnswers) -> dict[str, Any]:
     return {"remarks": list(_remarks(data)), **data}
 
 
-def _remarks(data: dict[str, Any]) -> Any:
+def _read(
+    conn: Conn, schema: str, queues: list[str]
+) -> tuple[Lines, Lines, list[needs_sql.Need], list[status_sql.DeadJob]]:
+    """The last hour of *queues* and of all queues together, the unavailable dependencies, and the latest dead jobs."""
+    return (
+        as_lines(dashboard_sql.lines(conn, schema, minutes=MINUTES, queues=queues)),
+        as_lines(dashboard_sql.lines(conn, schema, minutes=MINUTES)),
+        [one for one in needs_sql.needs(conn, schema) if one.away],
+        status_sql.recent_dead(conn, schema, limit=_DEAD_SHOWN),
+    )
+
+
+def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
     """The problems that an operator should see first. There are none if all is well."""
     living = [one for one in data["supervisors"] if one["alive"]]
     totals = data["totals"]
     if not living:
-        waits = f", and {count(totals['due'], totals['due_at_least'])} jobs wait" if totals["due"] else ""
+        waits = f", and {backlog.size_words(totals['backlog'])} jobs wait" if totals["due"] else ""
         yield {"level": "bad", "text": f"No supervisor runs{waits}: start one with supervisor run.", "path": ""}
     for one in data["supervisors"]:
         if not one["alive"] and not one["gone"]:
@@ -79,8 +97,14 @@ def _remarks(data: dict[str, Any]) -> Any:
         if not one["listening"]:
             text = f"Supervisor {one['name']} finds jobs by polling: notifications do not reach it."
             yield {"level": "warn", "text": text, "path": "/health"}
+    for one in data["stuck"][:_STUCK_SHOWN]:
+        text = f"Job {one['id']} ({one['kind']}) may be stuck: it {one['words']}. See its stack."
+        yield {"level": "bad", "text": text, "path": f"/jobs/{one['id']}#where"}
+    if (more := data["stuck_all"] - _STUCK_SHOWN) > 0:
+        text = f"{count(more)} more {'job' if more == 1 else 'jobs'} may be stuck."
+        yield {"level": "bad", "text": text, "path": "/jobs?status=running"}
     for one in [one for one in data["queues"] if one["paused_at"] and one["due"]][:3]:
-        waits = count(one["due"], "due" in one["at_least"])
+        waits = backlog.size_words(one["backlog"])
         yield {"level": "warn", "text": f"Queue {one['queue']} is paused, and {waits} jobs wait.", "path": "/queues"}
     for one in data["needs"]:
         yield {
@@ -91,6 +115,8 @@ def _remarks(data: dict[str, Any]) -> Any:
     late = [one for one in data["queues"] if (one["oldest_due_s"] or 0) >= _LATE_S and not one["paused_at"]]
     for one in late[:3]:
         text = f"In queue {one['queue']} a job has waited for {length(one['oldest_due_s'])}."
+        size = f" Its backlog is {backlog.size_words(one['backlog'])}"
+        text += f"{size}, {trend}." if (trend := one["backlog"]["trend"]) else f"{size}."
         yield {"level": "warn", "text": text, "path": "/queues"}
     if len(late) > 3:
         yield {"level": "warn", "text": f"Jobs are late in {len(late) - 3} more queues, too.", "path": "/queues"}

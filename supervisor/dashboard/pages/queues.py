@@ -1,27 +1,30 @@
 """The page Queues: how many jobs wait and for how long, and the counts of the last hour.
 
 Always true: counting stops at a limit, which is lower if there are many lanes. `at_least` names the counts that
-reached it.
+reached it. A backlog beyond the limit is estimated.
 """
 
 from collections import Counter
-from collections.abc import Iterable, Mapping
-from dataclasses import asdict
-from typing import Any, Final, TypeAlias
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import asdict, replace
+from typing import Any, Final, NamedTuple, TypeAlias
 
-from supervisor.dashboard import parameters
+from supervisor.dashboard import backlog, parameters
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.dashboard.worker_reports import fleet
 from supervisor.db.connections.dashboard_pool import Conn
+from supervisor.db.queries import backlog as backlog_sql
 from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.db.queries import figures
 from supervisor.db.queries import gates as gates_sql
 from supervisor.db.queries import needs as needs_sql
 from supervisor.db.queries import queues as queues_sql
 from supervisor.db.queries import status as status_sql
+from supervisor.db.queries.backlog import BacklogSample
 from supervisor.db.queries.dashboard import MinuteCount
 from supervisor.db.queries.queues import QueueSettings
+from supervisor.db.queries.run_stats import MINUTE_S
 from supervisor.db.queries.status import QueueDepth
 from supervisor.runtime.formatting import rate
 
@@ -30,10 +33,19 @@ BAD: Final = frozenset({"failed", "dead", "crashed"})
 MOST_SHOWN: Final = 200
 _REGISTER_EVERY_S: Final = 30.0
 _GATES_EVERY_S: Final = 5.0
-_MOST_COUNTED: Final = 1_000
+_COSTLY_EVERY_S: Final = 5.0
 _COUNTED_IN_ALL: Final = 40_000
 
 Lines: TypeAlias = dict[str, dict[str, list[int]]]
+
+
+class KnownQueues(NamedTuple):
+    """The queues, their settings by name, the supervisors with their workers, and the backlogs of the last hour."""
+
+    depths: list[QueueDepth]
+    settings: dict[str, QueueSettings]
+    supervisors: list[dict[str, Any]]
+    history: list[BacklogSample]
 
 
 async def queues(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
@@ -49,7 +61,7 @@ def matching(depths: Iterable[QueueDepth], text: str | None) -> list[QueueDepth]
 
 
 async def _gather(answers: SharedAnswers, text: str | None) -> dict[str, Any]:
-    depths, settings, _ = await known(answers)
+    depths, settings, _, history = await known(answers)
     depths = matching(depths, text)
     shown = depths[:MOST_SHOWN]
     lines = as_lines(await answers.pool.look(dashboard_sql.lines, minutes=MINUTES, queues=[one.queue for one in shown]))
@@ -63,7 +75,7 @@ async def _gather(answers: SharedAnswers, text: str | None) -> dict[str, Any]:
         "gates_counted_s_ago": gates_age_s,
         "gates_limit": gates_sql.MOST_COUNTED,
         "minutes": MINUTES,
-        "queues": [described(one, lines, settings.get(one.queue)) for one in shown],
+        "queues": [described(one, lines, settings.get(one.queue), history) for one in shown],
         "left_out": len(depths) - len(shown),
     }
 
@@ -76,36 +88,45 @@ def _dicts(found: Mapping[str, gates_sql.Gate]) -> dict[str, dict[str, Any]]:
     return {name: one._asdict() for name, one in found.items()}
 
 
-async def known(answers: SharedAnswers) -> tuple[list[QueueDepth], dict[str, QueueSettings], list[dict[str, Any]]]:
-    """The queues, their settings by name, and the supervisors with their workers.
+async def known(answers: SharedAnswers) -> KnownQueues:
+    """The queues that are in use or have settings. Those whose jobs have waited longest come first.
 
-    The queues are those in use or with settings. Those whose jobs have waited longest come first. Running jobs are
-    counted from the workers' reports, so a job that is claimed but not started does not count.
+    Running jobs are counted from the workers' reports, so a job that is claimed but not started does not count.
     """
     await answers.shared("lanes", _REGISTER_EVERY_S, lambda: answers.pool.command(status_sql.register_lanes))
-    depths = await answers.pool.look(counted)
-    settings = {one.name: one for one in await answers.pool.look(queues_sql.settings)}
-    supervisors = await answers.pool.look(fleet)
+    counted, history = await answers.shared("depths", _COSTLY_EVERY_S, lambda: answers.pool.look(_counted))
+    read = sum(one.due + one.scheduled + (one.waiting or 0) + one.dead for one in counted if one.counted_s_ago is None)
+    if read < figures.COSTLY_ROWS:
+        answers.forget("depths")  # a small database shows each change at once
+    depths = [replace(one) for one in counted]
+    listed, supervisors = await answers.pool.look(
+        lambda conn, schema: (queues_sql.settings(conn, schema), fleet(conn, schema))
+    )
+    settings = {one.name: one for one in listed}
     idle = sorted(settings.keys() - {one.queue for one in depths})
     depths += [QueueDepth(name) for name in idle]
     running = Counter(job["queue"] for one in supervisors for worker in one["workers"] for job in worker["jobs"])
     for depth in depths:
         depth.running = running[depth.queue]
         depth.at_least = [name for name in depth.at_least if name != "running"]
-    return depths, settings, supervisors
+    return KnownQueues(depths, settings, supervisors, history)
 
 
-def counted(conn: Conn, schema: str) -> list[QueueDepth]:
-    """Every queue in use, without its running jobs. Those whose jobs have waited longest come first."""
-    depths = status_sql.depths(conn, schema, most=_MOST_COUNTED, in_all=_COUNTED_IN_ALL, running=False)
-    return sorted(depths, key=lambda one: (-(one.oldest_due_s or 0.0), one.queue))
+def _counted(conn: Conn, schema: str) -> tuple[list[QueueDepth], list[BacklogSample]]:
+    """Every queue in use, without its running jobs, and the history of the backlogs."""
+    history = backlog_sql.samples(conn, schema, MINUTE_S, MINUTES)
+    depths = status_sql.depths(conn, schema, in_all=_COUNTED_IN_ALL, running=False)
+    return sorted(depths, key=lambda one: (-(one.oldest_due_s or 0.0), one.queue)), history
 
 
-def described(depth: QueueDepth, lines: Lines, settings: QueueSettings | None) -> dict[str, Any]:
+def described(
+    depth: QueueDepth, lines: Lines, settings: QueueSettings | None, history: Sequence[BacklogSample]
+) -> dict[str, Any]:
     """A queue with the counts of its last hour and its settings."""
     return {
         **asdict(depth),
         **hour(lines.get(depth.queue, {})),
+        "backlog": backlog.described([depth], depth.queue, history, MINUTES),
         "paused_at": settings.paused_at if settings else None,
         "paused_by": settings.paused_by if settings else None,
         "max_running": settings.max_running if settings else None,

@@ -26,7 +26,7 @@ function busy() {
   const marked = document.getSelection();
   const reading = marked && !marked.isCollapsed && marked.anchorNode?.parentElement?.closest("[data-live]");
   const chosen = document.querySelector("[data-live] input[type=checkbox]:checked");
-  const fields = document.querySelectorAll("[data-live] input:not([type=checkbox], [type=hidden])");
+  const fields = document.querySelectorAll("[data-live] input:not([type=checkbox], [type=hidden]), [data-live] textarea");
   const filled = [...fields].some((field) => field.value !== field.defaultValue);
   return frozen || document.hidden || typing || reading || chosen || filled;
 }

@@ -1,6 +1,7 @@
 """Counts the jobs of each queue, for /metrics, `supervisor status`, the dashboard and Django's admin.
 
-Each status has a budget of rows, which the lanes share. If few lanes use up their share, these get all of it.
+Each status has a budget of rows, which the lanes share. If few lanes use up their share, these get all of it. Due jobs
+beyond the budget are estimated from a sample of the table.
 
 Always true: a count is exact, or `at_least` names it, or it is None. A queue of ten million jobs costs no more than a
 small one. Plans are pinned, so missing or old statistics cannot turn a statement into a table scan.
@@ -23,6 +24,8 @@ MOST_COUNTED: Final = 10_000
 LEAST_COUNTED: Final = 100
 MOST_COUNTED_IN_ALL: Final = 200_000
 """The most jobs of one status that are counted in all lanes together, unless there are thousands of lanes."""
+_SAMPLED_PAGES: Final = 1_024
+_LEAST_PAGES: Final = 8  # with due jobs of a queue; fewer give no useful estimate
 PLANS: Final = (
     "select set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true), "
     "set_config('enable_sort', 'off', true), set_config('jit', 'off', true)"
@@ -47,6 +50,8 @@ class Depth:
         oldest_due_s: How many seconds the first due job has waited.
         oldest_running_s: How many seconds ago the oldest run started.
         at_least: The names of the counts that are lower bounds.
+        due_estimate: About how many jobs are due, if `due` is a lower bound. None if the sample has too few of them.
+        due_margin: A change of the estimate by up to so many jobs may be due to chance.
     """
 
     queue: str
@@ -59,6 +64,8 @@ class Depth:
     oldest_due_s: float | None = None
     oldest_running_s: float | None = None
     at_least: list[str] = field(default_factory=list)
+    due_estimate: int | None = None
+    due_margin: int = 0
 
     def add(self, name: str, jobs: int, limit: int, *, more: bool = False) -> None:
         """Add *jobs*, up to *limit*, to the count *name*. *more*: there may be others."""
@@ -149,6 +156,11 @@ def _count(most: int, in_all: int, *, running: bool) -> _Counting[Depths]:
         depth.add("waiting", in_steps, due_limit, more=more)
         if waited is not None:
             depth.oldest_due_s = max(waited, depth.oldest_due_s or 0.0)
+
+    if any("due" in depth.at_least for depth in found.values()):
+        for queue, jobs, pages in (yield _Question("sampled_due", _SAMPLED_PAGES, True)) or ():
+            if queue in found and "due" in (depth := found[queue]).at_least and pages >= _LEAST_PAGES:
+                depth.due_estimate, depth.due_margin = max(jobs, depth.due), max(jobs // 100, 2 * jobs // pages)
 
     claimed = None
     if running:

@@ -106,3 +106,22 @@ select o.queue, x.count
        select count(*) from (
            select from {schema}.dead_letter d where d.queue = o.queue and d.status = 'dead' order by d.kind limit %(limit)s) y) x
  where x.count > 0
+
+
+-- sampled_due: estimate the due jobs of each queue from evenly spaced pages of the table.
+--
+-- Params   limit: the most pages that are read. Their distance is a power of two, so that the same pages are read while
+--          the table grows. Two estimates then differ by what has changed, and hardly by chance.
+-- Returns  queue, the estimate, and on how many of the pages the queue has due jobs.
+-- Locks    none.
+-- Index    none: each page is read by its number.
+select x.queue, (sum(x.jobs) * s.stride)::bigint, count(*)
+  from (select pg_relation_size('{schema}.job') / current_setting('block_size')::integer) as t (pages)
+ cross join lateral (select (2 ^ ceil(log(2, greatest(1, t.pages::numeric / %(limit)s::integer))))::bigint) as s (stride)
+ cross join lateral generate_series(s.stride / 2, t.pages - 1, s.stride) as page
+ cross join lateral (
+       select j.queue || '' as queue, count(*) as jobs from {schema}.job j
+        where j.ctid >= ('(' || page || ',0)')::tid and j.ctid < ('(' || page + 1 || ',0)')::tid
+          and j.lease is null and (j.run_at <= now()) is true
+        group by 1) x
+ group by x.queue, s.stride

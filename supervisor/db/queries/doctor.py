@@ -26,6 +26,7 @@ from supervisor.db.connections.link import answered, connect, first_line, servic
 from supervisor.db.connections.listener import leads_elsewhere, listen, unlisten
 from supervisor.db.queries import citus as citus_sql
 from supervisor.db.queries import database_health as health_sql
+from supervisor.db.queries import stuck as stuck_sql
 from supervisor.db.queries.debezium import DebeziumState
 from supervisor.db.queries.outbox import MOST_PER_PART, OutboxState
 from supervisor.db.queries.schedules import Schedule, read_schedules
@@ -350,6 +351,10 @@ class Asker:
             if row is not None and took / 2 < best.bound_s:
                 best = Skew(float(row[0]) - (before + took / 2), took / 2)
         return best
+
+    async def stuck_jobs(self) -> list[stuck_sql.StuckJob]:
+        """The running jobs that seem to be stuck."""
+        return stuck_sql.among(await self._rows("silent_jobs", **stuck_sql.PARAMETERS))
 
     async def _per_lane(self, limit: int) -> int:
         """*limit*, or less if there are many lanes."""

@@ -7,7 +7,7 @@ There is no leader. The first supervisor that finds a figure older than its inte
 Always true: a shared figure comes with its age. If none is recent, the reader counts. So a small database shows each
 change at once, and no figure outlives the supervisors by more than a minute.
 
-Elsewhere: when supervisors count (parent/reporting/metrics_refresh.py).
+Elsewhere: when supervisors count (parent/reporting/metrics_refresh.py); the other rows of the table (backlog.py).
 """
 
 from collections.abc import Awaitable, Callable

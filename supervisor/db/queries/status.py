@@ -32,6 +32,7 @@ class QueueDepth:
         oldest_due_s: How many seconds the first due job has waited.
         at_least: The names of the counts that are lower bounds.
         counted_s_ago: The age of the counts, if a supervisor has made them. None: they were made now.
+        due_estimate, due_margin: About how many jobs are due, if `due` is a lower bound. See `depths.Depth`.
     """
 
     queue: str
@@ -47,6 +48,8 @@ class QueueDepth:
     rate_period_s: float | None = None
     at_least: list[str] = field(default_factory=list)
     counted_s_ago: float | None = None
+    due_estimate: int | None = None
+    due_margin: int = 0
 
 
 @dataclass(slots=True)
@@ -142,6 +145,8 @@ def _shown(one: Depth, age_s: float | None) -> QueueDepth:
         oldest_due_s=one.oldest_due_s,
         at_least=list(dict.fromkeys("scheduled" if name == "later_at_gates" else name for name in one.at_least)),
         counted_s_ago=age_s,
+        due_estimate=one.due_estimate,
+        due_margin=one.due_margin,
     )
 
 

@@ -20,6 +20,7 @@ from supervisor.db.queries.gates import Gates
 from supervisor.db.queries.needs import Need
 from supervisor.db.queries.queues import QueueSettings
 from supervisor.db.queries.schedules import Counts
+from supervisor.db.queries.stuck import StuckJob
 from supervisor.metrics import OTHER, bounded_label, known_labels, learned_label
 from supervisor.metrics.gauges import Values
 
@@ -153,6 +154,14 @@ def of_gates(gates: Gates | None) -> Values:
         "waiting_jobs": {(kind,): step.jobs for kind, step in gates.by_step.items()},
         "waiting_oldest_seconds": {(kind,): step.oldest_s for kind, step in gates.by_step.items() if kind != "sleep"},
     }
+
+
+def of_stuck(stuck: Iterable[StuckJob]) -> Values:
+    """Return the gauge of stuck jobs."""
+    jobs: dict[tuple[str, ...], float] = {(kind,): 0.0 for kind in (*known_labels("kind"), OTHER)}
+    for one in stuck:
+        jobs[bounded_label("kind", one.kind),] += 1
+    return {"stuck_jobs": jobs}
 
 
 def of_needs(needs: Iterable[Need]) -> Values:

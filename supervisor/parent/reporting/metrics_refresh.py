@@ -1,14 +1,15 @@
 """Reads the figures of the queues and their tables for /metrics, and writes the tally, on a timer.
 
-    every SUPERVISOR_WATCH_EVERY_S        depths and ages of the queues; the tally
-    six times less often                  sizes, dead rows, bloat, snapshots, slots; jobs at gates; failures
+    every SUPERVISOR_WATCH_EVERY_S        depths and ages of the queues; the tally; the history of backlogs
+    six times less often                  sizes, dead rows, bloat, snapshots, slots; jobs at gates; failures; stuck jobs
 
 At rest (parent/idle.py) this happens 2.5 times less often. A scrape reads nothing from the database. Figures are shown
 for three intervals. If the database does not answer, they are left off the page after that, and the age of the last
 refresh goes on growing.
 
 Supervisors take turns at the counts that cost much (db/queries/figures.py). One without /metrics counts only the
-queues, for `status` and the dashboard: only once a minute while that is cheap, and not at rest.
+queues, for `status` and the dashboard: only twice a minute while that is cheap, and at rest only while jobs are due
+or running.
 
 Always true: a slow query here delays neither a renewal nor a poll.
 
@@ -23,11 +24,14 @@ from datetime import UTC, datetime
 from typing import Final, TypeVar
 
 from supervisor.db.connections.shared_links import Caller
+from supervisor.db.queries import backlog as backlog_sql
 from supervisor.db.queries import database_health as health_sql
 from supervisor.db.queries import forecast as forecast_sql
 from supervisor.db.queries import needs as needs_sql
 from supervisor.db.queries import queues as queues_sql
 from supervisor.db.queries import schedules as schedules_sql
+from supervisor.db.queries import stuck as stuck_sql
+from supervisor.db.queries.depths import Depths
 from supervisor.db.queries.figures import DEPTHS, FAILURES, GATES, OUTBOX, SharedFigure
 from supervisor.metrics import Gauges
 from supervisor.metrics.gauges import Values
@@ -42,6 +46,7 @@ from supervisor.parent.reporting.database_metrics import (
     of_queues,
     of_schedules,
     of_settings,
+    of_stuck,
     of_tables,
     of_wanted,
 )
@@ -51,7 +56,8 @@ from supervisor.settings import Settings
 
 T = TypeVar("T")
 
-_UNLISTED_EVERY_S: Final = 60.0
+_UNLISTED_EVERY_S: Final = 30.0
+_RECORD_EVERY_S: Final = 25.0
 _TABLES_EVERY: Final = 6
 _GOOD_FOR: Final = 3
 _AT_REST: Final = 2.5
@@ -92,6 +98,8 @@ class MetricsRefresh:
         self._read_at = {"queues": now(), "tables": now()}
         self._tables_due = 0.0
         self._unlisted_due = 0.0
+        self._record_due = 0.0
+        self._may_have_jobs = False
         self._cheap: set[str] = set()
         self._repeats = LogThrottle(_LOG_AGAIN_S)
         facts.ask(self._ages)
@@ -101,11 +109,12 @@ class MetricsRefresh:
         while True:
             await asyncio.to_thread(self._tally.take)
             await self._periodic.run(self._tally.write, "tally")
+            self._may_have_jobs |= not self._idle.resting
             if self._listed:
                 await self._periodic.run(self._queues, "watch")
                 if self._now() >= self._tables_due:
                     await self._periodic.run(self._tables, "watch")
-            elif self._now() >= self._unlisted_due and not self._idle.resting:
+            elif self._now() >= self._unlisted_due and self._may_have_jobs:
                 await self._periodic.run(self._for_others, "watch")
             self._now_awake.clear()
             await self._idle.wait(self._now_awake, self._every * random.uniform(0.9, 1.1), self._every * _AT_REST)
@@ -129,13 +138,23 @@ class MetricsRefresh:
             self._cheap.add(figure.name)
         return counted, 0.0
 
+    async def _depths(self) -> tuple[Depths, float]:
+        """Return the figure of the queues, as `_figure` does, and add it to the history of their backlogs."""
+        found, age_s = await self._figure(DEPTHS, self._every)
+        if self._now() >= self._record_due and any(one.due for one in found.queues):
+            self._record_due = self._now() + _RECORD_EVERY_S
+            await self._link.call(lambda conn: backlog_sql.record(conn, self._schema, found.queues, age_s))
+        return found, age_s
+
     async def _for_others(self) -> None:
-        await self._figure(DEPTHS, self._every)
+        found, _ = await self._depths()
+        # A supervisor whose workers all hang is at rest too, while the backlog grows.
+        self._may_have_jobs = any(one.due or one.running for one in found.queues)
         if DEPTHS.name in self._cheap:
             self._unlisted_due = self._now() + _UNLISTED_EVERY_S
 
     async def _queues(self) -> None:
-        found, age_s = await self._figure(DEPTHS, self._every)
+        found, age_s = await self._depths()
         settings = await self._link.call(lambda conn: queues_sql.settings_async(conn, self._schema))
         outbox, _ = await self._figure(OUTBOX, self._every)
         entries = await self._link.call(lambda conn: schedules_sql.counts(conn, self._schema, late_s=LATE_S))
@@ -151,8 +170,9 @@ class MetricsRefresh:
         found = await self._link.call(lambda conn: health_sql.table_health(conn, self._schema))
         waiting, age_s = await self._figure(GATES, self._every * _TABLES_EVERY)
         failures, _ = await self._figure(FAILURES, self._every * _TABLES_EVERY)
+        stuck = await self._link.call(lambda conn: stuck_sql.stuck_jobs_async(conn, self._schema))
         now = datetime.fromtimestamp(found.server_now, UTC)
-        values = {**of_tables(found), **of_gates(waiting), **of_failures(failures, now)}
+        values = {**of_tables(found), **of_gates(waiting), **of_failures(failures, now), **of_stuck(stuck)}
         self._put("tables", values, self._every * _TABLES_EVERY, age_s)
         self._tables_due = self._now() + self._every * (_TABLES_EVERY - 0.5)
         oldest = found.oldest

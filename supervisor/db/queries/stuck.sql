@@ -1,0 +1,45 @@
+-- silent_jobs: list the running jobs that have shown no progress for a while, with the run times of their kinds.
+--
+-- Progress A call of job.progress(), or the start or end of a step.
+-- Params   least_s: for how many seconds at least. most: the most running jobs that are read, those that began first.
+-- Returns  id, kind, queue, seconds since its run began, seconds without progress, and as JSON the rows [run_s, runs] of
+--          the latest 28 periods of six hours in which its kind ran (null: none). The longest silence comes first.
+--          A kind or a queue without rows of its own may have been counted as 'other'.
+-- Locks    none.
+-- Index    job_pkey for the jobs that supervisors report, so no lane is read. step_pkey and run_stats_pkey only for jobs
+--          that are silent.
+with reported as materialized (
+    select s.id as session, (one.job ->> 'id')::bigint as id
+      from {schema}.session s
+     cross join lateral jsonb_array_elements(
+           case when jsonb_typeof(s.doing -> 'jobs') = 'array' then s.doing -> 'jobs' else '[]' end) as one (job)
+     where s.closed_at is null and s.expires_at > now() and one.job ->> 'id' ~ '^[0-9]{1,18}$'
+     order by one.job -> 'started' limit %(most)s),
+silent as materialized (
+    select j.id, j.kind, j.queue, j.started_at, greatest(j.started_at, j.progress_at, step.at) as since
+      from reported r
+     cross join lateral (
+           select j.id, j.kind, j.queue, j.started_at, j.progress_at from {schema}.job j
+            where j.id = r.id and j.lease = r.session
+              and greatest(j.started_at, j.progress_at) < now() - make_interval(secs => %(least_s)s) offset 0) j
+     cross join lateral (select max(greatest(s.began_at, s.ended_at)) from {schema}.step s where s.job_id = j.id) as step (at)),
+usual as materialized (
+    select k.queue, k.kind,
+           (select found.runs from unnest(array[k.kind, 'other']) as named (kind)
+             cross join lateral (
+                   select json_agg(json_build_array(x.run_s, x.runs)) from (
+                       select t.run_s, t.runs from generate_series(0, 143) as back
+                        cross join lateral (
+                              select t.run_s, t.runs from {schema}.run_stats t
+                               where t.period_s = 21600 and t.queue = any (array[k.queue, 'other']) and t.kind = named.kind
+                                 and t.at = date_bin('6 hours', now(), 'epoch') - back * interval '6 hours'
+                                 and t.run_s > 0 offset 0) t
+                        limit 28) x) as found (runs)
+             where found.runs is not null limit 1) as runs
+      from (select distinct queue, kind from silent) k)
+select s.id, s.kind, s.queue, extract(epoch from now() - s.started_at)::float8, extract(epoch from now() - s.since)::float8,
+       u.runs::text
+  from silent s
+  join usual u using (queue, kind)
+ where s.since < now() - make_interval(secs => %(least_s)s)
+ order by s.since, s.id

@@ -1,0 +1,27 @@
+"""The check for running jobs that seem to be stuck. The rule is in db/queries/stuck.py."""
+
+from collections.abc import Iterable
+from typing import Final
+
+from supervisor.doctor.context import Context
+from supervisor.doctor.report import Verdict, ok, warning
+from supervisor.runtime.formatting import count
+
+_NAMED: Final = 5
+
+
+async def stuck(context: Context) -> Iterable[Verdict]:
+    """Finds jobs that run far longer than their kind usually does, without showing progress."""
+    found = await context.db.stuck_jobs()
+    verdicts = [
+        warning(
+            f"job {one.id} ({one.kind}) may be stuck: it {one.words}",
+            f"see which line it is at: `supervisor jobs stack {one.id}`. If it hangs, cancel it and give its handler a "
+            "timeout. If it is only slow, let the handler call job.progress()",
+        )
+        for one in found[:_NAMED]
+    ]
+    if len(found) > _NAMED:
+        more = f"more jobs may be stuck: {count(len(found) - _NAMED)}"
+        verdicts.append(warning(more, "list the running jobs: `supervisor jobs list --status running`"))
+    return verdicts or [ok("no running job seems to be stuck")]
