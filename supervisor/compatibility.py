@@ -20,7 +20,7 @@ from supervisor.errors import SettingsInvalid
 
 VARIABLE: Final = "SUPERVISOR_AS_RELEASE"
 RELEASES: Final = ("0.1", "0.2", "0.3", "0.4", "0.5")
-VIA_0_4: Final = " via 0.4"
+VIA_0_4: Final = "-via-0.4"
 
 
 class Point(NamedTuple):
@@ -74,9 +74,16 @@ POINTS: Final[Mapping[str, Point]] = {
     ),
     "rehearsal_files": Point("a rehearsed job changes a file", "the change stays", "it is refused"),
     "sql_limits": Point("SQL passes a value beyond Python's limits", "it is taken with a warning", "it is refused"),
+    "sleeping_jobs": Point(
+        "a job sleeps in a step, or snoozes",
+        "`--status scheduled` includes it, and a canary counts a snooze as a success",
+        "a sleep needs `--status waiting`, and a canary waits for the snooze",
+        forced_by_0_4=True,
+    ),
     "transaction_in_step": Point(
         "a step of a handler that is not strict uses `job.transaction()`, `job_session` or `job_atomic`",
-        "the block commits at its end, and an error or crash before the step's end needs `jobs answer`",
+        "the block commits at its end. If the job fails before it begins another step, it is done (in a database "
+        "that 0.4.0 has migrated, a failure within the step needs `jobs answer`)",
         "it commits with the step",
         since="0.4",
     ),
@@ -84,6 +91,13 @@ POINTS: Final[Mapping[str, Point]] = {
         "a job has a failure handler (`when_dead`) or child jobs",
         "they are independent jobs, and a retry repeats every step after a compensated one",
         "they inherit the job's tags, and the failure handler holds its keys and cancels its child jobs",
+        since="0.4",
+        forced_by_0_4=True,
+    ),
+    "worker_process": Point(
+        "your code sets the root log level, seeds numpy or torch at import, or leaves a subprocess in a new session",
+        "the worker lowers the level to `SUPERVISOR_LOG_LEVEL`. For 0.3, it renews the seed and ends the subprocess",
+        "the worker leaves them alone",
         since="0.4",
         forced_by_0_4=True,
     ),
@@ -119,23 +133,48 @@ def keeps(name: str, kind: str | None) -> bool:
     """
     if not is_kept(name):
         return False
+    remedy = f"when your handlers are ready for that, run `supervisor migrate --as-release {LATEST}`"
+    _warn_once("compatibility.kept", name, kind, difference(name), remedy)
+    return True
+
+
+def warn_of_change(name: str, kind: str | None, reason: str) -> None:
+    """The point *name* has its new behaviour, as *reason* says. Warn if the code may expect the old one."""
+    if is_unknown():
+        before = RELEASES[RELEASES.index(POINTS[name].since) - 1]
+        remedy = (
+            f"if your code was written for release {before}, set {VARIABLE}={before}. "
+            f"Otherwise {VARIABLE}={LATEST} turns this warning off"
+        )
+        _warn_once("compatibility.changed", name, kind, reason, remedy)
+
+
+def _warn_once(event: str, name: str, kind: str | None, reason: str, remedy: str) -> None:
     if (name, kind) not in _warned:
         from supervisor.runtime.log import get_logger  # producers import this module, and no logging
 
         _warned.add((name, kind))
-        get_logger("compatibility").warning(
-            "compatibility.kept",
-            point=name,
-            kind=kind,
-            reason=difference(name),
-            remedy=f"when your handlers are ready for that, run `supervisor migrate --as-release {LATEST}`",
-        )
-    return True
+        get_logger("compatibility").warning(event, point=name, kind=kind, reason=reason, remedy=remedy)
+
+
+def expected() -> str:
+    """The release whose behaviour this process has now."""
+    return chosen() or _of_databases[-1]
+
+
+def is_unknown() -> bool:
+    """Whether nothing tells for which release the code was written, as in a new database."""
+    return chosen() is None and _of_databases[-1] == LATEST
+
+
+def comes_from_before_0_4() -> bool:
+    """Whether the code was written for release 0.3.0 or earlier, and was not adapted to 0.4.0."""
+    return expected() in RELEASES[: RELEASES.index("0.4")]
 
 
 def is_kept(name: str) -> bool:
     """Do what `keeps` does, without the warning: for a choice that comes before any difference shows."""
-    return _is_kept_by(chosen() or _of_databases[-1], POINTS[name])
+    return _is_kept_by(expected(), POINTS[name])
 
 
 def kept_by(release: str) -> list[str]:
@@ -159,7 +198,9 @@ def chosen() -> str | None:
 
 
 def release_of(text: str) -> str:
-    """The release that "0.2" or "0.2.0" names. Raises ValueError if this code does not know it."""
+    """The release that "0.2", "0.2.0" or "0.2-via-0.4" names. Raises ValueError if this code does not know it."""
+    if text.removesuffix(VIA_0_4) in RELEASES[: RELEASES.index("0.4")]:
+        return text
     release, _, patch = text.rpartition(".") if text.count(".") == 2 else (text, "", "0")
     if release not in RELEASES or not patch.isdigit():
         raise ValueError(f"must be one of the releases {', '.join(RELEASES)}, not {text!r}")

@@ -59,6 +59,7 @@ def look(
             spared = adapter.run(paging.count(schema, replace(wanted, statuses=("running",)), kept=None)).ids
             wanted = replace(wanted, statuses=tuple(one for one in wanted.statuses if one != "running"))
         found = adapter.run(paging.count(schema, wanted, most=most, kept=kept))
+        _tell_skipped(adapter, schema, wanted, found)
     if plan_file is not None:
         plan.write(plan_file, sorted({*found.ids, *spared}))
     return found._replace(ids=found.ids[:_NAMED]), len(spared)
@@ -88,7 +89,9 @@ def carry_out(
             total: int | None = len(jobs)
         else:
             start = adapter.run(paging.begin(schema))
-            total = _confirmed(command, adapter.run(paging.count(schema, jobs, start, most=COUNTED, kept=_NAMED)), yes)
+            found = adapter.run(paging.count(schema, jobs, start, most=COUNTED, kept=_NAMED))
+            _tell_skipped(adapter, schema, jobs, found, start)
+            total = _confirmed(command, found, yes)
         shown = screen.is_terminal and (total is None or total > paging.BATCH)
         with Progress(*columns, console=screen, transient=True, disable=not shown) as progress:
             bar = progress.add_task(command.verb, total=total)
@@ -99,6 +102,27 @@ def carry_out(
                 if reached:
                     say(f"interrupted after {count(reached)} jobs, which stay changed")
                 raise
+
+
+def _tell_skipped(
+    adapter: PsycopgAdapter, schema: str, wanted: Selection, found: paging.Counted, start: paging.Place | None = None
+) -> None:
+    """Say which jobs the filter leaves out, although the user may expect them among those *found*."""
+
+    def others(wider: Selection) -> int:
+        return 0 if found.more else adapter.run(paging.count(schema, wider, start, most=COUNTED)).total - found.total
+
+    if wanted.no_follow_ups and (skipped := others(replace(wanted, no_follow_ups=False))) > 0:
+        say(
+            f"skipping {count(skipped)} follow-up jobs (when_dead handlers and their child jobs), which may be "
+            "compensations: to include them, select them with --kind"
+        )
+    only_scheduled = "scheduled" in wanted.statuses and {"waiting", "queued"}.isdisjoint(wanted.statuses)
+    if only_scheduled and (skipped := others(replace(wanted, statuses=(*wanted.statuses, "waiting")))) > 0:
+        say(
+            f"skipping {count(skipped)} waiting jobs, such as those that sleep in a step: to include them, use "
+            "--status scheduled,waiting"
+        )
 
 
 def _confirmed(command: JobCommand, found: paging.Counted, yes: bool) -> int | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 
@@ -28,17 +29,22 @@ def status(
     schema: Schema = None,
     as_json: Json = False,
     fresh: Annotated[
-        bool,
+        bool | None,
         typer.Option(
-            "--fresh", help="Count now. Otherwise thousands of jobs are shown as a supervisor last counted them."
+            "--fresh/--cached",
+            help="Count the jobs now, or show a supervisor's recent count if there are thousands. The default is "
+            "--cached for a table on a terminal, and otherwise --fresh.",
+            show_default=False,
         ),
-    ] = False,
+    ] = None,
 ) -> None:
     """Show the queues, the supervisors with their workers, and the latest dead jobs."""
     from supervisor.cli import output
     from supervisor.cli.common import load
     from supervisor.cli.each_database import EachDatabase, patience_s
 
+    if fresh is None:  # a script acts on the counts, and would not notice their age
+        fresh = as_json or not sys.stdout.isatty()
     settings = load(several=True, database_url=database_url, schema=schema)
     if not settings.database_names:
         found = _read(settings, dead, fresh)

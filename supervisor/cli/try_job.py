@@ -142,8 +142,8 @@ def _handler(kind: str, settings: Settings) -> Handler[...]:
     from supervisor.errors import HandlersFailed
     from supervisor.model.finders import find
     from supervisor.model.handler import registry
-    from supervisor.runtime import log
     from supervisor.runtime.application_log import leave_root_logger
+    from supervisor.worker import application_choices
     from supervisor.worker.registry import import_handlers
 
     if os.getcwd() not in sys.path:
@@ -156,7 +156,7 @@ def _handler(kind: str, settings: Settings) -> Handler[...]:
             raise KeyboardInterrupt from None
         print_traceback(error.__cause__)
         raise
-    log.adopt_logging()
+    application_choices.adopt_logging(settings)
     if (found := registry().get(kind) or find(kind)) is not None:
         return found
     near = difflib.get_close_matches(kind, registry(), n=1)

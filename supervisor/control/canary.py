@@ -18,7 +18,7 @@ import time
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final, Literal
 
-from supervisor.control import paging
+from supervisor.control import as_0_2, paging
 from supervisor.db.queries import job_commands as commands
 
 if TYPE_CHECKING:
@@ -54,7 +54,8 @@ class Canary:
     def go_on(self, schema: str) -> Operation[None]:
         """Check the retried jobs, and retry the next ones if it is time."""
         if self._round:
-            good, failed = yield from commands.retried(schema, self._round)
+            snoozes_count = yield from as_0_2.is_expected(schema)
+            good, failed = yield from commands.retried(schema, self._round, snoozes_count=snoozes_count)
             if sum(self._before) + good + failed != self.good + self.failed:
                 self._moved_at = time.monotonic()
             self.good, self.failed = self._before[0] + good, self._before[1] + failed

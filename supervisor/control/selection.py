@@ -17,6 +17,7 @@ from dataclasses import dataclass, field, replace
 from datetime import timedelta
 from typing import Annotated, Any, Final, Literal, NamedTuple, TypeAlias, TypedDict, TypeVar, get_args
 
+from supervisor.control import as_0_2
 from supervisor.control.text_search import searching
 from supervisor.db.queries.failures import check_failure
 from supervisor.db.schema.constants import GATES
@@ -214,7 +215,8 @@ class Selection:
     def document(self, at: int | None = None) -> dict[str, object]:
         """The filter as the SQL takes it. *at* is when an operator was asked, in seconds since 1970."""
         spared = {"no_follow_ups": True} if self.no_follow_ups else {}
-        return {"status": self.statuses, **self.conditions, **spared, **({} if at is None else {"at": at})}
+        older = {"as_0_2": True} if "scheduled" in self.statuses and as_0_2.is_chosen() else {}
+        return {"status": self.statuses, **self.conditions, **spared, **older, **({} if at is None else {"at": at})}
 
 
 def status_words(statuses: tuple[str, ...] = STATUSES) -> tuple[str, ...]:

@@ -21,7 +21,7 @@ POINT: Final = "follow_ups"
 def keeps_follow_ups(handler: Handler[...]) -> bool:
     """Whether the jobs of *handler* have the rules of release 0.3.0."""
     handlers = [handler] if handler.when_dead is None else [handler, handler.when_dead]
-    return compatibility.is_kept(POINT) and not any(map(_uses_later_option, handlers))
+    return compatibility.is_kept(POINT) and not any(map(uses_later_option, handlers))
 
 
 def declaration(handler: Handler[...]) -> dict[str, Any] | None:
@@ -37,7 +37,7 @@ def for_service(handler: Handler[...]) -> dict[str, Any]:
     return {"when_dead": row} if (row := declaration(handler)) else {}
 
 
-def _uses_later_option(handler: Handler[...]) -> bool:
+def uses_later_option(handler: Handler[...]) -> bool:
     """Whether *handler* declares something that release 0.3.0 did not have."""
     options = (handler.replay, handler.version, handler.steps, handler.progress_timeout, handler.task_rules)
     return handler.main_thread or any(option is not None for option in options)

@@ -64,18 +64,27 @@ def noting_unseeded() -> Iterator[None]:
         _unseeded_of_numpy.extend(one for one in made if _begins_with(one, drawn))
 
 
-def renew() -> None:
-    """Seed the generators anew. Call it in a worker that has inherited the handlers."""
+def renew(*, even_if_given: bool = False) -> bool:
+    """Seed the generators anew. Call it in a worker that has inherited the handlers.
+
+    Returns:
+        Whether the global generator of numpy or torch keeps a seed that it was given. Never with *even_if_given*.
+    """
     for generator in _unseeded.values():
         generator.seed()
     for bits in _unseeded_of_numpy:
         type(bits).__init__(bits)
     numpy = sys.modules.get("numpy.random")
-    if numpy and numpy.mtrand._rand._bit_generator._seed_seq is not None:  # `seed(number)` removes it
+    # `seed(number)` removes the sequence.
+    numpy_keeps = numpy and not even_if_given and numpy.mtrand._rand._bit_generator._seed_seq is None
+    if numpy and not numpy_keeps:
         numpy.seed()
     of_torch = getattr(sys.modules.get("torch"), "default_generator", None)
-    if of_torch is not None and of_torch.initial_seed() >= 2**32:  # torch's own seeds are longer than those of people
+    # The seeds that torch chooses are longer than those of people.
+    torch_keeps = of_torch is not None and not even_if_given and of_torch.initial_seed() < 2**32
+    if of_torch is not None and not torch_keeps:
         of_torch.seed()
+    return bool(numpy_keeps or torch_keeps)
 
 
 def _begins_with(bits: Any, seeds: set[int]) -> bool:

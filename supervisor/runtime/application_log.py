@@ -68,6 +68,21 @@ def adopt_root_logger(write: Write, least: int) -> None:
             _install(logger, _take_terminals(logger, write), least)
 
 
+def root_level() -> int:
+    """The lowest level of the records that get from the root logger into our log. Call it after `adopt_root_logger`."""
+    return max(logging.root.level, min((one.level for one in _root_terminals()), default=logging.NOTSET))
+
+
+def lower_root_level(least: int) -> None:
+    """Let the root logger and its handlers for stdout and stderr pass records from the level *least* on."""
+    for one in (logging.root, *_root_terminals()):
+        one.setLevel(min(one.level, least))
+
+
+def _root_terminals() -> list[logging.Handler]:
+    return [own for one in logging.root.handlers if isinstance(one, _Records) for own in one.terminals]
+
+
 def adopt_too(logger: logging.Logger) -> None:
     """Treat *logger* like the root logger, if it does not pass its records on."""
     _apart.append(logger)

@@ -39,7 +39,7 @@ from supervisor.model.retry_on import judged
 from supervisor.model.run_services import RunServices
 from supervisor.model.steps import INHERITED_HEADER, is_wait
 from supervisor.model.transitions import JobEvent
-from supervisor.runtime.log import bind
+from supervisor.runtime.log import bind, get_logger
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.frameworks import AsyncConnections, close_stale_connections, give_back_pooled_connections
 from supervisor.worker.hooks import HandlerThread, in_thread
@@ -248,6 +248,10 @@ def judge(run: Run, error: BaseException) -> Outcome:
     """The outcome of a run whose handler raised *error*. If the run was asked to stop, that reason decides."""
     if run.leaves is not None and is_wait(error):
         return run.leaves
+    if run.ended_in_step and run.stop_reason not in ("recycle", "drain") and not isinstance(error, LeaseLost):
+        text = Outcome.failed(error).error
+        get_logger("worker").warning("job.raised_after_commit", job_id=run.job.id, kind=run.job.kind, error=text)
+        return Outcome(JobEvent.DONE)
     if run.stop_reason == "timeout":
         timeout = run.job.timeout_s if run.job.timeout_s is not None else run.handler and run.handler.timeout
         if run.renewal is not None and run.deadline < run.renewal.latest:

@@ -65,7 +65,7 @@ from supervisor.wire.messages import (
 )
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
 from supervisor.wire.worker_config import WorkerConfig
-from supervisor.worker import companion, tracing
+from supervisor.worker import application_choices, companion, tracing
 from supervisor.worker.claim_loop import ClaimLoop
 from supervisor.worker.executor import Executor
 from supervisor.worker.hooks import RunningHooks, in_one_context
@@ -237,7 +237,7 @@ class Worker:
             self._drain(self._default_deadline(), leaves)
         if hooks().life:
             self._executor.adopt_context()
-            log.adopt_logging()
+            application_choices.adopt_logging(settings)
         answer_questions(self._questions, self._executor.running)
         await probe_patches()
         await companion.wait_until_ready(config.metrics_dir, self._channel.send, self._draining)

@@ -73,6 +73,7 @@ class Run:
         "context",
         "deadline",
         "ended",
+        "ended_in_step",
         "ends_on",
         "entry",
         "finished",
@@ -142,6 +143,8 @@ class Run:
         """Calls its handler as the root of its branches; None if the handler cannot ask for steps."""
         self.handled: str | None = None
         """The step whose error the handler has raised after it had acted on it. No retry can end otherwise."""
+        self.ended_in_step = False
+        """Whether a transaction in its last step has committed that ended the job in release 0.3.0."""
         self.calls: StepCalls | None = None
         """Which of its steps have really run; None while its handler has asked for no step.
 

@@ -201,8 +201,10 @@ def test_what_the_application_hides_reaches_neither_the_log_nor_the_database(db,
     assert (kept.count("[gone]"), "hush" in kept) == (2, False)
 
 
-@pytest.mark.parametrize(("release", "method", "left"), [("0.2", "forkserver", 3), ("0.3", None, 1)])
-def test_a_program_in_a_session_of_its_own_outlives_the_worker(look, release, method, left):
+@pytest.mark.parametrize(
+    ("release", "method", "left"), [("0.2", "forkserver", 3), ("0.3", None, 0), ("0.3-via-0.4", None, 1), ("", None, 1)]
+)
+def test_a_program_in_a_session_of_its_own_outlives_the_worker_except_as_release_0_3(look, release, method, left):
     code = """
         import multiprocessing
         from subprocess import DEVNULL, Popen, check_output
@@ -216,9 +218,39 @@ def test_a_program_in_a_session_of_its_own_outlives_the_worker(look, release, me
     try:
         assert one.stop() == exit_codes.OK
         assert (chosen, list(filter(runs, pids))) == (method, pids[:left])
+        assert len(one.events("compatibility.changed")) == (release == "")
     finally:
         for pid in filter(runs, pids):
             proc.kill(pid, signal.SIGKILL)
+
+
+@pytest.mark.parametrize(("release", "is_fixed"), [("0.2", True), ("0.3", False), ("", True)])
+def test_a_seed_that_an_import_gave_is_renewed_only_as_release_0_3(look, release, is_fixed):
+    code = """
+        import numpy
+
+        numpy.random.seed(7)
+        look = lambda: numpy.random.random() == numpy.random.RandomState(7).random()
+    """
+    one, seen = look(code, env={"SUPERVISOR_AS_RELEASE": release})
+    assert (seen, len(one.events("compatibility.changed"))) == (is_fixed, release == "")
+
+
+@pytest.mark.parametrize(
+    ("release", "settings", "lines", "warnings"),
+    [("0.3", {}, 1, 0), ("", {}, 0, 1), ("0.4", {"log_level": "debug"}, 0, 1)],
+)
+def test_levels_of_the_application_hide_lines_with_a_warning_or_not_at_all(look, release, settings, lines, warnings):
+    code = """
+        import logging
+
+        logging.basicConfig(level="WARNING")
+        logging.root.handlers[0].setLevel("ERROR")
+        look = lambda: logging.getLogger("shop").info("imported")
+    """
+    one, _ = look(code, env={"SUPERVISOR_AS_RELEASE": release}, **settings)
+    assert one.stop() == exit_codes.OK
+    assert (len(one.events("imported")), len(one.events("log.level_overridden"))) == (lines, warnings)
 
 
 def test_gevent_may_patch_in_the_views_of_django(look, tmp_path):

@@ -37,7 +37,8 @@ MARK_EXACT: Final = f"""
 
 def storing(release: str) -> str:
     """The statement that lets the database expect *release*. Raises ValueError for an unknown one."""
-    value = f"case version when 1 then '{EXACT}' else '{release_of(release)}' end"
+    stored, via, _ = release_of(release).partition(VIA_0_4)
+    value = f"case version when 1 then '{stored if via else EXACT}' else '{stored}' end"
     return f"update {{schema}}.migration set as_release = {value};"
 
 

@@ -260,6 +260,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "end_overdue": _WORKER,
     "declare_follow_ups": _WORKER,
     "keeps_follow_ups": _WORKER,
+    "kind_of_ended": (),
     "pending_follow_up": (),
     "ended_steps": (),
     "follow_up_jobs": _WORKER,

@@ -62,7 +62,7 @@ async def release(context: Context) -> Iterable[Verdict]:
     if compatibility.kept_by(stored):
         remedies.append(f"run `supervisor migrate --as-release {compatibility.LATEST}`")
     remedy = f"when your handlers are ready for all of these, {' and '.join(remedies)}, and restart the supervisors"
-    shown = chosen or stored.removesuffix(compatibility.VIA_0_4)
+    shown = (chosen or stored).removesuffix(compatibility.VIA_0_4)
     kept = [
         note(f"{name} is as in release {shown}: {compatibility.difference(name)}", remedy)
         for name in compatibility.kept_by(chosen or stored)

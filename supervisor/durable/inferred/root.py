@@ -12,7 +12,7 @@ from supervisor.durable.inferred.later_run import EarlierRuns
 from supervisor.durable.inferred.leftovers import heads_for_a_step
 from supervisor.durable.inferred.steps import InferredSteps
 from supervisor.durable.inferred.tree import WatchedTree
-from supervisor.durable.inferred.watch import watch
+from supervisor.durable.inferred.watch import needs_watching, watch
 from supervisor.durable.root import Root
 
 
@@ -29,7 +29,7 @@ class InferredRoot(Root):
 
     def _begin(self) -> None:
         tree = self._tree
-        if self._run.handler is not None and self._run.handler.expects_steps:
+        if self._run.handler is not None and needs_watching(self._run.handler):
             tree.watched = True
             watch(tree.loop)
         if self._run.job.token > 1 and tree.earlier is None:
@@ -41,7 +41,7 @@ class InferredRoot(Root):
 
     def _expect_steps(self) -> None:
         """Make the run durable if a branch is on its way to a step."""
-        if self._steps is None and any(map(heads_for_a_step, list(self._tree.others))):
+        if self._steps is None and super()._may_leave_tasks and any(map(heads_for_a_step, list(self._tree.others))):
             self._tree.expects_step = True
             _ = self.steps
 

@@ -6,13 +6,14 @@ Elsewhere: the calls themselves (calls/steps.py).
 from __future__ import annotations
 
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from supervisor import compatibility
 from supervisor.durable.branches.conductor import Conductor
 from supervisor.durable.branches.progress import AT_ONCE
 from supervisor.durable.branches.tree import Branch, upwards
 from supervisor.durable.calls.steps import WorkerSteps
+from supervisor.durable.calls.transaction import Writes
 from supervisor.durable.host import Host
 from supervisor.durable.inferred import branch_tasks, branch_threads, transaction_block
 from supervisor.durable.inferred.branch_tasks import MessageTask
@@ -28,16 +29,22 @@ from supervisor.durable.inferred.watch import watch
 from supervisor.durable.journal.call import Call, Procedure
 from supervisor.durable.values import stored_errors
 from supervisor.durable.values.stored_classes import callers_variables
+from supervisor.errors import InvalidStep
+from supervisor.model.follow_up_rules import uses_later_option
 from supervisor.model.items import Item
 from supervisor.model.job_options import Seconds, check_seconds
 from supervisor.model.options import MAX_TIMEOUT_S
+from supervisor.runtime.log import get_logger
+
+_IN_STEP: Final = "transaction_in_step"
 
 
 class InferredSteps(WorkerSteps):
     """See the module."""
 
     _tree: WatchedTree
-    _watched_late = False
+    _watched_late = _missed_timeouts = False
+    _last_call: Call | None = None
 
     def __init__(self, conductor: Conductor, host: Host) -> None:
         super().__init__(conductor, host)
@@ -60,6 +67,9 @@ class InferredSteps(WorkerSteps):
     ) -> Call:
         series = asking.get()
         call = super()._call_of(branch if series is None else series.branch, name, kind, args, function, item)
+        self._last_call, self.run.ended_in_step = call, False
+        if self._missed_timeouts and (call.waits or self.run.job.token > 1):
+            self.conductor.leave(AT_ONCE)  # the job is replayed anyway, and the next run sees them
         if series is not None:
             series.adopt(call, branch)
         elif not args and function is None and kind not in ("jobs", "branch"):
@@ -71,17 +81,44 @@ class InferredSteps(WorkerSteps):
 
     def commits_early(self, call: Call) -> bool:
         """Released programs may read what the block has written on another connection, or close its own."""
-        return call.kind == "step" and compatibility.keeps("transaction_in_step", self.run.job.kind)
+        if call.kind != "step":
+            return False
+        if not compatibility.keeps(_IN_STEP, self.run.job.kind):
+            if self._may_be_of_0_3():
+                reason = f"the transaction in step {call.label!r} commits when the step returns, not after its block"
+                compatibility.warn_of_change(_IN_STEP, self.run.job.kind, reason)
+            return False
+        if isinstance(call.this_try, Writes):
+            call.this_try.after += (self._block_has_committed,)
+        return True
+
+    def _may_be_of_0_3(self) -> bool:
+        return self.run.handler is not None and not uses_later_option(self.run.handler)
+
+    def _block_has_committed(self) -> None:
+        """In release 0.3.0 that ended the job. So until the next call, no failure may make it dead."""
+        self.run.ended_in_step = compatibility.comes_from_before_0_4() and self._may_be_of_0_3()
 
     def _digest(self, args: tuple[Any, ...], function: Any, key: str | None) -> str:
         return digest_of(self.run.job.id, args, function, key)
 
     def _branch(self, name: str) -> Branch:
         tree, handler = self._tree, self.run.handler
+        if handler is not None and not handler.expects_steps and tree.watched and handler.steps is None:
+            handler.expects_steps = True
         if not tree.watched and tree.in_handler and handler is not None and handler.steps is None:
             # It takes no Job, but has got one, as from a middleware. So it is watched from now on.
             self._watched_late = tree.watched = handler.expects_steps = True
+            self._missed_timeouts = handler.is_async
             watch(tree.loop)
+            if handler.is_async:
+                get_logger("worker").warning(
+                    "steps.undeclared",
+                    kind=handler.kind,
+                    reason="the handler uses steps but has no Job parameter, so this run has missed its asyncio "
+                    "timeouts. If one fires, the job cannot be replayed",
+                    remedy="add steps=True to its @handler, or set SUPERVISOR_AS_RELEASE=0.3 for code of that release",
+                )
         return super()._branch(name)
 
     def _stranger(self, name: str, key: object) -> Branch:
@@ -112,6 +149,9 @@ class InferredSteps(WorkerSteps):
 
     def explained(self, error: BaseException, *, by_handler: bool) -> BaseException:
         """Name the skipped block that *error* comes from, or say that each retry of a series would raise it."""
+        call = self._last_call
+        if isinstance(error, InvalidStep) and call is not None and _has_only_committed(call):
+            self._block_has_committed()
         if self.skipped_block is not None and transaction_block.misses_block(error):
             return transaction_block.lost_variable(self, error)
         return if_incurable(self, error) if self.incurable and by_handler else error
@@ -138,3 +178,10 @@ class InferredSteps(WorkerSteps):
     def unnoticed_messages(self) -> list[Call]:
         """The messages that came to a task at which the handler has not looked since."""
         return [*super().unnoticed_messages(), *(call for call, task in self._in_background if not task.noticed)]
+
+
+def _has_only_committed(call: Call) -> bool:
+    """Whether a block in the step *call* has committed, and its run ended before the function did."""
+    step = call.step
+    is_marked = step is not None and (step.state, step.again, step.last_error) == ("begun", "answer", None)
+    return is_marked and call.error_text is None

@@ -11,6 +11,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import cache
 
+from supervisor import compatibility
 from supervisor.durable.inferred import (
     blocked_threads,
     branch_states,
@@ -25,6 +26,15 @@ from supervisor.durable.inferred.branch_threads import watch_threads
 from supervisor.durable.inferred.locks import watch_locks
 from supervisor.durable.inferred.time_limits import watch_time_limits
 from supervisor.model.handler import Handler
+from supervisor.model.hooks import hooks
+
+
+def needs_watching(handler: Handler[...]) -> bool:
+    """Whether *handler* is watched from its start. Code of release 0.3.0 may get its `Job` from a middleware."""
+    if handler.expects_steps:
+        return True
+    may_get_job = bool(hooks().around) and handler.steps is None and handler.batch is None
+    return may_get_job and compatibility.comes_from_before_0_4()
 
 
 def watch(loop: asyncio.AbstractEventLoop | None) -> None:
@@ -51,7 +61,7 @@ def around_start_hooks(handlers: Mapping[str, Handler[...]]) -> Iterator[None]:
     let the one before them make the task.
     """
     loop = asyncio.get_running_loop()
-    watched = [one for one in handlers.values() if one.expects_steps and not one.is_strict]
+    watched = [one for one in handlers.values() if needs_watching(one) and not one.is_strict]
     if has_tasks := any(one.is_async for one in watched):
         watch_tasks(loop)
     yield

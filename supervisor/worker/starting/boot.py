@@ -36,7 +36,7 @@ from supervisor.wire.messages import (
 )
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
 from supervisor.wire.worker_config import COMPANION, WorkerConfig
-from supervisor.worker import companion
+from supervisor.worker import application_choices, companion
 from supervisor.worker.leftovers import forks, programs
 from supervisor.worker.main import Worker
 from supervisor.worker.main_thread import MainThread, needs_main_thread
@@ -75,7 +75,7 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, que
             raise RuntimeError("the fork server did not preload the worker's code")
         as_companion = companion.watch_parent(questions, config.metrics_dir) if config.is_companion else None
         preload.adopt_handlers(board, is_companion=config.is_companion)
-        log.adopt_logging()
+        application_choices.adopt_logging(settings)
         uncaught_errors.install()
         failure = preload.failure
         if failure is not None:

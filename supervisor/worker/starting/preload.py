@@ -42,6 +42,7 @@ from supervisor.runtime import exit_codes, this_worker
 from supervisor.runtime.application_log import leave_root_logger
 from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
+from supervisor.worker import application_choices
 from supervisor.worker.registry import import_handlers
 from supervisor.worker.starting import changed_code, green_threads
 from supervisor.worker.starting.fork_hazards import (
@@ -176,7 +177,7 @@ def adopt_handlers(board: Scoreboard, *, is_companion: bool = False) -> None:
     usual = "forkserver" if compatibility.is_kept("start_method") else None
     multiprocessing.set_start_method(_start_method or usual, force=True)  # the start of a worker has set our own
     if not _later:
-        seeds.renew()
+        application_choices.renew_seeds()
         return
 
     def leave(*_: object) -> None:

@@ -30,6 +30,12 @@ language sql stable as $fn$
                     false)
 $fn$;
 
+-- kind_of_ended: the kind of a job that has a follow-up. It may have been retried. null if it is gone. Internal.
+create or replace function {schema}.kind_of_ended(p_id bigint) returns text
+language sql stable as $fn$
+    select coalesce((select d.kind from {schema}.dead_letter d where d.id = p_id), (select j.kind from {schema}.job j where j.id = p_id))
+$fn$;
+
 -- pending_follow_up: the follow-up that a job with these headers has got, unless that is done or gone. Internal.
 create or replace function {schema}.pending_follow_up(p_headers jsonb) returns bigint
 language sql stable as $fn$
@@ -39,7 +45,8 @@ language sql stable as $fn$
      where exists (select from {schema}.job j where j.id = f.id) or exists (select from {schema}.dead_letter d where d.id = f.id)
 $fn$;
 
--- follows_up: whether a job with these headers is a follow-up, or one has gathered it. A cancel by filter spares such jobs.
+-- follows_up: whether a job with these headers is a follow-up, or one has gathered it. A cancel by filter spares such jobs,
+-- but not under the rules of release 0.3.0.
 create or replace function {schema}.follows_up(p_headers jsonb) returns boolean
 language plpgsql stable {pinned_scans} as $fn$
 begin
@@ -47,7 +54,10 @@ begin
         exit when p_headers ? {follows_header} or (p_headers ->> {parent_header} ~ '^[0-9]{1,18}$') is not true;
         select j.headers into p_headers from {schema}.job j where j.id = (p_headers ->> {parent_header})::bigint;
     end loop;
-    return (p_headers ? {follows_header}) is true;
+    if (p_headers ->> {follows_header} ~ '^[0-9]{1,18}$') is not true then
+        return false;
+    end if;
+    return not {schema}.keeps_follow_ups({schema}.kind_of_ended((p_headers ->> {follows_header})::bigint));
 end
 $fn$;
 
@@ -123,7 +133,7 @@ begin
      where j.id = p_id and j.claims = 0 and j.headers ->> {follows_header} ~ '^[0-9]{1,18}$';
     if not found then
         return true;
-    elsif not {schema}.keeps_follow_ups((select d.kind from {schema}.dead_letter d where d.id = v_ended))
+    elsif not {schema}.keeps_follow_ups({schema}.kind_of_ended(v_ended))
           and {schema}.wait_behind(p_id, {schema}.unstopped(v_ended)) then
         return false;
     end if;
@@ -172,7 +182,7 @@ begin
       from unnest(v_ended, v_added) as n (ended, added)
      where g.job_id = any (v_added) and g.job_id = n.added and g.due_at <= clock_timestamp()
        and g.concurrency_key = (select e.concurrency_key from {schema}.gated e where e.job_id = n.ended)
-       and not {schema}.keeps_follow_ups((select d.kind from {schema}.dead_letter d where d.id = n.ended));
+       and not {schema}.keeps_follow_ups({schema}.kind_of_ended(n.ended));
     with filled as (
         update {schema}.job j
            set payload = jsonb_build_object(v_jobs -> (n.ord::integer - 1) ->> 'parameter', s.steps || jsonb_build_object(

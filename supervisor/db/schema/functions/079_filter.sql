@@ -36,8 +36,11 @@ language sql immutable as $fn$
          or x.status = 'queued' and (
                 $1 -> 'status' ? 'scheduled' and statement_timestamp() < coalesce(
                     (select g.due_at from {schema}.gated g where x.gated and g.job_id = x.id and g.gate is not null), x.run_at)
-                -- A job at a gate that is due later is both scheduled and waiting. One in a step only waits.
-                and (not {is_waiting} or exists (
+                -- A job at a gate that is due later is both scheduled and waiting. One in a step only waits,
+                -- except for scripts of release 0.2.0 (control/as_0_2.py).
+                and (not {is_waiting} or $1 ? 'as_0_2' or (
+                         select min(m.as_release) = {exact_release} and max(m.as_release) < '0.3' from {schema}.migration m) is true
+                     or exists (
                          select from {schema}.gated g where g.job_id = x.id and g.gate is not null and not {in_step} offset 0))
              or $1 -> 'status' ? 'waiting' and {is_waiting}))
         and (not $1 ? 'at' or $1 -> 'status' ? 'queued' or x.status = 'queued'
@@ -153,7 +156,7 @@ $fn$;
 --          since 1970 in which an operator was asked; jobs that have reached these statuses later do not match. Its other
 --          keys are the conditions of control/selection.py, with lengths of time in seconds. Commands also use
 --          is_gathered (a job waits for it in a gather), holds_order (it is dead and keeps its ordering_key) and
---          no_follow_ups (follows_up).
+--          no_follow_ups (follows_up). as_0_2: jobs that wait in a step are scheduled too.
 --          p_after: only ids above it, rising; null: falling. p_upto: no id above it; null: any.
 --          p_among: read only these ids; null: all. p_most: the most ids returned; null: all that match.
 -- Returns  ids, in the order of reading. edge: the last id that is dealt with; null: all is read. looked: rows read.
@@ -167,7 +170,7 @@ create or replace function {schema}.find_jobs(
 set search_path = pg_catalog, pg_temp {pinned_joins} set enable_sort = off as $fn$
 declare
     c_known    constant text[] := '{status, at, queue, kind, key, tags, waits_for, need, parent, is_gathered, holds_order,
-                                    failure, older_than, within, payload_contains, error_contains, no_follow_ups}';
+                                    failure, older_than, within, payload_contains, error_contains, no_follow_ups, as_0_2}';
     c_now      constant timestamptz := coalesce(to_timestamp((p_filter ->> 'at')::bigint), clock_timestamp());
     c_from     constant timestamptz := coalesce(c_now - make_interval(secs => (p_filter ->> 'within')::float8), '-infinity');
     c_gathered constant bigint[] := case when p_filter ? 'parent' then {schema}.ids_by_parent((p_filter ->> 'parent')::bigint) end;

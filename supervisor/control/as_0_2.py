@@ -1,0 +1,29 @@
+"""Whether commands treat jobs that sleep or snooze as release 0.2.0 did.
+
+Elsewhere: the filter (selection.py, db/schema/functions/079_filter.sql); the canary (canary.py).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from supervisor import compatibility
+from supervisor.db.sending import send
+
+if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation
+
+_POINT: Final = "sleeping_jobs"
+
+
+def is_chosen() -> bool:
+    """Whether the environment asks for that."""
+    return (release := compatibility.chosen()) is not None and _POINT in compatibility.kept_by(release)
+
+
+def is_expected(schema: str) -> Operation[bool]:
+    """Whether the environment or else the database asks for that."""
+    from supervisor.db.schema import expected_release  # it imports psycopg, which filters do not need
+
+    [(stored,)] = yield from send(schema, expected_release.QUERY)
+    return _POINT in compatibility.kept_by(compatibility.chosen() or stored)

@@ -1,0 +1,63 @@
+"""Whether a worker overrides the log levels, seeds and detached subprocesses of the application, as release 0.3.0 did.
+
+Elsewhere: the loggers (runtime/application_log.py); the seeds (patches/seeds.py); subprocesses (leftovers/programs.py).
+"""
+
+import logging
+from typing import Final
+
+from supervisor import compatibility
+from supervisor.patches import seeds
+from supervisor.runtime import application_log, log, this_worker
+from supervisor.settings import Settings
+
+_POINT: Final = "worker_process"
+_warned_of_level = False
+
+
+def adopt_logging(settings: Settings) -> None:
+    """Lead the application's log into that of the worker. Warn if its levels hide what the setting asks for."""
+    global _warned_of_level
+    log.adopt_logging()
+    if (level := application_log.root_level()) <= (wanted := getattr(logging, settings.log_level.upper())):
+        return
+    if _is_kept():
+        application_log.lower_root_level(wanted)
+    elif ("log_level" in settings.model_fields_set or _is_unknown()) and not _warned_of_level:
+        _warned_of_level, name = True, logging.getLevelName(level)
+        log.get_logger("worker").warning(
+            "log.level_overridden",
+            reason=f"SUPERVISOR_LOG_LEVEL is {settings.log_level}, but the application has set the root logger or its "
+            f"console handler to {name}. Lines below {name} may be missing from the log and from `jobs logs`",
+            remedy="lower that level in the application's logging settings, or raise SUPERVISOR_LOG_LEVEL. "
+            f"With {compatibility.VARIABLE}=0.3, SUPERVISOR_LOG_LEVEL overrides the application, as in release 0.3",
+        )
+
+
+def renew_seeds() -> None:
+    """Give this worker its own random numbers."""
+    if seeds.renew(even_if_given=_is_0_3()) and _is_unknown():
+        compatibility.warn_of_change(_POINT, None, "an import has seeded numpy or torch, so all workers draw alike")
+
+
+def detaches_sessions(kind: str) -> bool:
+    """Whether a subprocess that a handler of *kind* has started in a new session outlives the worker."""
+    if _is_0_3():
+        return False
+    if _is_unknown():
+        compatibility.warn_of_change(_POINT, kind, "a subprocess in a new session outlives its worker")
+    return True
+
+
+def _is_unknown() -> bool:
+    """Celery applications came with release 0.4.0."""
+    return this_worker.integration is None and compatibility.is_unknown()
+
+
+def _is_kept() -> bool:
+    return this_worker.integration is None and compatibility.is_kept(_POINT)
+
+
+def _is_0_3() -> bool:
+    """Release 0.2.0 left seeds and subprocesses alone too."""
+    return _is_kept() and compatibility.expected() == "0.3"
