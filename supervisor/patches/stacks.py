@@ -38,6 +38,8 @@ _PREFIX: Final = "job_with_mark_"
 _WAITING_FOR_THREADS: Final = ("concurrent.futures._base", "threading")
 _POOLS: Final = ("concurrent.futures.thread", "anyio._backends._asyncio")
 _OUTER_FRAMES: Final = 6
+_KEPT_ALIVE: Final = "<values that pg-supervisor has read>"
+_READ_THEIR_VARIABLES: Final = frozenset({"locals", "vars", "dir", "eval", "exec", "f_locals"})
 
 patch = Patch(__name__)
 _no_collection: Final = threading.RLock()
@@ -177,9 +179,26 @@ def stack_of(innermost: FrameType) -> list[tuple[FrameType, int]]:
 
 
 def variables_of(frame: FrameType) -> dict[str, Any]:
-    """The variables of a *frame* of any thread."""
+    """The variables of a function's *frame*: in any thread, or in a coroutine of the caller's event loop.
+
+    Before Python 3.13, `f_locals` updates a dict that belongs to the frame, and releases the values of the previous
+    read. A finalizer that runs then may let the other thread return, and the rest of the update reads freed memory.
+    So the dict also gets a tuple of all values, which keeps them alive during the next update. That fails if the
+    function updates the dict itself, so such a function is not read.
+    """
+    code = frame.f_code
+    if sys.version_info >= (3, 13) or code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR):
+        with _collector_off():
+            return frame.f_locals
+    if not code.co_flags & inspect.CO_OPTIMIZED or not _READ_THEIR_VARIABLES.isdisjoint(code.co_names):
+        return {}
     with _collector_off():
-        return frame.f_locals
+        of_frame = frame.f_locals
+        previous = of_frame.pop(_KEPT_ALIVE, None)
+        variables = dict(of_frame)
+        of_frame[_KEPT_ALIVE] = tuple(variables.values())
+    del previous  # finalizers may run now
+    return variables
 
 
 def coroutine_frames(coroutine: Any) -> list[FrameType]:
