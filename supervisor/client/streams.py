@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import AsyncGenerator, Callable, Generator, Iterable
+from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Iterator
 from contextlib import AsyncExitStack, ExitStack
 from dataclasses import asdict
 from datetime import timedelta
@@ -128,7 +128,9 @@ def server_sent_events(
 
     The data of an event is a JSON object with its fields. A comment every 15 s keeps proxies from closing a quiet
     response. If there is no such job, or its stream is gone, the event `end` has the status "unknown" or "gone": a
-    browser would connect again for ever after an error. Otherwise this is like `stream_of`.
+    browser would connect again for ever after an error. If the stream lacks the event *last_event_id*, as after a
+    failover that has lost commits, the browser also gets `end` with the status "gone", and then InvalidJob is raised.
+    Otherwise this is like `stream_of`.
 
     For browsers, prefer `event_response`. This body stays open until the job ends, which keeps a web server from
     stopping, and it cannot tell a browser to stop asking.
@@ -141,10 +143,10 @@ def server_sent_events(
         raise InvalidJob("last_event_id", "must be the id of an event of this stream")
     reader = reader_of(job, name, int(text), schema)
 
-    def missing(error: Exception) -> list[str]:
+    def missing(error: Exception) -> Iterator[str]:
+        yield missing_text(reader, error, reader.after)
         if isinstance(error, InvalidJob):
             raise error
-        return [missing_text(reader, error, reader.after)]
 
     return read(source, reader, repeat(quiet_s()), as_text, missing)
 
@@ -161,7 +163,7 @@ def as_text(events: list[StreamEvent], event_id: Callable[[StreamEvent], object]
 
 def missing_text(reader: StreamReader, error: Exception, event_id: object) -> str:
     """The server-sent event which says that the job or its stream is not there."""
-    status = "gone" if isinstance(error, StreamGone) else "unknown"
+    status = "unknown" if isinstance(error, JobUnknown) else "gone"
     return _event(event_id, "end", {"offset": reader.after, "status": status})
 
 

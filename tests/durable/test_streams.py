@@ -344,6 +344,8 @@ def test_server_sent_events_go_on_behind_the_last_id(stage):
     for bad in ("x", "-1", "4"):
         with pytest.raises(InvalidJob):
             list(server_sent_events(stage.conn, stage.id, last_event_id=bad))
+    ahead = server_sent_events(stage.conn, stage.id, last_event_id="4")  # without `end`, a browser would ask for ever
+    assert next(ahead) == 'id: 4\nevent: end\ndata: {"offset": 4, "status": "gone"}\n\n'
 
 
 async def test_the_route_in_the_manual_answers_a_browser_that_connects_again(db):
