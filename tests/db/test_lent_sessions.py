@@ -146,3 +146,16 @@ async def test_a_script_of_such_a_program_may_commit(db, monkeypatch, result, th
         assert db.value("select count(*) from loaded") == 1
         assert await send_last(conn, db.schema, ending(holder, job, result))
     assert (db.statuses(), db.value("select count(*) from loaded")) == ({"done": 1}, 1 + len(then))
+
+
+@pytest.mark.parametrize("fails", [False, True])
+async def test_a_prepared_statement_of_a_handler_ends_with_its_loan(db, fails):
+    async with of_one(db) as pools:
+        sessions = set()
+        for _ in range(3):
+            with borrow(pools) as conn:
+                sessions.add(conn.execute("select pg_backend_pid()", prepare=True).fetchone())
+                conn.execute('prepare "Twice" (int) as select 2 * $1')
+                if fails:
+                    raise psycopg.Rollback
+        assert len(sessions) == 1

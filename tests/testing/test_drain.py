@@ -519,6 +519,7 @@ def test_what_a_transaction_leaves_in_the_session_does_not_reach_the_next(
         "; create temp view v as select 1; create temp sequence s; create domain pg_temp.d int; listen news"
         "; create function pg_temp.f() returns int language sql as 'select 1'; set lock_timeout = 1; set app.a = 'x'"
         "; select pg_advisory_lock(-1), pg_advisory_lock(-1), pg_advisory_lock_shared(-2, 3)"
+        "; prepare twice (int) as select 2 * $1"
     )
     fails = "select pg_advisory_lock(4); select 1 / 0"
     asks = (

@@ -6,8 +6,9 @@
 If another handler waits for the connection, the start of its loan may travel with the commit.
 
 Always true: a loan begins with the connection as it was opened: its settings, role, adapters and classes of rows and
-cursors, without temporary tables, cursors, advisory locks and LISTEN. While the loan lasts, `commit()` and `rollback()`
-are refused, and so are these statements. A handler's object for the connection sends nothing after its loan.
+cursors, without temporary tables, cursors, advisory locks, LISTEN and PREPARE. While the loan lasts, `commit()` and
+`rollback()` are refused, and so are these statements. A handler's object for the connection sends nothing after its
+loan.
 
 Elsewhere: the pools (handler_pools.py); the statements (session_state.py, worker/transactions.py); what is
 different for programs of release 0.2.0 (lasting.py).

@@ -4,7 +4,8 @@
     behind a pooler         each loan ends with the settings that it has found, before the pooler gets the session back
     the caller's session    each block ends like that too, but the caller's own cursors, tables and locks stay
 
-Locks of the session and LISTEN end with the loan in all cases, because they would hold up others.
+Locks of the session and LISTEN end with the loan in all cases, because they would hold up others. So does PREPARE,
+which survives a rollback and would make the next job fail.
 
 Elsewhere: when these statements are sent (lent_connection.py, db/queries/commits.py); programs of 0.2.0 (lasting.py).
 """
@@ -16,7 +17,12 @@ from psycopg.sql import quote
 
 HAD_TABLES: Final = "select pg_my_temp_schema() <> 0"
 """Asks whether the session has had temporary tables."""
-LET_GO: Final = (f"{HAD_TABLES}, pg_advisory_unlock_all()", "unlisten *")
+DEALLOCATIONS: Final = (
+    "select 'deallocate ' || pg_catalog.quote_ident(name) from pg_catalog.pg_prepared_statement() where from_sql"
+)
+"""Asks for the statements that would undo each PREPARE. `deallocate all` would also remove the driver's statements."""
+_DEALLOCATE: Final = f"do $$ declare one text; begin for one in {DEALLOCATIONS} loop execute one; end loop; end $$"
+LET_GO: Final = (f"{HAD_TABLES}, pg_advisory_unlock_all()", "unlisten *", _DEALLOCATE)
 DISCARD: Final = ("close all", "discard temp")
 
 LEFTOVERS: Final = """

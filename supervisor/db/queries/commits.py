@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from supervisor.adapters.operation import Block, Statement
 from supervisor.db.connections import session_state
 from supervisor.db.connections.lasting import lasts_for_run
-from supervisor.db.connections.session_state import LEFTOVERS, UNLOCKS
+from supervisor.db.connections.session_state import DEALLOCATIONS, LEFTOVERS, UNLOCKS
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
@@ -59,12 +59,14 @@ class BeforeBlock(NamedTuple):
         leftovers: The statements that would end its cursors, its LISTEN and its temporary objects.
         unlocks: Those that would end its advisory locks.
         sound: False if a deferred constraint is violated already, which is not the block's fault.
+        prepared: The statements that would undo each PREPARE.
     """
 
     settings: dict[str, str]
     leftovers: set[str]
     unlocks: set[str]
     sound: bool
+    prepared: set[str]
 
 
 def never_commit() -> Operation[None]:
@@ -100,7 +102,8 @@ def note(custom: Iterable[str]) -> Operation[BeforeBlock]:
     settings = {row[0]: row[1] for row in (yield Statement(session_state.settings(custom)))}
     [(defers,)] = yield Statement("select exists (select from pg_catalog.pg_trigger where tgdeferrable)")
     sound = not defers or (yield from commit_problem()) is None
-    return BeforeBlock(settings, (yield from _listed(LEFTOVERS)), (yield from _listed(UNLOCKS)), sound)
+    leftovers, unlocks = (yield from _listed(LEFTOVERS)), (yield from _listed(UNLOCKS))
+    return BeforeBlock(settings, leftovers, unlocks, sound, (yield from _listed(DEALLOCATIONS)))
 
 
 def as_at_commit(before: BeforeBlock) -> Operation[None]:
@@ -118,9 +121,11 @@ def after_commit(before: BeforeBlock, own_session: Statement) -> Operation[None]
 
 
 def unlock(before: BeforeBlock) -> Operation[None]:
-    """End the advisory locks of the session that a block has taken. They outlast a rollback too."""
+    """End the advisory locks and the prepared statements that a block has left. They outlast a rollback too."""
     if lasts_for_run():
         return
+    for one in (yield from _listed(DEALLOCATIONS)) - before.prepared:
+        yield Statement(one)
     kept = set(before.unlocks)
     while left := (yield from _listed(UNLOCKS)) - kept:  # a lock may be held several times
         for one in left:
