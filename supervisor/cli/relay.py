@@ -57,6 +57,9 @@ def consume(
             help="Name of the consumer; consumers with the same name share the events (default: pg-supervisor).",
         ),
     ] = None,
+    in_order: Annotated[
+        bool, typer.Option("--in-order", help="Run the jobs of events with the same key one at a time, in order.")
+    ] = False,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
 ) -> None:
@@ -67,7 +70,15 @@ def consume(
     In RabbitMQ, a queue that cannot be consumed holds up no other: /readyz fails, and the log names it. If a queue is
     deleted, the consumer waits 10 s before it creates it again, so that its owner can do that with other arguments.
     """
-    _serve("consume", database_url=database_url, schema=schema, consume_url=url, consume=topics, consumer=consumer)
+    _serve(
+        "consume",
+        database_url=database_url,
+        schema=schema,
+        consume_url=url,
+        consume=topics,
+        consumer=consumer,
+        consume_in_order=in_order or None,
+    )
 
 
 def _serve(role: "Role", **flags: Any) -> None:

@@ -17,6 +17,7 @@ Elsewhere: the brokers (driver.py, brokers/); payload and attributes of an event
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import json
 import random
 import time
@@ -31,6 +32,7 @@ from supervisor.db.queries import kinds as kinds_sql
 from supervisor.errors import DatabaseUnavailable, InvalidJob
 from supervisor.metrics import metrics
 from supervisor.model.new_job import NewJob
+from supervisor.model.payload import MAX_KEY_BYTES
 from supervisor.outbox.driver import Delivery, Subscriber
 from supervisor.outbox.event import BrokerDown, TopicDown
 from supervisor.outbox.event_content import content
@@ -261,7 +263,8 @@ class Consumer:
         headers: dict[str, Any] = {**delivery.headers, "event": {"topic": delivery.topic, **attributes}}
         if delivery.key is not None:
             headers["event"]["key"] = delivery.key
-        job = NewJob(kind, payload, headers=headers)
+        ordering_key = _ordering_key(delivery.key) if delivery.key and self._settings.consume_in_order else None
+        job = NewJob(kind, payload, headers=headers, ordering_key=ordering_key)
         return (job if declared is None else job.filled(declared.get(kind, {}))).sealed().element("skip")
 
     def kind_of(self, topic: str) -> str | None:
@@ -290,6 +293,13 @@ def matches(pattern: str, topic: str) -> bool:
         if index >= len(words) or (word != "*" and word != words[index]):
             return False
     return len(wanted) == len(words)
+
+
+def _ordering_key(key: str) -> str:
+    """The event's *key*, or its digest if it cannot be stored or its braces would be filled from the payload."""
+    data = key.encode(errors="backslashreplace")
+    is_usable = key.isprintable() and "{" not in key and len(data) <= MAX_KEY_BYTES
+    return key if is_usable else hashlib.sha256(data).hexdigest()
 
 
 def _check_id(event_id: str) -> None:

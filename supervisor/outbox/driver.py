@@ -147,7 +147,10 @@ class Delivery:
 
 
 class Subscriber(Protocol):
-    """One subscription of a consumer to topics."""
+    """One subscription of a consumer to topics.
+
+    If it also has a method `keep_order()`, that is called before `connect` when SUPERVISOR_CONSUME_IN_ORDER is set.
+    """
 
     async def connect(self) -> None:
         """Connect and subscribe. Called again after `close`. Raises BrokerDown."""

@@ -76,7 +76,10 @@ def make_subscriber(settings: Settings) -> Subscriber:
         raise BrokerRefused("SUPERVISOR_CONSUME_URL", "is not set: there is no broker to consume from")
     address = Address.parse(settings.consume_url.get_secret_value(), "SUPERVISOR_CONSUME_URL")
     topics = [topic for topic, _ in settings.consume]
-    return find_driver(address).subscriber(address, topics=topics, consumer=settings.consumer)
+    subscriber = find_driver(address).subscriber(address, topics=topics, consumer=settings.consumer)
+    if settings.consume_in_order and hasattr(subscriber, "keep_order"):
+        subscriber.keep_order()
+    return subscriber
 
 
 async def consume(

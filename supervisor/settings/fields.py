@@ -376,6 +376,10 @@ class Fields(BaseSettings):
     ] = _setting(
         "Topics, each with the kind of its jobs: `orders.created=order.created,payments.>=payment`.", (), says="none"
     )
+    consume_in_order: bool = _setting(
+        "Run the jobs of events with the same key one at a time, [in order](outbox.md#keep-the-order).",
+        False,
+    )
     consumer: str = _setting(
         "Name of the consumer. Consumers with the same name share the events, and the record of handled ones.",
         "pg-supervisor",

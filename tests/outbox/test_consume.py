@@ -10,6 +10,8 @@ from cryptography.fernet import Fernet
 
 from supervisor import NewEvent, publish, publish_many
 from supervisor.outbox.consumer import matches
+from supervisor.outbox.process import make_subscriber
+from supervisor.settings import Settings
 from tests.support.arrivals import ground
 from tests.support.brokers import Broker, Kafka, Nats, Rabbit
 from tests.support.database import Database
@@ -65,6 +67,44 @@ async def test_an_event_published_twice_is_one_job(db: Database, nats: Nats, nam
     role("consume", consume_url=place.url, consume=f"{place.topic}=k", consumer=f"c-{name}")
     db.wait_for("select count(*)::int from supervisor.inbox where event_id = %s", 1, 40, [str(last.event_id)])
     db.wait_for("select count(*)::int from supervisor.job", 2, 10)
+
+
+async def test_with_the_option_the_key_of_an_event_is_the_ordering_key_of_its_job(
+    db: Database, broker: Broker, name: str, role: Starter
+) -> None:
+    place = ground(broker, name)
+    await place.open()
+    keys = ["order-7", "{n}", None] * 10
+    publish_many(db.connect(), [NewEvent(place.topic, {"n": n}, key=key) for n, key in enumerate(keys)])
+    role("relay", outbox_url=place.url)
+    role("consume", consume_url=place.url, consume=f"{place.topic}=k", consumer=f"c-{name}", consume_in_order=True)
+    db.wait_for("select count(*)::int from supervisor.job", len(keys), 60)
+    by_key = dict(
+        db.rows("select ordering_key, array_agg((payload ->> 'n')::int order by id) from supervisor.jobs group by 1")
+    )
+    assert by_key.pop("order-7") == list(range(0, 30, 3))
+    assert sorted(by_key.pop(None)) == list(range(2, 30, 3))
+    assert list(by_key.values()) == [list(range(1, 30, 3))]
+
+
+async def test_in_order_no_event_of_nats_overtakes_one_that_is_not_acknowledged(nats: Nats, name: str) -> None:
+    client = await nats_client.connect(nats.url)
+    js = client.jetstream()
+    await js.add_stream(name=name, subjects=[name])
+    given = {"consume_url": nats.url, "consume": f"{name}=k"}
+    earlier = make_subscriber(Settings.load(**given))  # the option must also change a consumer that exists
+    await earlier.connect()
+    await earlier.close()
+    for n in range(2):
+        await js.publish(name, json.dumps({"n": n}).encode())
+    subscriber = make_subscriber(Settings.load(**given, consume_in_order=True))
+    await subscriber.connect()
+    [first] = await subscriber.receive(10, 10)
+    assert await subscriber.receive(10, 0.2) == []
+    await subscriber.ack([first])
+    assert [one.body for one in await subscriber.receive(10, 10)] == [b'{"n": 1}']
+    await subscriber.close()
+    await client.close()
 
 
 async def test_events_fill_the_keys_of_their_jobs_before_they_are_encrypted(

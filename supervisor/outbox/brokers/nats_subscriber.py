@@ -62,6 +62,11 @@ class NatsSubscriber:
         """For each topic that is not consumed completely, the reason."""
         self._looking: asyncio.Task[None] | None = None
         self._look_now = asyncio.Event()
+        self._in_order = False
+
+    def keep_order(self) -> None:
+        """Receive one event at a time. Otherwise later events would overtake one that is delivered again."""
+        self._in_order = True
 
     async def connect(self) -> None:
         """See Subscriber. A topic that cannot be consumed does not delay the others; `check` reports it."""
@@ -109,7 +114,10 @@ class NatsSubscriber:
         topic, stream = place
         name = f"{_NO_NAME.sub('_', self._consumer)}-{_NO_NAME.sub('_', topic)}-{crc32(topic.encode()):08x}"
         config = ConsumerConfig(ack_wait=_ACK_WAIT_S, max_ack_pending=_MOST_UNACKED)
-        self._pulls[place] = await self._connection.js.pull_subscribe(topic, name, stream=stream, config=config)
+        pull = await self._connection.js.pull_subscribe(topic, name, stream=stream, config=config)
+        if self._in_order and (stored := (await pull.consumer_info()).config).max_ack_pending != 1:
+            await self._connection.js.add_consumer(stream, stored.evolve(max_ack_pending=1))
+        self._pulls[place] = pull
 
     async def _drop(self, place: TopicInStream) -> None:
         pull, fetching = self._pulls.pop(place, None), self._fetching.pop(place, None)
@@ -125,7 +133,7 @@ class NatsSubscriber:
         if self._looking is not None and self._looking.done():
             self._looking.result()  # a bug: end the consumer, rather than never notice new streams
         self._connection.client  # noqa: B018 - raises if the connection is gone
-        each = max(1, limit // max(1, len(self._pulls)))
+        each = 1 if self._in_order else max(1, limit // max(1, len(self._pulls)))
         for place, pull in self._pulls.items():
             if place not in self._fetching:
                 self._fetching[place] = asyncio.create_task(_fetch(pull, each, wait_s))
