@@ -94,6 +94,13 @@ POINTS: Final[Mapping[str, Point]] = {
         since="0.4",
         forced_by_0_4=True,
     ),
+    "task_factory": Point(
+        "with your own task factory, a step after `asyncio.wait` gets other arguments in a replay",
+        "it returns its recorded result",
+        "the job is dead",
+        since="0.4",
+        forced_by_0_4=True,
+    ),
     "worker_process": Point(
         "your code sets the root log level, seeds numpy or torch at import, or leaves a subprocess in a new session",
         "the worker lowers the level to `SUPERVISOR_LOG_LEVEL`. For 0.3, it renews the seed and ends the subprocess",

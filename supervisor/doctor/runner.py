@@ -18,6 +18,7 @@ from supervisor.db.queries.worker import Connection
 from supervisor.doctor.checks import (
     citus,
     connection,
+    follow_ups,
     gates,
     jobs,
     local,
@@ -87,6 +88,7 @@ CHECKS: Final[tuple[Check, ...]] = (
     Check("queues", Prerequisite.SCHEMA, gates.queues),
     Check("keys", Prerequisite.SCHEMA, gates.keys),
     Check("parents", Prerequisite.SCHEMA, gates.parents),
+    Check("follow-ups", Prerequisite.SCHEMA, follow_ups.blocking),
     Check("gates", Prerequisite.SCHEMA, gates.odd),
     Check("schedules", Prerequisite.SCHEMA, schedules.schedules),
     Check("outbox", Prerequisite.SCHEMA, outbox.outbox),

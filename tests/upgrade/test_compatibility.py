@@ -52,7 +52,8 @@ def test_a_database_expects_the_release_that_it_comes_from(blank_db, monkeypatch
 
 def test_the_manual_has_the_table_and_one_module_asks_for_each_point():
     rows = re.findall(r"^\| `(\w+)` \| (.+) \| (.+) \| (.+) \|$", (ROOT / "docs/upgrades.md").read_text(), re.MULTILINE)
-    assert rows == [(name, *point[:3]) for name, point in compatibility.POINTS.items()]
+    latest_first = sorted(compatibility.POINTS.items(), key=lambda item: item[1].since, reverse=True)
+    assert rows == [(name, *point[:3]) for name, point in latest_first]
     sources = [file.read_text() for file in (ROOT / "supervisor").rglob("*.py") if file.name != "compatibility.py"]
     asking = {
         name: sum(f'"{name}"' in text or f"'{name}'" in text for text in sources) for name in compatibility.POINTS

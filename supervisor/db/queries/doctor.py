@@ -140,6 +140,16 @@ class HeldKey(NamedTuple):
     behind: int
 
 
+class BlockingFollowUp(NamedTuple):
+    """A row of doctor_follow_ups in doctor.sql."""
+
+    id: int
+    kind: str
+    age_s: float
+    is_failing: bool
+    blocked: int
+
+
 class DeadParent(NamedTuple):
     """A job that waits for a parent that is dead or cancelled."""
 
@@ -316,6 +326,11 @@ class Asker:
     async def dead_parents(self, *, limit: int) -> list[DeadParent]:
         """Jobs that wait until dead parents are retried. At most *limit* links between jobs are read."""
         return [DeadParent(*row) for row in await self._rows("doctor_parents", plans=True, limit=limit)]
+
+    async def blocking_follow_ups(self, *, older_s: float, limit: int) -> list[BlockingFollowUp]:
+        """Follow-ups that other jobs wait for. At most *limit* held keys and links between jobs are read."""
+        rows = await self._rows("doctor_follow_ups", plans=True, older_s=older_s, limit=limit)
+        return [BlockingFollowUp(*row) for row in rows]
 
     async def odd_gates(self, *, limit: int) -> dict[str, list[int]]:
         """Ids of faulty entries at gates. gone: the job no longer exists. stuck: the job waits, but for nothing."""

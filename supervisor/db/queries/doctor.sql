@@ -184,6 +184,33 @@ select l.parent, d.status, l.child
  order by l.parent, l.child
 
 
+-- doctor_follow_ups: find queued or running follow-ups (when_dead) that other jobs wait for.
+--
+-- Params   older_s: only follow-ups that were added longer ago. limit: the most held keys, and links, that are read.
+-- Returns  id, kind, age in seconds, whether it has failed, the id of a job that waits for it. Failing ones come first.
+-- Locks    none.
+-- Index    key_hold_pkey and job_after_pkey from their start; gated_order_waiting or gated_pkey, and job_pkey, for each row.
+select f.id, f.kind, extract(epoch from clock_timestamp() - f.created_at)::float8, f.is_failing, w.blocked
+  from (select x.holder, min(x.blocked) as blocked
+          from (select h.job_id, g.job_id
+                  from (select * from {schema}.key_hold k order by k.key, k.ordering, k.job_id limit %(limit)s) h
+                 cross join lateral (select o.job_id from {schema}.gated o
+                                      where h.ordering and o.gate = {order_gate} and o.ordering_key = h.key limit 1) g
+                 union all
+                select l.parent, l.child
+                  from (select a.parent, a.child from {schema}.job_after a order by a.parent, a.child limit %(limit)s) l
+                 cross join lateral (select from {schema}.gated p where p.job_id = l.child and p.gate = {parents_gate} offset 0) g
+               ) x (holder, blocked)
+         group by x.holder) w
+ cross join lateral (
+       select j.id, j.kind, j.created_at,
+              j.last_error is not null or exists (select from {schema}.step s where s.job_id = j.id and s.state || '' = 'begun'
+                                                     and s.failures > 0) as is_failing
+         from {schema}.job j where j.id = w.holder and j.headers ? {follows_header} offset 0) f
+ where f.created_at <= clock_timestamp() - make_interval(secs => %(older_s)s::float8)
+ order by f.is_failing desc, f.id
+
+
 -- doctor_pid: read the process id of the session. A pooler reports another one to its clients.
 select pg_catalog.pg_backend_pid()
 

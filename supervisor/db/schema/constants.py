@@ -13,6 +13,7 @@ from supervisor.model.outcome import RECYCLED
 from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_PAYLOAD_BYTES
 from supervisor.model.progress_timeout import PROGRESS_HEADER
 from supervisor.model.steps import (
+    ALERT_HEADER,
     BEGUN_BY_HEADER,
     FOLLOW_UP_HEADER,
     FOLLOWS_HEADER,
@@ -151,6 +152,7 @@ PLACEHOLDERS: Final = {
     "parent_header": f"'{PARENT_HEADER}'",
     "round_header": f"'{ROUND_HEADER}'",
     "inherited_header": f"'{INHERITED_HEADER}'",
+    "alert_header": f"'{ALERT_HEADER}'",
     "follows_header": f"'{FOLLOWS_HEADER}'",
     "follow_up_header": f"'{FOLLOW_UP_HEADER}'",
     "undone_header": f"'{UNDONE_HEADER}'",

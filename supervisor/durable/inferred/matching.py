@@ -125,6 +125,7 @@ class InferredJournal(Journal):
             and call.kind == "step"
             and entry.item is None
             and not likeness(call.digest, entry.origin.digest)
+            and not self.keeps("task_factory")
         ):
             raise Unsure(
                 entry.step,

@@ -204,6 +204,8 @@ CASES = [
     case("select delete_job('{$dead,$gathering,$gated}')", grows=ROWS),  # notes have no index of their keys
     case("select cancel_jobs(kind => 'saga', after => $done)"),
     case("select ended_jobs($gathering), was_served(), unless_kept('too long')"),
+    case("doctor_follow_ups", older_s=0, grows=UNTIL_ANALYZED),
+    case("select add_alerts('{$dead}')"),
     case("select keeps_follow_ups(kind_of_ended($dead))"),
     case("select follows_up('{\"supervisor-parent-job\": $gathering}')"),
     case("set_queue", max_running=5, rate_limit=5, rate_period_s=1, max_per_worker=1),

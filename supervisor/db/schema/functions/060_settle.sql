@@ -108,6 +108,9 @@ begin
     if v_followed then
         perform {schema}.follow_up_jobs(v_buried);
     end if;
+    if v_dead is not null and exists (select from {schema}.follow_up f where f.kind = any (v_kinds) and f.job ? 'on_failure') then
+        perform {schema}.add_alerts(v_dead);
+    end if;
     if v_gated is not null or v_followed then
         perform {schema}.hold_keys(v_buried);
     end if;

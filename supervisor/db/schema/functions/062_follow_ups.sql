@@ -10,7 +10,8 @@
 -- declare_follow_ups: store the follow-up of each kind. Internal; called by declare_kinds.
 --
 -- Params   p_kinds: a JSON object with each kind and what follow_up.job holds, or null if it needs no row. The object has
---          `job` and `parameter` if the kind has a follow-up, and may have `as_0_3` (keeps_follow_ups).
+--          `job` and `parameter` if the kind has a follow-up, and may have `as_0_3` (keeps_follow_ups). If the kind has an
+--          alert, `on_failure` has the same two keys for it.
 create or replace function {schema}.declare_follow_ups(p_kinds jsonb) returns void
 language sql as $fn$
     with gone as (delete from {schema}.follow_up f where p_kinds -> f.kind = 'null')
@@ -118,6 +119,20 @@ begin
 end
 $fn$;
 
+-- as_ended: the argument of a follow-up or an alert (`Ended` in model/ended.py). Internal.
+create or replace function {schema}.as_ended(p_job {schema}.dead_letter) returns jsonb
+language sql stable as $fn$
+    select {schema}.ended_steps(p_job.id, {max_ended_bytes} - octet_length(p_job.payload::text)) || jsonb_build_object(
+        'id', p_job.id, 'kind', p_job.kind, 'status', p_job.status, 'reason', p_job.reason, 'error', p_job.last_error, 'payload', p_job.payload)
+$fn$;
+
+-- passed_on: the headers that a follow-up or an alert gets from its job: all but the queue's own. Internal.
+create or replace function {schema}.passed_on(p_headers jsonb) returns jsonb
+language sql immutable as $fn$
+    select coalesce(jsonb_object_agg(h.key, h.value), '{}') from jsonb_each(p_headers) h
+     where left(h.key, 11) <> 'supervisor-' or h.key = {inherited_header}
+$fn$;
+
 -- ready_follow_up: a job is about to leave the gate of parents. If it is a follow-up, let it wait on for gathered jobs that
 -- have not stopped, or else tell it how they have ended. Internal; the caller has locked the job.
 --
@@ -185,19 +200,17 @@ begin
        and not {schema}.keeps_follow_ups({schema}.kind_of_ended(n.ended));
     with filled as (
         update {schema}.job j
-           set payload = jsonb_build_object(v_jobs -> (n.ord::integer - 1) ->> 'parameter', s.steps || jsonb_build_object(
-                   'id', d.id, 'kind', d.kind, 'status', d.status, 'reason', d.reason, 'error', d.last_error, 'payload', d.payload)),
+           set payload = jsonb_build_object(v_jobs -> (n.ord::integer - 1) ->> 'parameter', s.ended),
                tags = case when d.tags is null or {schema}.keeps_follow_ups(d.kind) then j.tags
                            else tsvector_to_array(array_to_tsvector(j.tags || d.tags)) end,
-               headers = jsonb_build_object({follows_header}, d.id) || (
-                   select coalesce(jsonb_object_agg(h.key, h.value), '{}') from jsonb_each(d.headers) h
-                    where left(h.key, 11) <> 'supervisor-' or h.key = {inherited_header})
+               headers = jsonb_build_object({follows_header}, d.id) || {schema}.passed_on(d.headers)
           from unnest(v_ended, v_added) with ordinality as n (ended, added, ord)
           join {schema}.dead_letter d on d.id = n.ended
-         cross join lateral {schema}.ended_steps(d.id, {max_ended_bytes} - octet_length(d.payload::text)) as s (steps)
+         cross join lateral {schema}.as_ended(d) as s (ended)
          where j.id = n.added
         returning d.id as ended, j.id as added,
-                  s.steps -> 'steps' <> '[]' or s.steps @? '$.*[0]' and not {schema}.keeps_follow_ups(d.kind) as has_steps)
+                  s.ended -> 'steps' <> '[]'
+                  or (s.ended -> 'unfinished' <> '[]' or s.ended -> 'gathers' <> '[]') and not {schema}.keeps_follow_ups(d.kind) as has_steps)
     update {schema}.dead_letter d
        set headers = d.headers || jsonb_build_object({follow_up_header}, jsonb_build_object('id', f.added, 'claims', d.claims, 'steps', f.has_steps))
       from filled f where d.id = f.ended;
@@ -206,15 +219,24 @@ begin
 end
 $fn$;
 
--- catch_up_follow_ups: add the follow-ups of jobs that have ended shortly before these were declared. A service that
--- starts lets jobs expire and reaps sessions before its workers have said what they declare.
+-- catch_up_follow_ups: add the follow-ups and alerts of jobs that have ended shortly before these were declared. A service
+-- that starts lets jobs expire and reaps sessions before its workers have said what they declare.
 --
 -- Params   p_since: when the service started.
 -- Locks    the dead letters of such jobs, in the order of ids.
 -- Rights   those of its owner.
 create or replace function {schema}.catch_up_follow_ups(p_kinds text[], p_since timestamptz) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
+declare
+    v_alerted constant text[] := array(select f.kind from {schema}.follow_up f where f.kind = any (p_kinds) and f.job ? 'on_failure');
 begin
+    if v_alerted <> '{}' then
+        perform {schema}.add_alerts(array(
+            select d.id from {schema}.dead_letter d
+             where d.finished_at >= p_since and d.kind = any (v_alerted) and d.status || '' = 'dead'
+               and d.headers -> {alert_header} -> 'claims' is distinct from to_jsonb(d.claims)
+             order by d.id for update));
+    end if;
     p_kinds := array(select f.kind from {schema}.follow_up f where f.kind = any (p_kinds) and f.job ? 'job');
     if p_kinds <> '{}' then
         perform {schema}.follow_up_jobs(array(

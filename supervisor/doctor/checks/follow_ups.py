@@ -1,0 +1,32 @@
+"""The check of failure handlers (`when_dead`) that have blocked other jobs for long."""
+
+from collections.abc import Iterable
+from typing import Final
+
+from supervisor import compatibility
+from supervisor.doctor.context import Context
+from supervisor.doctor.report import Verdict, note, ok, warning
+from supervisor.runtime.formatting import count, length
+
+_NAMED: Final = 5
+
+
+async def blocking(context: Context) -> Iterable[Verdict]:
+    """Finds failure handlers that the next job of a key, or a retry, has been waiting for.
+
+    One that fails is a warning. Any other may be a compensation that takes long.
+    """
+    found = await context.db.blocking_follow_ups(older_s=context.limits.late_s, limit=context.limits.gates)
+    verdicts = [
+        (warning if one.is_failing else note)(
+            f"job {one.id} ({one.kind}), a when_dead handler that was added {length(one.age_s)} ago, "
+            f"{'keeps failing' if one.is_failing else 'has not finished'} and blocks job {one.blocked}",
+            f"`supervisor jobs show {one.id}` says why. If it only sends a notification, cancel it, and declare its "
+            "handler with on_failure= instead of when_dead=, so that it blocks nothing. For code that was written for "
+            f"release 0.3, {compatibility.VARIABLE}=0.3 does the same",
+        )
+        for one in found[:_NAMED]
+    ]
+    if len(found) > _NAMED:
+        verdicts.append(note(f"{count(len(found) - _NAMED)} more when_dead handlers block other jobs"))
+    return verdicts or [ok("no when_dead handler has blocked another job for long")]
