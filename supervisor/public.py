@@ -28,13 +28,16 @@ from supervisor.model.branches import JobBranch
 from supervisor.model.cron import Cron
 from supervisor.model.ended import Ended, EndedJob, EndedStep
 from supervisor.model.hooks import middleware, on_enqueue, on_error, on_worker_start, on_worker_stop
+from supervisor.model.job_views import AsyncJob, SyncJob
 from supervisor.model.outcome import Cancel, InDoubt, Retry, Snooze, Unavailable
 from supervisor.model.outlive import outlive
 from supervisor.model.steps import Found
 from supervisor.model.streams import Chunk, PartKept, StreamEnd, TakenBack
+from supervisor.model.workflow import workflow
 from supervisor.runtime.version import VERSION as __version__
 
 __all__ = [
+    "AsyncJob",
     "Backoff",
     "Batch",
     "Cancel",
@@ -64,6 +67,7 @@ __all__ = [
     "Retry",
     "Snooze",
     "StreamEnd",
+    "SyncJob",
     "TakenBack",
     "Unavailable",
     "__version__",
@@ -104,4 +108,5 @@ __all__ = [
     "signal_many",
     "stream_of",
     "supervisor_service",
+    "workflow",
 ]

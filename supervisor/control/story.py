@@ -52,6 +52,7 @@ _DEAD: Final = {
     "in_doubt": "dead: it is unknown whether a step has happened; `supervisor jobs answer` settles that",
     "step": "dead: a step cannot be run, stored, or matched with an earlier run",
     "handled": "dead: its handler acted on the error of a step and then failed, so a retry would end in the same way",
+    "committed": "dead: a step did not run after its transaction had committed; it cannot be retried",
     "signal": "dead: a signal did not come in time",
     "message": "dead: a message did not come in time",
     "jobs": "dead: jobs that it has gathered failed",

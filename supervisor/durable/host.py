@@ -68,6 +68,8 @@ class Store(Protocol):
 
     streams_live: bool
     """Whether chunks are stored as they come, on `loop`. Otherwise they are stored with the next step."""
+    in_test: bool
+    """Whether no worker runs the handler."""
     skips_time: bool
     """Whether waits end before their time, as in a test. `job.now()` then moves on with them."""
 

@@ -23,6 +23,8 @@ from supervisor.adapters.base import AsyncAdapter, SyncAdapter
 from supervisor.adapters.operation import drive, drive_async
 from supervisor.db.queries import follow_ups as follow_ups_sql
 from supervisor.db.queries import testing as testing_sql
+from supervisor.db.queries.run_ends import burial
+from supervisor.db.sending import ask
 from supervisor.db.statements import queue_schema
 from supervisor.inline import own_loop
 from supervisor.inline.job_services import OnConnection, on_connection
@@ -257,7 +259,10 @@ class Runs:
         run = performance.run
         done = run.finished or (run.outcome is not None and run.outcome.event == JobEvent.DONE)
         settled: SettledJob | None = None
-        if done and kept:
+        if kept and (refusal := run.refused_step) is not None:
+            outcome, settled = refusal, SettledJob(job.id, "dead", None)
+            yield ask(schema, "bury_finished", **burial(job, refusal.error, testing_sql.KEEP_ALL))
+        elif done and kept:
             outcome = Outcome.done()
             stored = run.finished and not run.still_owes
             if stored or (yield testing_sql.finish(schema, session, run.ack(), *run.kept())):

@@ -71,7 +71,7 @@ class InTest:
     """What the stores of tests share. They never drain, and have no lease to lose."""
 
     streams_live = False
-    skips_time = True
+    in_test = skips_time = True
 
     def __init__(self, loop: asyncio.AbstractEventLoop | None = None) -> None:
         self.loop = loop

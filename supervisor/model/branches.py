@@ -5,10 +5,19 @@ Elsewhere: how they work (durable/calls/spawn.py, durable/calls/timeout.py).
 
 from collections.abc import Generator
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    Result_co = TypeVar("Result_co", covariant=True, default=Any)  # so that the type argument may be left out
+else:
+    from typing import TypeVar
+
+    Result_co = TypeVar("Result_co", covariant=True)
 
 
-class JobBranch(Protocol):
+class JobBranch(Protocol[Result_co]):
     """A part of a handler that runs beside the others. `job.spawn` starts one. `await branch` gives its `result`.
 
     Attributes:
@@ -33,7 +42,7 @@ class JobBranch(Protocol):
         """
         ...
 
-    def __await__(self) -> Generator[Any, None, Any]: ...
+    def __await__(self) -> Generator[Any, None, Result_co]: ...
 
 
 class TimeLimit(AbstractContextManager[None, None], AbstractAsyncContextManager[None, None], Protocol):

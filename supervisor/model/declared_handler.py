@@ -44,6 +44,7 @@ from supervisor.model.task_rules import TaskRules
 if TYPE_CHECKING:
     from pydantic import BaseModel
 
+    from supervisor.model.compensation import Compensation
 
 P = ParamSpec("P")
 
@@ -87,6 +88,9 @@ class Handler(BoundHandler[P]):
         when_dead: The handler that follows its dead and cancelled jobs. *follow_up* is the same as it is stored.
         expects_steps: Whether its function may make steps, as far as its declaration shows.
         task_rules: How workers treat it if it runs a Celery task; None for any other handler.
+        is_workflow: Whether `workflow` has declared it.
+        keep_payload: As it was given to `workflow`. None means the supervisor's setting.
+        compensations: The functions of `compensate`, by the names of their steps.
         aliases, queue, priority, max_attempts, max_crashes, unique_key, replay, version, steps, main_thread: As they
             were given to `handler`.
     """
@@ -126,6 +130,9 @@ class Handler(BoundHandler[P]):
     expects_steps: bool
     main_thread: bool
     task_rules: TaskRules | None = None
+    is_workflow = False
+    keep_payload: bool | None = None
+    compensations: Mapping[str, Compensation] = {}
 
     def __init__(
         self,
@@ -199,8 +206,7 @@ class Handler(BoundHandler[P]):
         self.rehearse = rehearse
         if when_dead is not None and not isinstance(when_dead, Handler):
             raise InvalidHandler(kind, f"when_dead must be a function with @handler, not {type(when_dead).__name__}")
-        self.when_dead = when_dead
-        self.follow_up = None if when_dead is None else _follow_up_of(kind, when_dead)
+        self._follow_with(when_dead)
         self.signature = signature_of(kind, fn, batch)
         if replay not in (None, *REPLAYS):
             raise InvalidHandler(kind, f"replay must be 'strict' or 'inferred', not {replay!r}")
@@ -221,6 +227,10 @@ class Handler(BoundHandler[P]):
         self.returns = _returns(kind, fn, result_for, max_result_bytes, each=batch is not None)
         self.cron = tuple(cron)
         self.entries = self._entries(cron, own)
+
+    def _follow_with(self, when_dead: Handler[...] | None) -> None:
+        self.when_dead = when_dead
+        self.follow_up = None if when_dead is None else _follow_up_of(self.kind, when_dead)
 
     def _entries(self, cron: Sequence[Cron], options: Mapping[str, Any]) -> tuple[CronEntry, ...]:
         """Return *cron* as it is stored. Names and payloads are checked against this handler."""

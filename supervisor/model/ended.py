@@ -32,6 +32,8 @@ class EndedStep(BaseModel):
         value: What it returned, as plain JSON. None if it is unfinished, and for a gather.
         number: Which use of its name it is, from 1.
         item: Its `item`: a whole number, or else a text. None if it has none.
+        interrupted: Whether it is unfinished because of a crash, a cancellation or a timeout, not an error of its own.
+        has_compensation: Whether its workflow declared a compensation for it when it began.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -40,6 +42,8 @@ class EndedStep(BaseModel):
     value: Any = None
     number: int = 1
     item: int | str | None = None
+    interrupted: bool = Field(False, exclude=True, repr=False)
+    has_compensation: bool = Field(False, exclude=True, repr=False)
 
     @property
     def label(self) -> str:
@@ -50,7 +54,8 @@ class EndedStep(BaseModel):
     @classmethod
     def _read(cls, given: Any) -> Any:
         if isinstance(given, dict) and given.get("identity"):
-            given = {**given, "item": _opened(given["identity"]).get("item")}
+            known = _opened(given["identity"])
+            given = {**given, "item": known.get("item"), "has_compensation": "compensation" in known}
         return _with_stored(given, "value")
 
 

@@ -25,6 +25,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from datetime import timedelta
 from types import MappingProxyType
 from typing import (
+    TYPE_CHECKING,
     Any,
     Concatenate,
     Literal,
@@ -56,10 +57,14 @@ from supervisor.model.retry_on import RetryOn
 from supervisor.model.return_values import DEFAULT_MAX_BYTES
 from supervisor.model.run_services import JobTransaction, RunServices
 
+if TYPE_CHECKING:
+    from supervisor.model.job_views import HandlerWithResult
+
 __all__ = ["BoundHandler", "Handler", "Job", "JobTransaction", "RunServices", "handler", "install_enqueuer", "registry"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
+J = TypeVar("J", bound=Job)
 
 _registry: dict[str, Handler[...]] = {}
 
@@ -73,11 +78,42 @@ class HandlerDecorator(Protocol):
     """Turns a function into a Handler. Callers of the Handler do not give a leading Job parameter."""
 
     @overload
-    def __call__(self, fn: Callable[Concatenate[Job, P], Any], /) -> Handler[P]: ...
+    def __call__(self, fn: Callable[Concatenate[J, P], T], /) -> HandlerWithResult[P, T]: ...
     @overload
-    def __call__(self, fn: Callable[[Batch[T]], Any], /) -> Handler[[T]]: ...
+    def __call__(self, fn: Callable[[Batch[T]], Any], /) -> HandlerWithResult[[T], Any]: ...
     @overload
-    def __call__(self, fn: Callable[P, Any], /) -> Handler[P]: ...
+    def __call__(self, fn: Callable[P, T], /) -> HandlerWithResult[P, T]: ...
+
+
+class HandlerOptions(DeclaredOptions, total=False):
+    """The options of `handler` that `workflow` takes."""
+
+    queue: str
+    priority: int
+    max_attempts: int
+    max_crashes: int
+    timeout: timedelta | float | None
+    progress_timeout: timedelta | float | None
+    kill_after: timedelta | float | None
+    backoff: Backoff | BackoffFunction | None
+    retry_on: RetryOn | None
+    aliases: Iterable[str]
+    unique_key: str | None
+    cron: str | Cron | Sequence[Cron] | None
+    tz: str | None
+    every: timedelta | float | None
+    jitter: timedelta | float | None
+    missed: Literal["skip", "once"] | int | None
+    payload: Mapping[str, Any] | None
+    result_for: timedelta | float | None
+    max_result_bytes: int
+    needs: str | Iterable[str] | None
+    rehearse: bool
+    when_dead: Handler[...] | None
+    replay: Literal["strict"]
+    version: int | None
+    steps: Literal[True]
+    main_thread: bool
 
 
 def handler(

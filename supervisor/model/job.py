@@ -21,7 +21,7 @@ from asyncio import CancelledError
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, overload
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, TypeVarTuple, overload
 
 from supervisor.model.run_services import JobTransaction, RunServices, Steps, StepTransaction
 from supervisor.model.steps import FIND_AFTER_S
@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from supervisor.model.new_job import NewJob
 
 T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
 
 MAX_NOTE_CHARS: Final = 200
 _AS_BEFORE: Final[Any] = ...
@@ -193,8 +194,8 @@ class Job:
     def step(
         self,
         name: str,
-        function: Callable[..., Coroutine[Any, Any, T]],
-        *args: object,
+        function: Callable[[*Ts], Coroutine[Any, Any, T]],
+        *args: *Ts,
         find: Callable[..., Any] | None = None,
         attempts: int = 1,
         backoff: Backoff | BackoffFunction | None = None,
@@ -207,8 +208,8 @@ class Job:
     def step(
         self,
         name: str,
-        function: Callable[..., Any],
-        *args: object,
+        function: Callable[[*Ts], Any],
+        *args: *Ts,
         find: Callable[..., Any] | None = None,
         attempts: int = 1,
         backoff: Backoff | BackoffFunction | None = None,
@@ -300,8 +301,8 @@ class Job:
     def step_transaction(
         self,
         name: str,
-        function: Callable[..., Coroutine[Any, Any, T]],
-        *args: object,
+        function: Callable[[Any, *Ts], Coroutine[Any, Any, T]],
+        *args: *Ts,
         item: Item | None = None,
         timeout: Seconds | None = None,
         formerly: str | Sequence[str] = (),
@@ -310,8 +311,8 @@ class Job:
     def step_transaction(
         self,
         name: str,
-        function: Callable[..., Any],
-        *args: object,
+        function: Callable[[Any, *Ts], Any],
+        *args: *Ts,
         item: Item | None = None,
         timeout: Seconds | None = None,
         formerly: str | Sequence[str] = (),

@@ -20,9 +20,10 @@ from copy import copy
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from operator import attrgetter
-from typing import Any, Final, overload
+from typing import Any, Final, Generic, overload
 
 from supervisor.errors import InvalidJob
+from supervisor.model.branches import Result_co
 from supervisor.model.inherited import inherited_names
 from supervisor.model.job_options import MAX_DELAY_S, check_int, check_seconds
 from supervisor.model.keys import Arguments, filled, with_braces
@@ -50,7 +51,7 @@ _LATEST: Final = datetime(9999, 12, 31, tzinfo=UTC)  # every time zone can show 
 
 
 @dataclass(frozen=True, slots=True)
-class NewJob(JobFields):
+class NewJob(JobFields, Generic[Result_co]):
     """One job to be stored. It is checked when it is made.
 
     Args:

@@ -40,6 +40,10 @@ class Unstorable(ValueError):
     """A function's return type or a value has no JSON form, or a stored value does not fit. The text says why."""
 
 
+class Unfit(Unstorable):
+    """A value is not of its function's return type, or of a type without a JSON form."""
+
+
 class Returned:
     """The JSON form of what one function returns.
 
@@ -82,7 +86,7 @@ class Returned:
                 value, mode="json", by_alias=not by_name, round_trip=by_name, warnings="error"
             )
         except PydanticSerializationError as error:
-            raise Unstorable(
+            raise Unfit(
                 f"a {type(value).__name__} does not fit its return type: {_first(error, quoted=True)}"
             ) from None
         except Exception as error:  # serializers are the user's code

@@ -30,6 +30,7 @@ from supervisor.errors import CannotDecrypt, InvalidHandler, InvalidJob, Payload
 from supervisor.model.annotations import inspected, written_in
 from supervisor.model.hooks import StartHook, provided_to
 from supervisor.model.job import Job
+from supervisor.model.job_views import AsyncJob, SyncJob
 from supervisor.model.json_round_trip import change
 from supervisor.model.large_floats import taking_large_floats
 from supervisor.model.payload import JsonText, encode, encode_flat
@@ -72,7 +73,7 @@ class Signature:
 
     kind: str
     model: type[BaseModel]
-    read_json: Callable[[str | bytes], Any]
+    read_json: Callable[..., Any]
     fields: Mapping[str, str]
     positional: tuple[str, ...]
     job_parameter: str | None
@@ -257,7 +258,7 @@ def annotations_of(kind: str, fn: Callable[..., object], provided: Container[str
 def _is_job(annotation: object) -> bool:
     if typing.get_origin(annotation) is Annotated:
         annotation = typing.get_args(annotation)[0]
-    return annotation is Job
+    return any(annotation is one for one in (Job, AsyncJob, SyncJob))
 
 
 def _can_be_field(name: str) -> bool:

@@ -14,8 +14,8 @@ from collections.abc import Callable
 from functools import cache
 from typing import Any, Final
 
+from supervisor.inline.sources import sources_of
 from supervisor.preflight.findings import Misfit
-from supervisor.preflight.sources import sources_of
 
 _NAMING: Final = frozenset(("step", "step_transaction", "sleep", "sleep_until", "gather", "wait_for", "receive"))
 

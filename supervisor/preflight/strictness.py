@@ -9,8 +9,8 @@ from collections.abc import Iterable, Iterator
 from types import FunctionType
 from typing import Final
 
+from supervisor.inline.sources import JOB_TYPES, named_by, sources_of
 from supervisor.model.handler import Handler
-from supervisor.preflight.sources import named_by, sources_of
 
 _CALLS: Final = {
     *("step", "step_transaction", "undo", "sleep", "sleep_until", "wait_for", "wait_for_first", "receive"),
@@ -36,7 +36,7 @@ def why_not_strict(handler: Handler[...]) -> list[str]:
     found = {
         (function.__code__.co_filename, line, advice)
         for function, tree in sources
-        for line, advice in _findings(tree, function, steps)
+        for line, advice in _findings(tree, function, steps, handler.is_workflow)
     }
     return [f"{path}:{line}: {advice}" for path, line, advice in sorted(found)]
 
@@ -46,7 +46,7 @@ class _Steps:
 
     def __init__(self, nodes: list[ast.AST]) -> None:
         self._jobs = {"job", "_job"} | {
-            one.arg for one in nodes if isinstance(one, ast.arg) and _name(one.annotation) == "Job"
+            one.arg for one in nodes if isinstance(one, ast.arg) and _name(one.annotation) in JOB_TYPES
         }
         self._names: set[str] = set()
         while more := {name for node in nodes for name in self._defined(node)} - self._names - {""}:
@@ -75,7 +75,11 @@ class _Steps:
         return any(_name(one) in (_CALLS if self.is_of_job(one) else self._names) for one in nodes)
 
 
-def _findings(tree: ast.AST, function: FunctionType, steps: _Steps) -> Iterator[tuple[int, str]]:
+def _has_lambda(call: ast.Call) -> bool:
+    return any(isinstance(one, ast.Lambda) for one in call.args[1:2])
+
+
+def _findings(tree: ast.AST, function: FunctionType, steps: _Steps, is_workflow: bool) -> Iterator[tuple[int, str]]:
     blocks = [one for one in ast.walk(tree) if isinstance(one, ast.With | ast.AsyncWith)]
     bodies = {item.context_expr: block.body for block in blocks for item in block.items}
     agents = sys.modules.get("supervisor.pydantic_ai")
@@ -85,6 +89,8 @@ def _findings(tree: ast.AST, function: FunctionType, steps: _Steps) -> Iterator[
         name = _name(call.func)
         if steps.is_block(call):
             yield call.lineno, "a transaction is a block: write job.step_transaction(name, function, *args)"
+        elif is_workflow and steps.is_of_job(call.func) and name.startswith("step") and _has_lambda(call):
+            yield call.lineno, "a step of a workflow cannot be a lambda: write functools.partial(function, ...)"
         elif agents is not None and getattr(named_by(call.func, function), "__module__", "") == agents.__name__:
             yield call.lineno, 'an agent makes steps in tasks of its own: keep replay="inferred"'
         elif steps.is_of_job(call.func) or (name == "map" and isinstance(call.func, ast.Name)):

@@ -6,7 +6,7 @@ Elsewhere: the interface (model/job.py); transactions (transactions.py); steps (
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Final
 
 from supervisor.db.queries.steps import StepNote
 from supervisor.durable import host
@@ -25,6 +25,11 @@ from supervisor.worker.run import Run
 from supervisor.worker.time_limits import RunLimits
 from supervisor.worker.tracing import Traces
 from supervisor.worker.transactions import FinishingTransaction, StepCommit, Transactions
+
+_OUTSIDE_OF_STEP: Final = (
+    "a workflow may open job.transaction(), job_session or job_atomic only inside a step, even to read. Move the block "
+    'into a function that takes `job`, and write `{}job.step("name", function, job)`'
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -115,6 +120,8 @@ class WorkerRunServices:
         """A transaction that commits together with the step that the caller is in, or else with the end of the job."""
         if (writes := writes_of_caller(self._run)) is not None:
             return StepBlock(writes, lend)
+        if (handler := self._run.handler) is not None and handler.is_workflow:
+            self.steps.refuse("transaction", _OUTSIDE_OF_STEP.format("await " * handler.is_async))
         return FinishingTransaction([self._run], self._offers.transactions.on(lend))
 
     def transaction_of_all(self) -> FinishingTransaction:

@@ -27,6 +27,7 @@ from typing import Any, Final
 
 from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.db.connections.refusals import of_the_moment
+from supervisor.db.fetch import rows
 from supervisor.db.queries import run_ends as run_ends_sql
 from supervisor.db.queries import sessions as sessions_sql
 from supervisor.errors import DatabaseUnavailable
@@ -131,6 +132,9 @@ class ResultWriter:
         if run.started:
             self.jobs_done += 1
         if run.lost or run.finished:
+            if run.refused_step is not None:
+                self._with_result.append(run)
+                return
             if run.finished and outcome.event != JobEvent.DONE:
                 log.warning("job.raised_after_commit", job_id=run.job.id, kind=run.job.kind, error=outcome.error)
             if run.still_owes:
@@ -159,9 +163,15 @@ class ResultWriter:
 
     def _line_up(self, run: Run, outcome: Outcome) -> None:
         if outcome.event == JobEvent.DONE:
-            (self._done if run.result is None else self._with_result).append(run)
+            is_plain = run.result is None and self._keep(run) == self._keep_level
+            (self._done if is_plain else self._with_result).append(run)
         else:
             self._other.append(run)
+
+    def _keep(self, run: Run) -> int:
+        """What the history keeps of the job of *run*: 0 nothing, 1 its row, 2 its payload and step results too."""
+        chosen = None if run.handler is None else run.handler.keep_payload
+        return self._keep_level if chosen is None or not self._keep_level else 1 + chosen
 
     def _set_aside(self, run: Run, reason: str) -> None:
         """Keep *run* for a later try: the database refuses its end in every form."""
@@ -263,9 +273,14 @@ class ResultWriter:
             DatabaseUnavailable, DatabaseError: They were not stored, or it is unknown whether they were. They still
                 wait here.
         """
+        if (refusal := (first := self._with_result[0]).refused_step) is not None:
+            await self._bury(first, refusal)
+            return [first]
         batch: list[Run] = []
-        size = 0
+        size, keep = 0, self._keep(first)
         for run in self._with_result[: self._batch]:
+            if self._keep(run) != keep or (run.finished and run.refused_step is not None):
+                continue
             size += len(run.result or "")
             if batch and size > _MOST_RESULT_CHARS:
                 break
@@ -273,12 +288,27 @@ class ResultWriter:
         await self._store_with_results(batch)
         return batch
 
+    async def _bury(self, run: Run, refusal: Outcome) -> None:
+        """Make the job of *run* dead, although its transaction has stored it as done."""
+        given = run_ends_sql.burial(run.job, refusal.error, self._keep_level)
+        try:
+            await self._link.call(lambda conn: rows(conn, self._schema, "bury_finished", **given))
+        except DatabaseError as error:
+            if of_the_moment(error.sqlstate):
+                raise
+            log.error("result.refused", job_id=run.job.id, reason=f"{error.sqlstate}: {first_line(error)}")
+        self._with_result.remove(run)
+        run.outcome = refusal
+        self._job_log.stored(run, SettledJob(run.job.id, "dead", None))
+        self._count([(run, "dead")])
+        self._forget([run])
+
     async def _store_with_results(self, batch: list[Run]) -> None:
-        kept = [(run.ack(), result, kept_s) for run in batch for result, kept_s in [run.kept()] if result is not None]
+        kept = [(run.ack(), *run.kept()) for run in batch]
         try:
             acked = await self._link.call(
                 lambda conn: run_ends_sql.finish_with_results(
-                    conn, self._schema, session=self._session.id, kept=kept, keep=self._keep_level
+                    conn, self._schema, session=self._session.id, kept=kept, keep=self._keep(batch[0])
                 )
             )
         except DatabaseUnavailable as error:

@@ -23,6 +23,7 @@ import asyncio
 import math
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from functools import lru_cache, partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
@@ -244,7 +245,8 @@ class Run:
             self.check_whole()
         handler = self.handler
         if (handler is not None and handler.returns is None and self.job.headers == "{}") or self.returns is None:
-            return _SUCCESS  # the first test spares most jobs two calls
+            # The first test spares most jobs two calls. Only this worker knows what the history keeps of a workflow.
+            return _SUCCESS if handler is None or handler.keep_payload is None else Outcome.kept()
         if self.finished and not self.owes:
             if value is not None and self.result is None:
                 self.too_late = True
@@ -290,6 +292,13 @@ class Run:
         if unknown:
             return ("", kept_s) if self.owes else (None, 0.0)
         return seal(self.result or "null"), kept_s
+
+    @property
+    def refused_step(self) -> Outcome | None:
+        """Why its job must not stay done, if a step was refused after the handler's transaction had ended the job."""
+        if not self.finished or self.outcome is None or self.outcome.reason != "step":
+            return None
+        return replace(self.outcome, reason="committed")
 
     @property
     def still_owes(self) -> bool:

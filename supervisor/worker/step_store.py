@@ -85,7 +85,7 @@ class StepStore:
     """
 
     streams_live = True
-    skips_time = False
+    in_test = skips_time = False
 
     def __init__(
         self,

@@ -47,10 +47,10 @@ class Stage:
 
         return do
 
-    def start(self, function, payload=None, **options):
+    def start(self, function, payload=None, declare=handler, **options):
         """Add a job of *function*, and run it until it waits or has ended."""
         options = {"result_for": DAY, "backoff": Backoff(1, 1), "max_attempts": 4, **options}
-        self.id = handler(f"stage.{next(_kinds)}", **options)(function).enqueue(self.conn, **payload or {}).id
+        self.id = declare(f"stage.{next(_kinds)}", **options)(function).enqueue(self.conn, **payload or {}).id
         return self.go()
 
     def go(self, ahead=0):

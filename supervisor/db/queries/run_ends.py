@@ -1,5 +1,6 @@
 """The statements that store what came of runs, outside of a claim: results, failures, progress and costs."""
 
+import json
 from collections.abc import Sequence
 from typing import Any, TypeAlias
 
@@ -13,6 +14,7 @@ from supervisor.db.sending import array
 from supervisor.db.statements import statement
 from supervisor.model.claims import (
     Ack,
+    ClaimedJob,
     SettledJob,
     Settlement,
 )
@@ -65,6 +67,13 @@ async def finish_with_results(
     kept = list({one[0].id: one for one in sorted(kept, key=lambda one: one[0])}.values())
     found = await rows(conn, schema, "finish_with_results", **with_results(session, kept, keep))
     return {row[0] for row in found}
+
+
+def burial(job: ClaimedJob, error: str | None, keep: int) -> dict[str, object]:
+    """The parameters of bury_finished."""
+    known = {name: getattr(job, name) for name in ("id", "kind", "queue", "priority", "max_attempts", "crashes")}
+    known |= {"claims": job.token, "attempts": job.attempt, "last_error": error}
+    return {"job": json.dumps(known), "payload": job.payload, "headers": job.headers, "keep": keep}
 
 
 def with_results(session: int, kept: Sequence[End], keep: int) -> dict[str, object]:

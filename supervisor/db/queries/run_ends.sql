@@ -21,6 +21,10 @@ select * from {schema}.finish_with_results(%(session)s, %(ids)s::bigint[], %(cla
                                            %(results)s::text[], %(for_s)s::float8[])
 
 
+-- bury_finished: make a job dead that its handler's transaction has ended before a step. See functions/055_results.sql.
+select {schema}.bury_finished(%(job)s::jsonb || jsonb_build_object('payload', %(payload)s::jsonb, 'headers', %(headers)s::jsonb), %(keep)s)
+
+
 -- say_progress: store the progress that running jobs report. See functions/055_results.sql.
 select {schema}.say_progress(%(session)s, %(ids)s::bigint[], %(claims)s::bigint[], %(shares)s::real[], %(notes)s::text[])
 

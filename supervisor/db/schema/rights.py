@@ -360,6 +360,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "drop_events": _OPERATOR,
     "finish_with_results": _WORKER,
     "finish_job": _WORKER,
+    "bury_finished": _WORKER,
     "refuse_commit": _WORKER,
     "tell_awaited": _WORKER,
     "await_results": ("producer", "worker", "operator"),

@@ -55,6 +55,11 @@ T = TypeVar("T")
 
 _FOR_OTHERS: Final = Outcome(JobEvent.SNOOZED, None, 30.0)
 _IDLE_S: Final = (0.001, 0.05)
+_AFTER_THE_END: Final = (
+    "job.transaction() has ended the job before it, so it did not run. That transaction is committed, and the job "
+    "cannot be retried: enqueue a new one if that is safe. Move the block of job.transaction(), job_session or "
+    'job_atomic into a function, and call it as a step: job.step("name", function, job)'
+)
 
 log = get_logger("worker")
 
@@ -407,7 +412,7 @@ class Conductor:
         asked, self.pending.asked = self.pending.asked, []
         for call in asked:
             if call.is_action or (isinstance(call, Hold) and call.ready_at == math.inf):
-                self.halt(InvalidStep(self.run.job.kind, call.name, "job.transaction() has ended the job before it"))
+                self.halt(InvalidStep(self.run.job.kind, call.name, _AFTER_THE_END))
             else:
                 self.deliver(call)
         self.unwinding.let_pass(one for one in self.tree.others if not one.is_spawned)
@@ -415,7 +420,7 @@ class Conductor:
             self.halt(Closed())
         elif self.loaded and self.waits.open and self.rest.all_rest():  # the handler waits for such a branch
             name = next(iter(self.waits.open)).name
-            self.halt(InvalidStep(self.run.job.kind, name, "job.transaction() has ended the job before it"))
+            self.halt(InvalidStep(self.run.job.kind, name, _AFTER_THE_END))
         return self.halted is not None
 
     async def _wind_down(self, why: BaseException) -> bool:

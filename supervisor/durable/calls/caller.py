@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import inspect
+import re
 import threading
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
@@ -39,6 +40,7 @@ if TYPE_CHECKING:
     from supervisor.durable.host import Host
 
 _COUNTING: Final = threading.Lock()
+_JSON_TYPE: Final = re.compile(r"'(dict|list|str)'|not (dict|list|str)\b")
 T = TypeVar("T")
 
 _BREATH: Final = 200
@@ -66,11 +68,14 @@ class StepCaller:
     """Makes the calls of one run."""
 
     _cut_off: str | None = None
+    untyped: tuple[str, str] | None = None
+    """The latest step whose function has no return type, and has given a dict, list or str; and that function."""
 
     def __init__(self, conductor: Conductor, host: Host) -> None:
         self.conductor = conductor
         self.host = host
         self.run = conductor.run
+        self.in_workflow = self.run.handler is not None and self.run.handler.is_workflow
         self.calls = conductor.calls
         self._tree = conductor.tree
         self.unawaited = Unawaited(self.conductor)
@@ -164,6 +169,10 @@ class StepCaller:
 
     def explained(self, error: BaseException, *, by_handler: bool) -> BaseException:
         """What the run ends with, after *error* has ended it."""
+        is_of_type = type(error) in (AttributeError, TypeError) and _JSON_TYPE.search(str(error))
+        if self.untyped is not None and is_of_type and not self.in_workflow:
+            hint = "Step {!r} returns plain JSON, because {} has no return type: give it a function with one"
+            error.args = (f"{error}. {hint.format(*self.untyped)}",)
         return error
 
     # ---- calls

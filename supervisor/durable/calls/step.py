@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import inspect
+import json
 import time
 from collections.abc import Awaitable, Callable, Collection, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
@@ -30,12 +31,15 @@ from supervisor.durable.calls.one_try import Try
 from supervisor.durable.calls.stream import trying
 from supervisor.durable.journal.call import Call, Procedure, Unsure
 from supervisor.durable.values import stored_errors
-from supervisor.durable.values.losses import first_loss
+from supervisor.durable.values.forms import ANYTHING, misuse_of
+from supervisor.durable.values.losses import PLAIN_DATA, first_loss, first_type_change
 from supervisor.errors import InvalidStep, StepTimeout
 from supervisor.model.backoff import Backoff, BackoffFunction, evaluate
+from supervisor.model.compensation import Compensation
 from supervisor.model.outcome import InDoubt, Outcome, is_failure
-from supervisor.model.return_values import Returned, Unstorable
+from supervisor.model.return_values import Returned, Unfit, Unstorable
 from supervisor.model.steps import Found, Waiting, inside_step
+from supervisor.runtime import encryption
 from supervisor.runtime.causes import with_causes
 from supervisor.runtime.log import get_logger
 
@@ -68,6 +72,10 @@ class StepFunction:
             value = yield from self._try()
         if call.stored.state == "failed":
             raise self.steps.error_of(call)
+        if call.compensation is not None and self.steps.host.steps.in_test:
+            self._check_compensation(call.compensation)
+        if self.form is ANYTHING and (call.stored.value or "null")[0] in '{["':
+            self.steps.untyped = (call.label, getattr(self.function, "__name__", "its function"))
         if value is not None:
             return value
         try:
@@ -80,9 +88,24 @@ class StepFunction:
             call.step = call.stored._replace(again="answer")
             yield conductor.stop_at(call, unfit, note=True)
 
+    def _check_compensation(self, compensation: Compensation) -> None:
+        """Let a test of the path without failures show that the compensation could not be called."""
+        call, job, handler = self.call, self.steps.run.job, self.steps.run.handler
+        assert handler is not None
+        if missing := sorted({*self.steps.conductor.keys.names_of(call.name)} - {*handler.compensations}):
+            self.steps.refuse(call.label, f"older jobs know it as {missing[0]!r}: add that name to `compensate` too")
+        payload = encryption.open_(job.payload) if job.payload.startswith(encryption.START) else job.payload
+        try:
+            compensation.bind(None, json.loads(payload), json.loads(call.stored.value or "null"), call.item)
+        except InvalidStep as error:
+            self.steps.refuse(call.label, error.reason)
+
     def _try(self) -> Procedure:
         """Try once. Return when the step is delivered, with its value if it has one, or when it may be tried again."""
         call, conductor = self.call, self.steps.conductor
+        if self.steps.in_workflow and (misuse := misuse_of(self.function, call.name, call.kind)) is not None:
+            conductor.running.discard(call)
+            self.steps.refuse(call.label, misuse)
         if call.key is not None and call.key != (key := self.steps.key_of(call)):
             yield from self._change_key(key)
         one = call.this_try = Try(self.steps, call)
@@ -166,7 +189,10 @@ class StepFunction:
                 text = self.form.encode(value, field="its value", max_bytes=call.max_bytes, nul=True, by_name=by_name)
                 read = self.form.decode(text)
             except Unstorable as error:
-                refusal = error
+                refusal = Unstorable(f"{error}. {PLAIN_DATA}") if isinstance(error, Unfit) else error
+                continue
+            if self.steps.in_workflow and (change := first_type_change(value, read)) is not None:
+                refusal = Unstorable(change)
                 continue
             if call.in_series or (loss := first_loss(value, read)) is None:
                 return text, read

@@ -27,6 +27,7 @@ from supervisor.durable.calls.stream import StreamPart
 from supervisor.durable.journal.call import Call, Procedure, label_of
 from supervisor.durable.journal.origin import digest_of_jobs, hash_of, places_in
 from supervisor.durable.values.forms import ANYTHING, form_of
+from supervisor.durable.values.losses import PLAIN_DATA
 from supervisor.errors import InvalidStep, MessageTimeout, SignalTimeout
 from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.items import Item
@@ -79,10 +80,12 @@ class WorkerSteps(Branching, Chance):
         try:
             form = form_of(function)
         except Unstorable as error:
-            self.reject(name, str(error))
+            self.reject(name, f"{error}. {PLAIN_DATA}")
         limit_s = None if timeout is None else self._checked(name, check_seconds, "timeout", timeout, MAX_TIMEOUT_S)
         call = self.new_call(name, kind, args, function, item)
-        is_followed = self.run.handler is not None and self.run.handler.when_dead is not None
+        is_followed = (handler := self.run.handler) is not None and handler.when_dead is not None
+        if handler is not None and is_followed:
+            call.compensation = handler.compensations.get(name)
         call.announced = find is not None or (is_followed and kind == "step")
         if find is not None:
             call.find_after = self._checked(name, check_seconds, "find_after", find_after, MAX_DELAY_S, zero=True)

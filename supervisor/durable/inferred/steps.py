@@ -154,6 +154,7 @@ class InferredSteps(WorkerSteps):
             self._block_has_committed()
         if self.skipped_block is not None and transaction_block.misses_block(error):
             return transaction_block.lost_variable(self, error)
+        error = super().explained(error, by_handler=by_handler)
         return if_incurable(self, error) if self.incurable and by_handler else error
 
     def error_of(self, call: Call) -> BaseException:

@@ -21,6 +21,7 @@ from supervisor.model.steps import MAX_STEP_BYTES, WAITS
 if TYPE_CHECKING:
     from supervisor.durable.branches.tree import Branch
     from supervisor.model.claims import ClaimedJob
+    from supervisor.model.compensation import Compensation
     from supervisor.model.new_job import NewJob
 
 TIMER: Final = TIMER_STEP
@@ -83,6 +84,7 @@ class Call:
     """None if the step has no `find`."""
     announced = False
     """Whether its start is stored before its function is called: `find` and follow-ups have to know of a lost call."""
+    compensation: Compensation | None = None
     in_doubt = False
     """Whether an earlier call of its function may have had its effect."""
     only_asks = False

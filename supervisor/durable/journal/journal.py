@@ -330,6 +330,8 @@ class Journal:
             self._item_uses.add((call.family, str(call.item), call.use))
             path = "".join(f"{self._item_numbers.setdefault(one, str(self.count))}." for one in wholes_of(call.item))
             identity |= {"item": call.item, "use": call.use, "item_path": path}
+        if call.compensation is not None:
+            identity["compensation"] = True
         if call.job_digests:
             identity["jobs"] = list(call.job_digests)
         call.step = step_of(name, number, self.count, call.kind, "begun", None, 0, origin, identity=identity)

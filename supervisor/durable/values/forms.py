@@ -1,9 +1,10 @@
 """How the values of steps are written as JSON and read back: by the return annotation of their function."""
 
 from collections.abc import Callable
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import Any, Final
 
+from supervisor.model.annotations import inspected
 from supervisor.model.return_values import Returned
 
 
@@ -21,6 +22,8 @@ def _cached_form(function: Callable[..., Any]) -> Returned:
 
 def form_of(function: Callable[..., Any]) -> Returned:
     """How the values of *function* are written. Raises Unstorable."""
+    while type(function) is partial:  # each call has a new one
+        function = function.func
     try:
         if "return" not in getattr(function, "__annotations__", {"return": None}):
             return ANYTHING
@@ -30,3 +33,18 @@ def form_of(function: Callable[..., Any]) -> Returned:
         return _cached_form(function)
     except TypeError:  # an object that cannot be hashed
         return Returned(function)
+
+
+def misuse_of(function: Callable[..., Any], name: str, kind: str) -> str | None:
+    """Why *function* cannot be a step of a workflow, and what to write instead. None if it can."""
+    if getattr(function, "__name__", None) == "<lambda>":
+        return (
+            "a lambda has no return type, so its result could not be restored. Give the function itself. For keyword "
+            f"arguments, write job.step({name!r}, functools.partial(function, key=value))"
+        )
+    if kind == "transaction" and "Session" in str([*inspected(function).parameters.values()][:1]):
+        return (
+            f"step_transaction passes a psycopg connection, not a session. Write job.step({name!r}, function, job), "
+            "and open job_session(job) in the function"
+        )
+    return None

@@ -1,6 +1,7 @@
 """What a step's value would lose on its way through JSON, although its type says otherwise.
 
-Always true: plain JSON in place of a tuple, a date or an object without a declared type is no loss. The manual says so.
+Always true: plain JSON in place of a tuple, a date or an object without a declared type is no loss.
+Only a workflow refuses that too.
 
 Elsewhere: writing and reading values (forms.py); a value that cannot be stored (calls/step.py).
 """
@@ -8,17 +9,46 @@ Elsewhere: writing and reading values (forms.py); a value that cannot be stored 
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Iterator, Mapping
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping, Set
+from itertools import repeat, starmap
 from typing import Any, Final
 
 from pydantic import BaseModel
 
 _SCALARS: Final = frozenset({str, int, float, bool, type(None)})
+PLAIN_DATA: Final = (
+    "Return plain data, such as an id, a dataclass or a pydantic model. For an ORM object, return its id, and load it "
+    "again in the step that needs it"
+)
 
 
 def first_loss(value: object, read: object) -> str | None:
     """What differs in *read*, which is *value* after it was stored, and the remedy. It quotes no value."""
     return next(_losses(value, read, "the value"), None)
+
+
+def first_type_change(value: Any, read: Any, path: str = "the value") -> str | None:
+    """Where *read*, which is *value* after it was stored, has another type, and the remedy. An int may be a float."""
+    kind, other = type(value), type(read)
+    if hasattr(kind, "_sa_class_manager"):  # it may be a dataclass or a pydantic model, but would lose its session
+        return f"{path} is an ORM object. {PLAIN_DATA}"
+    if kind is not other and (kind, other) != (int, float):
+        return (
+            f"{path} is of type {kind.__name__}, and would come back as {other.__name__}. Name its type in the "
+            "function's return annotation, or convert it. Wrap a library's function in one of your own for that"
+        )
+    parts: Iterable[tuple[Any, Any, str]] = ()
+    if (fields := _fields(value)) is not None:
+        parts = ((getattr(value, name, None), getattr(read, name, None), f"{path}.{name}") for name in fields)
+    elif isinstance(value, Mapping):
+        parts = zip([*value, *value.values()], [*read, *read.values()], repeat(f"{path}[...]"))
+    elif isinstance(value, Set):
+        parts = zip(sorted(value, key=str), sorted(read, key=str), repeat(f"{path}[...]"))
+    elif isinstance(value, list | tuple | deque):
+        parts = zip(value, read, repeat(f"{path}[...]"))
+    changed = (part for part in parts if type(part[0]) not in _SCALARS or type(part[0]) is not type(part[1]))
+    return next(filter(None, starmap(first_type_change, changed)), None)
 
 
 def _losses(value: Any, read: Any, path: str) -> Iterator[str]:

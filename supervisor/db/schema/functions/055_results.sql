@@ -108,6 +108,33 @@ begin
 end
 $fn$;
 
+-- bury_finished: a handler's transaction has ended its job, and a later step was refused. So the job is not done after all.
+--
+-- Moves    done -> dead, with the reason 'committed'. Such a job gets no follow-up and no retry, because these would
+--          compensate or repeat the transaction. The call may be repeated.
+-- Params   p_job: the columns of dead_letter that the run knows. p_keep: as in work.
+-- Rights   those of its owner: a worker may only add to the history.
+create or replace function {schema}.bury_finished(p_job jsonb, p_keep integer) returns void
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+declare
+    v_id   constant bigint := p_job ->> 'id';
+    v_done jsonb;
+begin
+    delete from {schema}.history h where h.id = v_id and h.claims = (p_job ->> 'claims')::bigint
+    returning jsonb_strip_nulls(to_jsonb(h)) into v_done;
+    insert into {schema}.dead_letter
+    select * from jsonb_populate_record(null::{schema}.dead_letter,
+        jsonb_build_object('run_at', now(), 'created_at', now(), 'max_crashes', 0, 'errors', '[]'::jsonb) || coalesce(v_done, '{}')
+        || p_job || jsonb_build_object('status', 'dead', 'reason', 'committed', 'finished_at', clock_timestamp()))
+     where v_done is not null or p_keep = 0
+        on conflict do nothing;
+    if found then
+        delete from {schema}.result r where r.job_id = v_id;
+        perform {schema}.note_failures(array[v_id], array[p_job ->> 'kind'], array[p_job ->> 'last_error'], true);
+    end if;
+end
+$fn$;
+
 -- refuse_commit: raise the error QS004, because a run has lost its job.
 --
 -- The commit of a handler's transaction is sent together with the statement that ends the job or the step. Only an

@@ -37,7 +37,7 @@ $fn$;
 
 -- bury_jobs: take jobs out of the queue for good, unless an operator retries them. Internal.
 --
--- Only this function adds rows to dead_letter.
+-- Only this function and bury_finished add rows to dead_letter.
 -- Params   arrays of one length, with each job once. p_statuses: dead or cancelled. p_reasons: attempts, crashes,
 --          payload, cancel, unknown_kind, no_key, operator, parent, expired, deadline. The caller has locked the rows.
 --          p_attempts, p_crashes: the last counts. p_errors, p_entries: the last error, and its entry for noted. Where

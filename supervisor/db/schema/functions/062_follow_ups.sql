@@ -110,11 +110,13 @@ begin
                 'steps', coalesce(jsonb_agg(n.named || jsonb_build_object('stored', {schema}.as_stored(s.value::text))
                                             order by s.ended_at, s.seen, s.place)
                                   filter (where s.state = 'done' and s.kind <> 'jobs' and s.origin is distinct from {forgotten_origin}), '[]'),
-                'unfinished', coalesce(jsonb_agg(n.named order by s.place) filter (where s.state <> 'done' and s.kind = 'step'), '[]'),
+                'unfinished', coalesce(jsonb_agg(n.named || jsonb_build_object('interrupted',
+                                           s.state = 'begun' and s.until is null or (s.last_error ^@ 'StepTimeout:') is true) order by s.place)
+                                       filter (where s.state <> 'done' and s.kind = 'step'), '[]'),
                 'gathers', coalesce(jsonb_agg(n.named order by s.place) filter (where s.kind = 'jobs'), '[]'))
               from {schema}.step s
              cross join lateral jsonb_build_object('name', s.name, 'number', s.number, 'origin', s.origin,
-                                                   'identity', case when s.item is not null then s.identity end) as n (named)
+                                                   'identity', s.identity) as n (named)
              where s.job_id = p_id and s.kind in ('step', 'transaction', 'jobs'));
 end
 $fn$;
@@ -241,7 +243,7 @@ begin
     if p_kinds <> '{}' then
         perform {schema}.follow_up_jobs(array(
             select d.id from {schema}.dead_letter d
-             where d.finished_at >= p_since and d.kind = any (p_kinds)
+             where d.finished_at >= p_since and d.kind = any (p_kinds) and d.reason <> 'committed'
                and d.headers -> {follow_up_header} -> 'claims' is distinct from to_jsonb(d.claims)
              order by d.id for update));
     end if;

@@ -1,7 +1,7 @@
 -- retry_job: put dead or cancelled jobs back into their queues, with their counts reset. A command of operators.
 --
--- Returns  the ids that were put back. If an id is missing, the job was not dead or cancelled. If another job holds a
---          unique_key now, this is an error (23505), and no job is put back.
+-- Returns  the ids that were put back. If an id is missing, the job was not dead or cancelled, or its transaction is
+--          committed (bury_finished). If another job holds a unique_key now, this is an error (23505), and no job is put back.
 -- Gates    The job has to pass its gates again, with its old id. If the job that holds its unique_key waits for this one,
 --          for its ordering_key or as its child, neither could ever run. Then this one comes back without the key.
 --          A job whose follow-up is still to come waits for it (062_follow_ups.sql).
@@ -22,7 +22,7 @@ begin
                    or exists (select from {schema}.job_after l where l.parent = d.id and l.child = j.id and l.failed = 'hold' offset 0))
            offset 0);
     perform {schema}.await_follow_ups(p_ids);
-    with back as (delete from {schema}.dead_letter d where d.id = any (p_ids) returning d.*),
+    with back as (delete from {schema}.dead_letter d where d.id = any (p_ids) and d.reason <> 'committed' returning d.*),
     added as (
         insert into {schema}.job (run_at, gated, errors, {retried_columns})
         select case when g.job_id is null then clock_timestamp() else {schema}.parked_at() end,

@@ -4,9 +4,11 @@ import ast
 import inspect
 from collections.abc import Callable, Iterator
 from types import FunctionType, ModuleType
-from typing import Any
+from typing import Any, Final
 
 from supervisor.durable.inferred.libraries import is_library
+
+JOB_TYPES: Final = ("Job", "AsyncJob", "SyncJob")
 
 
 def sources_of(function: Callable[..., Any]) -> Iterator[tuple[FunctionType, ast.AST]]:

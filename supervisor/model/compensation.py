@@ -1,0 +1,128 @@
+"""`@workflow(compensate=...)`: declares the `when_dead` handler that calls a function for each finished step.
+
+Always true: a step that has a compensation, and has finished or was interrupted, is never skipped silently.
+
+Elsewhere: what a compensation means for a retry (durable/calls/undo.py); misspelled names (inline/mistakes.py).
+"""
+
+from __future__ import annotations
+
+import inspect
+import json
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from functools import partial
+from shlex import quote
+from types import NoneType
+from typing import Any, Final, cast, get_args
+
+from supervisor.errors import InvalidHandler, InvalidStep, PayloadInvalid
+from supervisor.model import signature
+from supervisor.model.annotations import inspected
+from supervisor.model.ended import Ended, EndedStep
+from supervisor.model.handler import Handler, handler
+from supervisor.model.job import Job
+from supervisor.model.outcome import InDoubt
+from supervisor.model.return_values import Returned, Unstorable
+
+_FORM: Final = (
+    "Write `def undo(job: Job, result: ResultType, order_id: int)`. The first parameter after the optional `job` gets "
+    "the step's result. The others, and all after a `*`, get the workflow's arguments of the same name. For database "
+    "writes, open `job.transaction()` in the function"
+)
+
+
+class Compensation:
+    """The function that reverses the step *name* of *workflow*. Raises InvalidHandler if it could not be called."""
+
+    def __init__(self, workflow: Handler[...], name: str, function: Callable[..., Any]) -> None:
+        self._kind, self._name, self._function = workflow.kind, name, function
+        arguments = workflow.signature.fields
+        try:
+            if not inspect.isroutine(inspect.unwrap(function)) or function.__name__ == "<lambda>":
+                raise Unstorable("it must be a function, not a lambda, a partial or another object")
+            read, _ = signature.read(workflow.kind, function), Returned(function)
+            self._result = next((one for one in read.positional[:1] if one != "item"), None)
+            if unknown := sorted(read.required - {self._result, "item", *arguments}):
+                raise Unstorable(f"{unknown[0]!r} is not an argument of the workflow")
+        except (InvalidHandler, Unstorable) as error:
+            reason = getattr(error, "reason", error)
+            raise InvalidHandler(workflow.kind, f"compensate[{name!r}]: {reason}. {_FORM}") from None
+        self.signature = replace(read, read_json=partial(read.read_json, by_alias=True, by_name=True))
+        wanted = {field for one, field in arguments.items() if one in read.fields}
+        self._defaults = workflow.model.model_construct().model_dump(mode="json", by_alias=True, include=wanted)
+        result_type = self._result and read.model.model_fields[read.fields[self._result]].annotation
+        self.takes_none = NoneType in get_args(result_type)
+        """Whether it is also called for a step that has no result."""
+
+    def bind(self, job: Job | None, payload: Mapping[str, Any], value: object, item: object) -> dict[str, Any]:
+        """Return the arguments for a step whose result is the plain JSON *value*. Raises InvalidStep."""
+        known = {**self._defaults, **payload, **({} if item is None else {"item": item})}
+        given = {name: known[name] for name in self.signature.fields if name in known}
+        if self._result is not None and value is None and self.takes_none:
+            given[self._result] = None
+        # By `release(order_id)` one user means the step's result, and another the workflow's argument.
+        if self._result is not None and given.setdefault(self._result, value) != value and value is not None:
+            reason = f"{self._result!r} could mean the step's result or the workflow's argument, and these differ"
+        else:
+            try:
+                return self.signature.bind(json.dumps(given), job)
+            except PayloadInvalid as error:
+                reason = f"the recorded values do not fit: {error.reason}"
+        raise InvalidStep(self._kind, self._name, f"{self._function.__name__} cannot compensate it: {reason}. {_FORM}")
+
+    def run(self, job: Job, ended: Ended, step: EndedStep, value: object, made: Mapping[str, Any]) -> Any:
+        """Call the function as a step of *job*. *made* has the values of start hooks."""
+        provided = {name: made[hook.name] for name, hook in self.signature.provided.items()}
+        call = inspected(self._function).bind(**self.bind(job, ended.payload, value, step.item), **provided)
+        return job.undo(step, partial(self._function, **call.kwargs) if call.kwargs else self._function, *call.args)
+
+
+def declare_compensations(workflow: Handler[...], functions: Mapping[str, Callable[..., Any]]) -> None:
+    """Declare the handler that calls *functions*, and make it the `when_dead` of *workflow*."""
+    if not (isinstance(given := cast(object, functions), Mapping) and all(isinstance(name, str) for name in given)):
+        raise InvalidHandler(workflow.kind, 'compensate must map the names of steps to functions: {"charge": refund}')
+    by_name = workflow.compensations = {name: Compensation(workflow, name, one) for name, one in functions.items()}
+
+    def plain(job: Job, ended: Ended, **made: Any) -> None:
+        for step, ask in _planned(by_name, ended):
+            value = job.step(f"result of {step.label}", _ask, job, ended.id, step.label) if ask else step.value
+            if not ask or value is not False:
+                by_name[step.name].run(job, ended, step, value, made)
+
+    async def awaited(job: Job, ended: Ended, **made: Any) -> None:
+        for step, ask in _planned(by_name, ended):
+            value = await job.step(f"result of {step.label}", _ask, job, ended.id, step.label) if ask else step.value
+            if not ask or value is not False:
+                await by_name[step.name].run(job, ended, step, value, made)
+
+    function: Any = awaited if workflow.is_async else plain
+    function.__module__, function.__qualname__ = workflow.module, f"{workflow.fn.__qualname__}.compensate"
+    function.__signature__ = inspect.Signature([*inspected(function).parameters.values()][:2])
+    kind, *aliases = (f"{name}.compensate" for name in (workflow.kind, *workflow.aliases))
+    made = handler(kind, aliases=aliases, queue=workflow.queue, priority=workflow.priority, replay="strict")(function)
+    hooks = {hook.name: hook for one in by_name.values() for hook in one.signature.provided.values()}
+    made.signature, made.keep_payload = replace(made.signature, provided=hooks), workflow.keep_payload
+    workflow._follow_with(made)
+
+
+def _planned(by_name: Mapping[str, Compensation], ended: Ended) -> list[tuple[EndedStep, bool]]:
+    """The steps to compensate, in order, each with whether an operator has to give its result first."""
+    for step in (*ended.steps, *ended.unfinished):
+        if step.has_compensation and step.name not in by_name:
+            remedy = "If the step was renamed, list its former name too. Then retry this job"
+            raise InvalidStep(ended.kind, step.name, f"it had a compensation that `compensate` now lacks. {remedy}")
+    unfinished = [step for step in reversed(ended.unfinished) if step.name in by_name]
+    return [
+        *((step, False) for step in unfinished if by_name[step.name].takes_none),
+        *((step, False) for step in reversed(ended.steps) if step.name in by_name),
+        *((step, True) for step in unfinished if step.interrupted and not by_name[step.name].takes_none),
+    ]
+
+
+def _ask(job: Job, ended_id: int, label: str) -> Any:
+    raise InDoubt(
+        f"step {label!r} of job {ended_id} was interrupted, and may have had its effect. The finished steps are "
+        f"compensated. If it had no effect, run: supervisor jobs answer {job.id} {quote(f'result of {label}')} "
+        "--value false. Otherwise give the step's result as the value, in JSON"
+    )

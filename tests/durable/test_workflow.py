@@ -1,0 +1,254 @@
+"""@workflow: where transactions are allowed, which results a step may have, and what happens to a refused step."""
+
+import uuid
+from collections import defaultdict
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from decimal import Decimal
+from enum import StrEnum
+from functools import partial
+from inspect import signature
+from typing import Any
+
+import pytest
+from pydantic import BaseModel
+from sqlalchemy import text
+from sqlalchemy.ext.asyncio import AsyncSession
+from sqlalchemy.orm import DeclarativeBase, Mapped, MappedAsDataclass, mapped_column
+
+from supervisor import AsyncJob, Ended, Job, SyncJob, handler, retry_jobs, workflow
+from supervisor.errors import InvalidHandler
+from supervisor.model.handler import HandlerOptions
+from supervisor.sqlalchemy import job_session
+from supervisor.testing import why_not_strict
+from tests.db.shared import shares_db
+from tests.durable.stage import db, shared_dbs, stage  # noqa: F401
+
+pytestmark = shares_db
+# ruff: noqa: F811 - the fixtures
+
+NOON = datetime(2030, 1, 1, 12, tzinfo=UTC)
+
+
+class Receipt(BaseModel):
+    id: str
+    extra: Any = None
+
+
+@dataclass
+class Box:
+    weight: float
+    sent: datetime
+
+
+class Colour(StrEnum):
+    RED = "red"
+
+
+class Base(DeclarativeBase):
+    pass
+
+
+class Order(Base):
+    __tablename__ = "orders"
+    id: Mapped[int] = mapped_column(primary_key=True)
+
+
+class Parcel(MappedAsDataclass, Base):
+    __tablename__ = "parcels"
+    id: Mapped[int] = mapped_column(primary_key=True)
+
+
+def returning(value, annotation=...):
+    def function():
+        return value
+
+    if annotation is not ...:
+        function.__annotations__["return"] = annotation
+    return function
+
+
+def test_it_takes_the_options_of_a_handler():
+    options = set(signature(handler).parameters) - {"kind", "batch", "batch_by"}
+    assert set(HandlerOptions.__annotations__) == options
+
+
+@pytest.mark.parametrize("options", [{"replay": "inferred"}, {"steps": False}, {"batch": 5}])
+def test_options_that_contradict_it_are_refused(options):
+    with pytest.raises(InvalidHandler, match="use @handler"):
+        workflow("never", **options)
+
+
+@pytest.mark.parametrize("opened", [Job.transaction, job_session])
+def test_a_transaction_outside_a_step_fails_before_its_block_even_if_that_is_caught(stage, opened):
+    async def pay(job: AsyncJob):
+        try:
+            async with opened(job):
+                stage.do("block")
+        except Exception:
+            stage.do("caught")
+        await job.step("charge", stage.do, "charge")
+
+    assert 'write `await job.step("name", function, job)`' in stage.play(pay, declare=workflow).error("step")
+    assert stage.effects == ["caught"]
+
+
+def test_a_synchronous_workflow_is_shown_its_own_line(stage):
+    def pay(job: SyncJob):
+        with job.transaction():
+            stage.do("block")
+
+    assert 'write `job.step("name", function, job)`' in stage.play(pay, declare=workflow).error("step")
+    assert stage.effects == []
+
+
+def test_in_a_step_a_session_works_and_the_workflow_goes_on(stage):
+    async def load(job: Job) -> int:
+        async with job_session(job) as session:
+            return await session.scalar(text("select 30"))
+
+    async def pay(job: AsyncJob):
+        await job.step("charge", stage.do, "charge", await job.step("load", load, job))
+
+    assert stage.play(pay, declare=workflow).done() == ["charge 30"]
+
+
+def test_a_step_transaction_that_wants_a_session_is_refused_with_the_line_to_write(stage):
+    async def book(session: AsyncSession) -> None:
+        stage.do("book")
+
+    async def pay(job: AsyncJob):
+        await job.step_transaction("book", book)
+
+    assert "Write job.step('book', function, job)" in stage.play(pay, declare=workflow).error("step")
+    assert stage.effects == []
+
+
+def test_a_lambda_is_refused_before_it_runs_and_the_suggested_partial_keeps_the_type(stage):
+    def charge(*, order_id: int) -> Receipt:
+        return Receipt(id=stage.do("charge", order_id))
+
+    def pay(job: SyncJob) -> str:
+        step = (lambda: charge(order_id=7)) if job.token == 1 else partial(charge, order_id=7)
+        return job.step("charge", step).id
+
+    assert "functools.partial(function, key=value)" in stage.play(pay, declare=workflow).error("step")
+    assert stage.effects == []
+    assert stage.retry().result == "charge 7"
+
+
+def test_the_check_finds_a_lambda_only_in_a_workflow(stage):
+    def pay(job: Job):
+        job.step("charge", lambda: 1)
+
+    assert why_not_strict(handler("lambda.handler")(pay)) == []
+    [reason] = why_not_strict(workflow("lambda.workflow")(pay))
+    assert "cannot be a lambda" in reason
+
+
+@pytest.mark.parametrize(
+    ("value", "annotation"),
+    [
+        ({"a": [1, 2.5, None, True, "b"]}, ...),
+        (5, float),
+        ((1, NOON), tuple[int, datetime]),
+        ({3: Decimal("1.10")}, dict[int, Decimal]),
+        ({Colour.RED}, set[Colour]),
+        ([Box(1, NOON)], list[Box]),
+        (Receipt(id="a", extra={"b": 1}), Receipt | None),
+        (b"\xff", bytes),
+    ],
+)
+def test_a_result_that_comes_back_as_it_was_is_accepted(stage, value, annotation):
+    got = []
+
+    def read(job: SyncJob):
+        got.append(job.step("read", returning(value, annotation)))
+        job.sleep("replay", 60)
+
+    stage.play(read, declare=workflow).done()
+    assert got == [value, value]
+
+
+@pytest.mark.parametrize(
+    ("value", "annotation", "said"),
+    [
+        (Receipt(id="a"), ..., "the value is of type Receipt, and would come back as dict"),
+        (Receipt(id="a"), Any, "of type Receipt"),
+        ((1, 2), ..., "of type tuple, and would come back as list"),
+        (uuid.UUID(int=1), ..., "of type UUID, and would come back as str"),
+        ({"at": NOON}, dict, "the value[...] is of type datetime"),
+        ({1: "a"}, dict[Any, str], "of type int, and would come back as str"),
+        ([Colour.RED], list[str], "of type Colour"),
+        (defaultdict(list), dict[str, list[int]], "of type defaultdict"),
+        (Receipt(id="a", extra=Decimal(1)), Receipt, "the value.extra is of type Decimal"),
+        (NOON, str | datetime, "of type datetime, and would come back as str"),
+    ],
+)
+def test_a_result_that_would_change_its_type_stops_only_a_workflow(stage, value, annotation, said):
+    def read(job: Job):
+        job.step("read", returning(value, annotation))
+
+    assert said in stage.play(read, declare=workflow).error("step")
+    stage.play(read, replay="strict").done()
+
+
+@pytest.mark.parametrize(
+    ("value", "annotation"),
+    [(Order(id=1), ...), (Order(id=1), Order), ([Order(id=1)], list[Order]), (Parcel(1), Parcel), (Parcel(1), ...)],
+)
+def test_an_orm_object_as_a_result_gets_advice(stage, value, annotation):
+    def read(job: SyncJob):
+        job.step("read", returning(value, annotation))
+
+    assert "For an ORM object, return its id" in stage.play(read, declare=workflow).error("step")
+
+
+@pytest.mark.parametrize("replay", ["strict", "inferred"])
+@pytest.mark.parametrize("use", [lambda value: value.id, lambda value: value["at"] - NOON])
+def test_in_a_handler_an_error_that_follows_from_a_lambda_names_it_in_each_attempt(stage, replay, use):
+    def pay(job: Job):
+        use(job.step("charge", lambda: {"at": NOON}))
+
+    stage.play(pay, replay=replay).error("attempts")
+    headlines = [one.error.splitlines()[0] for one in stage.ran]
+    assert len(headlines) == 4
+    assert all("Step 'charge' returns plain JSON, because <lambda> has no return type" in one for one in headlines)
+
+
+def test_a_waiting_job_goes_on_when_its_strict_handler_becomes_a_workflow(stage):
+    def pay(job: Job):
+        pair = job.step("charge", lambda: (stage.do("charge"), 1))
+        job.wait_for("packed")
+        job.step("ship", stage.do, "ship", pair[0])
+
+    def refund(payment: list[Any]): ...
+
+    stage.start(pay, replay="strict")
+    workflow(stage.ran[0].kind, compensate={"charge": refund})(pay)
+    assert stage.signal("packed").done() == ["charge", "ship charge"]
+
+
+@pytest.mark.parametrize("replay", ["strict", "inferred"])
+@pytest.mark.parametrize("call", ["step", "sleep", "wait_for", "gather"])
+def test_a_job_whose_transaction_has_ended_it_before_a_step_is_dead_for_good(stage, replay, call):
+    arguments = {"step": [stage.do], "sleep": [1], "wait_for": [], "gather": [[]]}[call]
+
+    def undo(ended: Ended):
+        stage.do("undo")
+
+    def pay(job: Job, order_id: int):
+        with job.transaction():
+            stage.do("block")
+        getattr(job, call)("late", *arguments)
+
+    stage.play(pay, {"order_id": 7}, replay=replay, when_dead=handler("late.undo")(undo))
+    assert "step 'late'" in stage.error("committed")
+    [ran] = stage.ran
+    assert (ran.status, ran.reason) == ("dead", "committed")
+    assert "has ended the job before it" in ran.error
+    assert stage._column("payload") == {"order_id": 7}
+
+    assert stage.conn.execute("select supervisor.retry_job(array[%s::bigint])", [stage.id]).fetchall() == []
+    assert retry_jobs(stage.conn, kind=ran.kind).retried == 0
+    assert stage.go().effects == ["block"]
