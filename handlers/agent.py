@@ -116,8 +116,8 @@ def ask(job: Job, question: str) -> str:
                 asked += 1
                 result = {"result": job.wait_for(f"agent:{job.id}:{asked}")}
             messages.append({"role": "tool", "tool_call_id": call.id, "content": json.dumps(result)})
-    again = f"supervisor jobs retry {job.id} --from model"  # a plain retry would get the stored answers
-    raise Cancel(f"the model had no answer after {MOST_TURNS} calls. To start over, tools included: {again}")
+    again = f"supervisor jobs retry {job.id} --dry-run --from model"  # a plain retry would get the stored answers
+    raise Cancel(f"the model had no answer after {MOST_TURNS} calls. To preview a new start, tools included: {again}")
 
 
 def use_tool(wanted: Function) -> dict[str, Any]:

@@ -68,6 +68,7 @@ from supervisor.errors import InvalidStep, SignalTimeout
 from supervisor.model.job import Job
 from supervisor.model.steps import FROM_TEXT, ROUND_HEADER, Series, StepName, Waiting, current_step
 from supervisor.model.streams import MAX_CHUNK_BYTES, StreamWriter
+from supervisor.runtime.suggestions import preview_retry
 
 __all__ = ["JobDurability", "steps_of"]
 
@@ -314,8 +315,8 @@ def _advice(job: Job, error: Exception, answer: StepName) -> str:
     """What a person can do after *error*."""
     what = f"{type(error).__name__}: {str(error).partition(chr(10))[0][:_QUOTED_CHARS].rstrip('.')}"
     return (
-        f"{what}. A retry would get the same stored answers of the model. To ask it again, which repeats that step and "
-        f"all later ones of the job: supervisor jobs retry {job.id} --from {answer.label!r}"
+        f"{what}. A retry would get the same stored answers of the model. Asking it again repeats that step and all "
+        f"later ones, and the model may call its tools again. Preview that with: {preview_retry(job.id, answer.label)}"
     )
 
 

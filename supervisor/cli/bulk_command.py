@@ -106,6 +106,7 @@ def _give(form: CommandForm, jobs: Selection | list[int], how: How) -> None:
         return
     if not how.dry_run and form.instead(settings, jobs, as_json=how.as_json):
         return
+    form.prepare(settings, jobs)
     answer = carry_out(given, settings, jobs, yes=how.yes, dry_run=how.dry_run)
     missing = sorted(unplanned.union(answer.missing))
     if how.plan is not None and how.dry_run and isinstance(jobs, list):

@@ -71,7 +71,7 @@ def correct(
         say(
             f"these steps keep what they made of the old arguments, and a wait keeps its signal: "
             f"{', '.join(done.kept_steps)}. To repeat one, {'cancel the job, and ' * (done.status == 'queued')}"
-            f"run `supervisor jobs retry {job_id} --from STEP`"
+            f"preview a retry with `supervisor jobs retry {job_id} --dry-run --from STEP`"
         )
     if is_new:
         say(f"the queue {queue!r} is not in use yet: check its name, and that a supervisor runs it")

@@ -7,6 +7,7 @@ Elsewhere: shared options and exit codes (bulk_command.py); confirmation and pro
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
@@ -15,6 +16,7 @@ from supervisor.cli import trial
 from supervisor.cli.error_report import say, wrong_use
 from supervisor.cli.selection import read_length
 from supervisor.cli.trial import MOST_REHEARSED, read_share
+from supervisor.control import retry_preview
 from supervisor.control.job_commands import CancelJobs, ReleaseOrder, RescheduleJobs, RetryJobs
 from supervisor.control.jobs import GRACE_S, MAX_GRACE_S
 from supervisor.runtime.formatting import ago, count, length
@@ -28,6 +30,7 @@ if TYPE_CHECKING:
 
 _LONGEST_DELAY_S = 10 * 366 * 86400.0
 _MOST_LISTED = 20
+_NOT_PERMITTED = "42501"
 _AFTER_WAIT = {
     None: "",
     "sleep": ": its sleep ends then",
@@ -43,6 +46,9 @@ class CommandForm:
 
     def __init__(self, command: JobCommand) -> None:
         self.command = command
+
+    def prepare(self, settings: Settings, jobs: Selection | list[int]) -> None:
+        """Read what the answer needs to know about the jobs, before they are changed."""
 
     def instead(self, settings: Settings, jobs: Selection | list[int], *, as_json: bool) -> bool:
         """Do something else with the jobs, if an option says so. Return whether that was done."""
@@ -95,6 +101,8 @@ class _RetryForm(CommandForm):
         ] = None,
     ) -> None:
         super().__init__(RetryJobs(from_, from_start, new_keys=new_keys))
+        self._preview = partial(retry_preview.preview, from_step=from_, from_start=from_start, new_keys=new_keys)
+        self._steps: dict[int, list[retry_preview.RepeatedStep]] = {}
         self._repeats, self._new_keys = from_ is not None or from_start, new_keys
         if new_keys and not self._repeats:
             raise wrong_use("--new-keys", "needs --from or --from-start, which say what is repeated")
@@ -105,6 +113,21 @@ class _RetryForm(CommandForm):
         self._rehearse = rehearse
         self._canary = None if canary is None else read_share(canary)
 
+    def prepare(self, settings: Settings, jobs: Selection | list[int]) -> None:
+        """Find the steps that run again, if a few jobs are given by id."""
+        from supervisor.adapters.operation import sqlstate
+        from supervisor.adapters.psycopg import PsycopgAdapter
+        from supervisor.cli.common import connection
+
+        if isinstance(jobs, list) and len(jobs) <= _MOST_LISTED:
+            with connection(settings) as conn:
+                try:
+                    self._steps = {one: PsycopgAdapter(conn).run(self._preview(settings.schema_, one)) for one in jobs}
+                except Exception as error:
+                    if sqlstate(error) != _NOT_PERMITTED:  # the retry itself needs no right on a table
+                        raise
+                    say("this role may not read steps, so the steps that run again are not listed")
+
     def instead(self, settings: Settings, jobs: Selection | list[int], *, as_json: bool) -> bool:
         """Rehearse the retry, or retry a few jobs at first."""
         if self._rehearse is not None:
@@ -114,20 +137,31 @@ class _RetryForm(CommandForm):
         return self._rehearse is not None or self._canary is not None
 
     def document(self, answer: Answer) -> dict[str, Any]:
-        return {"retried": answer.done, "unique_key_taken": answer.left}
+        steps = [{"id": job_id, **step._asdict()} for job_id, found in self._repeated(answer) for step in found]
+        return {"retried": answer.done, "unique_key_taken": answer.left, **({"repeated_steps": steps} if steps else {})}
+
+    def _repeated(self, answer: Answer) -> list[tuple[int, list[retry_preview.RepeatedStep]]]:
+        return [(job_id, steps) for job_id, steps in self._steps.items() if steps and job_id not in answer.left]
 
     def summary(self, answer: Answer) -> str:
         return f"{count(answer.done)} put back"
 
     def tell(self, out: Console, answer: Answer) -> None:
         super().tell(out, answer)
+        for job_id, steps in self._repeated(answer):
+            for step in steps[:_MOST_LISTED]:
+                say(f"job {job_id}: {step.text}")
+            if rest := steps[_MOST_LISTED:]:
+                say(f"job {job_id}: {len(rest)} more steps run again, {sum(one.new_key for one in rest)} with new keys")
         if answer.done and self._new_keys:
             say("the repeated steps get new keys, so providers do their work again")
         elif answer.done and self._repeats:
             say(
-                "the repeated steps keep their keys, so providers may skip them, also a charge that was refunded; "
-                "--new-keys gives them new ones. A repeated gather adds new jobs, which have new keys"
+                "steps that were not compensated keep their keys, so providers may skip them; --new-keys gives them "
+                "new ones. Transactions write again, and a repeated gather adds new jobs, which have new keys"
             )
+        if answer.done and not self._new_keys and (self._repeats or self._repeated(answer)):
+            say(retry_preview.RENAMED)
 
 
 class _CancelForm(CommandForm):

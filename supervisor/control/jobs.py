@@ -214,7 +214,9 @@ def retry_jobs(
             them has no such step, InvalidJob names the steps that it has, and no job is put back.
         from_start: It begins again at its start.
         new_keys: The stored steps that it repeats then get new keys (`Job.step_key`), so providers do their work again.
-            Otherwise they keep their keys.
+            Otherwise a step keeps its key, unless it was compensated or the code has changed its name or item. In
+            both cases a repeated transaction writes again, and a repeated gather adds new jobs with new keys.
+            `supervisor jobs retry ID --dry-run` lists the steps that would run again.
     """
     if new_keys and from_step is None and not from_start:
         raise InvalidJob("new_keys", "needs from_step or from_start, which say what is repeated")

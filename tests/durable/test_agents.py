@@ -351,7 +351,7 @@ def test_wrong_answers_end_the_job_at_once_and_the_command_that_it_names_cures_i
     [ran] = to_the_end(conn)
     assert (ran.status, ran.reason) == ("dead", "cancel")
     assert "OutputRetriesExceeded" in ran.error
-    [step] = re.findall(rf"supervisor jobs retry {job.id} --from '(.*?)'", ran.error)
+    [step] = re.findall(rf"supervisor jobs retry {job.id} --dry-run --from '(.*?)'", ran.error)
     retry_jobs(conn, job.id, from_step=step)
     assert [ran.event for ran in to_the_end(conn)] == ["done"]
     assert (result_of(conn, job.id), calls) == (["right"], {"paid": 1, "answered": 3})

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from supervisor.runtime import exit_codes
+from supervisor.runtime.suggestions import preview_retry
 from tests.e2e.test_cli import Cli, bury
 from tests.support.database import Database
 from tests.support.jobs import enqueue, job
@@ -174,3 +175,20 @@ def test_a_signal_is_removed(cli: Cli, db: Database) -> None:
     assert cli("signal", ODD, "--remove", "--json").document == {"name": ODD, "removed": True}
     cli("signal", ODD, "--remove").refused(exit_codes.FAILED, "there is no signal")
     assert not db.rows("select from supervisor.signal")
+
+
+def test_a_dry_run_lists_the_steps_that_would_run_again(cli, db):
+    [job_id] = enqueue(db, "k")
+    begun(db, job_id, "reserve", ODD, "book", "parts")
+    db.execute("update supervisor.step set kind = 'transaction' where name = 'book'")
+    db.execute("update supervisor.step set kind = 'jobs' where name = 'parts'")
+    db.execute("select supervisor.cancel_job(array[%s::bigint])", [job_id])
+    words = shlex.split(preview_retry(job_id, ODD))[1:]
+    said = cli(*words).err
+    assert "reserve" not in said
+    assert f"{ODD} runs again, with the same idempotency key" in said
+    assert "book writes again" in said
+    assert "parts adds new child jobs, which have new idempotency keys" in said
+    steps = cli(*words, "--new-keys", "--json").document["repeated_steps"]
+    assert [(one["step"], one["new_key"]) for one in steps] == [(ODD, True), ("book", True), ("parts", True)]
+    assert (job(db, job_id)["status"], db.rows("select from supervisor.past_step")) == ("cancelled", [])

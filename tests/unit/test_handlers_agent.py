@@ -169,7 +169,7 @@ def test_a_key_with_odd_characters_is_not_quoted(monkeypatch: pytest.MonkeyPatch
 def test_a_model_without_an_end(model: Model) -> None:
     model.messages = (wants(("days_until", FRIDAY)),) * 100
     ran = asked()
-    again = "To start over, tools included: supervisor jobs retry 0 --from model"
+    again = "To preview a new start, tools included: supervisor jobs retry 0 --dry-run --from model"
     assert (ran.event, ran.error) == ("dead", f"Cancel: the model had no answer after 20 calls. {again}")
     assert model.calls.total() == 20
 

@@ -102,6 +102,11 @@ def put_back(schema: str, ids: Sequence[int], start: Start | None = None) -> Ope
     return [row[0] for row in back]
 
 
+def repeated_steps(schema: str, job_id: int, start: Start, from_start: bool) -> Operation[Rows]:
+    """The steps that a retry would run again. Without *from_start*, a *start* without a step is a plain retry."""
+    return (yield from ask(schema, "repeated_steps", id=job_id, from_start=from_start, **start._asdict()))
+
+
 def answer_step(schema: str, job_id: int, step: str, value: str | None) -> Operation[bool]:
     """Say what a step has returned (JSON text), or None to run it again, and retry the job.
 

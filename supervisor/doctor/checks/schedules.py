@@ -1,5 +1,6 @@
 """Check of cron entries: whether the next time of each can be computed here, and whether a supervisor fires it."""
 
+import shlex
 from collections.abc import Iterable
 
 from supervisor.doctor.context import Context
@@ -34,8 +35,9 @@ async def schedules(context: Context) -> Iterable[Verdict]:
             found.append(
                 problem(
                     f"{one.name} is never due: {one.problem}",
-                    f"see `supervisor schedules list`; correct it with `supervisor schedules set {one.name}`, or go "
-                    f"back to its handler's definition with `supervisor schedules unset {one.name}`",
+                    f"see `supervisor schedules list`; correct it with "
+                    f"`supervisor schedules set {shlex.quote(one.name)}`, or go "
+                    f"back to its handler's definition with `supervisor schedules unset {shlex.quote(one.name)}`",
                 )
             )
             continue

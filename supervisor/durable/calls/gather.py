@@ -32,6 +32,7 @@ from supervisor.model.handler import Handler, registry
 from supervisor.model.new_job import NewJob
 from supervisor.model.return_values import Returned, Unstorable, returns_nothing
 from supervisor.model.steps import MAX_GATHERED, MAX_GATHERED_BYTES, PARENT_HEADER
+from supervisor.runtime.suggestions import preview_retry
 
 if TYPE_CHECKING:
     from supervisor.db.queries.gathering import GatheredJob
@@ -103,7 +104,8 @@ async def whole(store: Store, run: HostedRun, name: str, number: int, text: str)
     found = await store.gathered(run, name, number, [job_id for job_id, _ in apart])
     ended = [_with_kind(one, kind) for one, (_, kind) in zip(found, apart, strict=True)]
     if failed := _failed(ended):
-        raise InvalidStep(run.job.kind, name, f"the result of job {failed[0].id} was deleted: {_again(run, name)}")
+        label = name if number == 1 else f"{name}#{number}"
+        raise InvalidStep(run.job.kind, name, f"the result of job {failed[0].id} was deleted: {_again(run, label)}")
     return _results(ended)
 
 
@@ -153,7 +155,7 @@ def _results(ended: Sequence[GatheredJob]) -> str:
 
 
 def _again(run: HostedRun, name: str) -> str:
-    return f"let the job begin again here: supervisor jobs retry {run.job.id} --from {name!r}"
+    return f"run all its child jobs again, with new keys. Preview that with: {preview_retry(run.job.id, name)}"
 
 
 @lru_cache(1024)

@@ -17,6 +17,7 @@ from supervisor.db.schema.constants import BRANCH_END_STEP, TIMER_STEP
 from supervisor.durable.journal.origin import NO_DIGEST
 from supervisor.errors import InvalidStep
 from supervisor.model.steps import MAX_STEP_BYTES, WAITS
+from supervisor.runtime.suggestions import quoted
 
 if TYPE_CHECKING:
     from supervisor.durable.branches.tree import Branch
@@ -173,7 +174,7 @@ class Call:
 
     def unanswered(self, job: ClaimedJob, reason: str) -> InvalidStep:
         """The error for a step whose value a person has to give."""
-        command = f"supervisor jobs answer {job.id} {self.label!r} --value JSON"
+        command = f"supervisor jobs answer {job.id} {quoted(self.label)} --value JSON"
         return InvalidStep(job.kind, self.label, f"{reason}. To give the value: {command}")
 
 
@@ -198,6 +199,11 @@ class Timer(OrderedEvent):
     def outlasts_run(self) -> bool:
         """Whether it goes on counting when the job leaves its worker."""
         return True
+
+    @property
+    def blocks_steps(self) -> bool:
+        """Whether no new step begins under it once it is due. In its first run, asyncio's own rules decide."""
+        return self.has_row
 
     def count(self) -> None:
         """Take a turn after the branch's latest call. Code between the steps may set more limits in another run."""
@@ -242,5 +248,5 @@ class Unsure(Exception):
 
     def for_job(self, job: ClaimedJob) -> InvalidStep:
         """The error that *job* ends with."""
-        again = f"To let the job begin again here: supervisor jobs retry {job.id} --from {self.step!r}"
+        again = f"After you have fixed the handler, continue the job with: supervisor jobs retry {job.id}"
         return InvalidStep(job.kind, self.step, f"{self.reason}. {again}")

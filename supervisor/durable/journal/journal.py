@@ -256,7 +256,7 @@ class Journal:
                 step,
                 "it now gets other arguments than in an earlier run. In a loop, give it `item=`. Take the time and "
                 "random values from `job`. If the code was changed, raise the handler's `version`. If the job was "
-                "corrected, retry it `--from` this step",
+                "corrected, restore its arguments, or preview a retry from this step with `--dry-run --from`",
             )
         return True
 

@@ -197,6 +197,7 @@ CASES = [
       for job in ("$queued", "$gated", "$waiting", "$gathering", "$running")),
     case("cancel_job", "select enqueue('k', unique_key => 'gathering')", ids="{$gathering}"),
     case("select enqueue('k', unique_key => 'gathering', on_conflict => 'replace')"),
+    case("repeated_steps", id="$dead", step="charge", new_keys=False, from_start=False, grows=UNTIL_ANALYZED),
     case("retry_job_from", ids="{$dead}", step="charge", new_keys=False),
     case("update step set state = 'begun' where job_id = $dead", "answer_step", id="$dead", step="charge"),
     case("select release_order('{$dead}')", "select enqueue('k', ordering_key => 'held')", *_GATES),

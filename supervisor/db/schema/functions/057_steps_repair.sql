@@ -42,7 +42,7 @@ begin
         return v_step;
     elsif v_step.again = 'answered' then
         raise exception 'job % has begun other steps with the answer for step %, so a correction would not reach them: '
-                        'let it begin again with `supervisor jobs retry % --from STEP`, which repeats that step and all later ones',
+                        'a retry from the step repeats it and all later ones. Preview that with `supervisor jobs retry % --dry-run --from STEP`',
               p_id, translate(quote_literal(p_step), E'\r\n', '  '), p_id using errcode = '22023';
     end if;
     select string_agg(x.label, ', ' order by x.ord) filter (where x.ord <= 10), count(*) - 10, bool_and(x.doubted)
