@@ -7,9 +7,11 @@ from contextlib import suppress
 import psycopg
 import pytest
 
-from supervisor import Cancel, Job, cancel_jobs, delete_jobs, enqueue, handler, send
+from supervisor import Cancel, Job, cancel_jobs, delete_jobs, enqueue, handler, middleware, send
 from supervisor.db.queries import messages as messages_sql
+from supervisor.durable.inferred.branch_tasks import watch_tasks
 from supervisor.errors import InvalidJob, MessageRefused, MessageTimeout
+from supervisor.model.hooks import hooks
 from supervisor.model.steps import MAX_MESSAGES
 from supervisor.runtime import encryption
 from supervisor.testing import drain, survives
@@ -222,7 +224,21 @@ def test_a_restart_keeps_the_waiting_messages_also_from_a_task_that_is_left_behi
 
 
 @pytest.mark.parametrize("look", ["never", "cancel", "await", "done", "result", "wait", "callback"])
-def test_a_restart_keeps_the_message_of_a_task_that_the_handler_has_not_looked_at(stage, look):
+@pytest.mark.parametrize("factory", [None, "replaces", "wraps"])
+def test_a_restart_keeps_the_message_of_a_task_that_the_handler_has_not_looked_at(stage, look, factory, request):
+    async def traced(coro):
+        return await coro
+
+    async def set_factory(job: Job):
+        watch_tasks(loop := asyncio.get_running_loop())
+        before = loop.get_task_factory() if factory == "wraps" else lambda on, coro: asyncio.Task(coro, loop=on)
+        loop.set_task_factory(lambda on, coro, **more: before(on, traced(coro)))
+        yield
+
+    if factory:
+        middleware(set_factory)
+        request.addfinalizer(hooks().around.pop)
+
     async def run(job: Job, again: bool = False) -> str:
         if again:
             return await job.receive("stop")

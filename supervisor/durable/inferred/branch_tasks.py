@@ -1,7 +1,8 @@
 """Makes a branch of each task that a handler starts.
 
-Changes: the task factory of the event loop; an earlier factory is still called. The task of a branch is of a subclass
-with a fixed hash, and its coroutine is wrapped. The stack says who has started it.
+Changes: the task factory of the event loop; an earlier factory is still called, except for a task that is only a
+`job.receive`. The task of a branch is of a subclass with a fixed hash, and its coroutine is wrapped. The stack says
+who has started it.
 
 For: handlers that take a `Job` and are not strict.
 
@@ -137,14 +138,15 @@ class _Tasks:
     def _make(
         self, loop: asyncio.AbstractEventLoop, coro: Any, options: dict[str, Any], branch: WatchedBranch | None = None
     ) -> asyncio.Task[Any]:
+        asked = branch.tree.unawaited.get(id(branch.coroutine)) if branch is not None and branch.own else None
+        if branch is not None and asked is not None and asked[0].kind == "message":
+            return MessageTask(branch, coro, loop=loop, **options)  # with any other task, a restart loses the message
         if self._before is not None:
             task: asyncio.Task[Any] = self._before(loop, coro, **options)
             return task
         if branch is None or not branch.own:
             return asyncio.Task(coro, loop=loop, **options)
-        asked = branch.tree.unawaited.get(id(branch.coroutine))
-        kind = MessageTask if asked is not None and asked[0].kind == "message" else _BranchTask
-        return kind(branch, coro, loop=loop, **options)
+        return _BranchTask(branch, coro, loop=loop, **options)
 
 
 async def _as_branch(branch: WatchedBranch, coro: Coroutine[Any, Any, T]) -> T:
