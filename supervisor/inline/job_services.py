@@ -53,6 +53,10 @@ _NO_DATABASE: Final = (
 )
 
 
+class NeedsPsycopg(RuntimeError):
+    """The connection of the test cannot be lent to a handler."""
+
+
 def without_database(steps: OneRun) -> Offers:
     """The surroundings of one run without a database."""
     return Offers(Transactions(steps, "", 0, lambda: 0), _unreported, steps, registry())
@@ -252,9 +256,11 @@ class OnConnection(InTest):
         else:
             conn = await own_loop.outside(lambda: self._adapter.driver)
         if psycopg.adapt(conn) is None:
-            raise RuntimeError(
-                "a transaction of the job needs a psycopg connection: "
-                f"there is none below this connection, but {type(conn).__module__.split('.')[0]}"
+            raise NeedsPsycopg(
+                "a transaction of the job, or a compensation, needs a psycopg connection: there is none below this "
+                f"connection, but {type(conn).__module__.split('.')[0]}. Commit what the test has written, and pass "
+                "`await psycopg.AsyncConnection.connect(supervisor_db, autocommit=True)` to drain or survives. With "
+                "SQLAlchemy, you can instead create the test's engine with postgresql+psycopg://"
             )
         return conn
 

@@ -11,16 +11,21 @@ Elsewhere: what is compared after a death (survives.py).
 
 from __future__ import annotations
 
+import json
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
+from supervisor import compatibility
+from supervisor.db.queries import follow_ups as follow_ups_sql
 from supervisor.durable.journal.call import CANCELLED
 from supervisor.inline.due_jobs import Runs
 from supervisor.inline.job_services import OnConnection, on_connection
+from supervisor.model import follow_up_rules
+from supervisor.model.handler import registry
 from supervisor.model.outcome import Outcome
-from supervisor.model.steps import current_step
+from supervisor.model.steps import FOLLOWS_HEADER, current_step
 from supervisor.model.transitions import JobEvent
 
 if TYPE_CHECKING:
@@ -28,10 +33,13 @@ if TYPE_CHECKING:
     from supervisor.db.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
     from supervisor.db.queries.streams import StreamChange
     from supervisor.durable.host import HostedRun
+    from supervisor.inline.due_jobs import Actions
     from supervisor.inline.perform import Performance
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.new_job import NewJob
     from supervisor.worker.job_services import Offers
+
+AT_THE_END: Final = "after the end of the handler, before that is stored"
 
 
 class Died(BaseException):
@@ -50,7 +58,7 @@ class DeathPlan:
 
     dies_at: int | None = None
     points: list[str] = field(default_factory=list)
-    waits: set[tuple[str, int]] = field(default_factory=set)
+    waits: set[tuple[str, str, int]] = field(default_factory=set)
 
     @property
     def death(self) -> str | None:
@@ -60,10 +68,11 @@ class DeathPlan:
 
 
 class Process:
-    """The process of one run."""
+    """The process of one run. *where* ends the names of its points."""
 
-    def __init__(self, plan: DeathPlan) -> None:
+    def __init__(self, plan: DeathPlan, where: str = "") -> None:
         self._plan = plan
+        self._where = where
         self.dead = False
 
     def lives(self) -> None:
@@ -73,8 +82,8 @@ class Process:
 
     def begins(self, wait: Wait) -> bool:
         """Whether *wait* is new. A run may ask about it any number of times."""
-        new = wait[:2] not in self._plan.waits
-        self._plan.waits.add(wait[:2])
+        new = (self._where, *wait[:2]) not in self._plan.waits
+        self._plan.waits.add((self._where, *wait[:2]))
         return new
 
     def afresh(self) -> None:
@@ -84,14 +93,14 @@ class Process:
     def at(self, point: str) -> None:
         """The process has come to *point*. Raise Died if it dies there, or is dead."""
         self.lives()
-        self._plan.points.append(point)
+        self._plan.points.append(point + self._where)
         if len(self._plan.points) == self._plan.dies_at:
             self.dead = True
             raise Died
 
 
 class MortalRuns(Runs):
-    """Runs due jobs as a drain does. The processes of one job die as planned.
+    """Runs due jobs as a drain does. The processes of one job, and of its failure handler, die as planned.
 
     Attributes:
         job_id: The job. None as long as it is not enqueued.
@@ -103,11 +112,22 @@ class MortalRuns(Runs):
         self._plan = plan
         self._process = Process(plan)
 
+    def declare_follow_ups(self) -> Actions[None]:
+        """Tell the database the failure handler of each kind, as a service does when it starts."""
+        with compatibility.expecting(self.release):
+            follow_ups = {kind: follow_up_rules.declaration(one) for kind, one in registry().items()}
+        if any(follow_ups.values()):
+            yield follow_ups_sql.declare(self.schema, follow_ups)
+
+    def is_mortal(self, job_id: int, headers: str) -> bool:
+        """Whether this is the job or its failure handler. *headers* is JSON text."""
+        return self.job_id in (job_id, json.loads(headers).get(FOLLOWS_HEADER))
+
     def offers(self, job: ClaimedJob) -> Offers:
         """The surroundings of the next run of *job*."""
-        if job.id != self.job_id:
+        if not self.is_mortal(job.id, job.headers):
             return super().offers(job)
-        process = self._process = Process(self._plan)
+        process = self._process = Process(self._plan, "" if job.id == self.job_id else ", in its failure handler")
 
         def session() -> int:
             # A transaction asks for the session right before its last statement and the commit.
@@ -119,12 +139,12 @@ class MortalRuns(Runs):
     def ended(self, performance: Performance) -> None:
         """A handler has ended. If its process is dead, the job goes back as after a deploy."""
         run = performance.run
-        if run.job.id != self.job_id:
+        if not self.is_mortal(run.job.id, run.job.headers):
             return
         process, outcome = self._process, run.outcome
         if not process.dead and not run.finished and outcome is not None and outcome.event != JobEvent.WAITING:
             with suppress(Died):
-                process.at("after the end of the handler, before that is stored")
+                process.at(AT_THE_END)
         if process.dead:
             run.outcome = Outcome(JobEvent.INTERRUPTED)
 

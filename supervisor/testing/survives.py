@@ -25,13 +25,13 @@ from supervisor.db.queries import steps as steps_sql
 from supervisor.db.queries import testing as testing_sql
 from supervisor.db.statements import queue_schema
 from supervisor.inline.due_jobs import CallOfTest, carry_out
+from supervisor.inline.job_services import NeedsPsycopg
 from supervisor.model.bound_handler import BoundHandler
 from supervisor.model.job_options import MAX_DELAY_S
-from supervisor.testing.deaths import DeathPlan, MortalRuns
+from supervisor.testing.deaths import AT_THE_END, DeathPlan, MortalRuns
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
-    from supervisor.db.queries.steps import EndOfJob
     from supervisor.inline.due_jobs import Actions
     from supervisor.inline.ran import Ran
     from supervisor.model.connections import AsyncUserConn, UserConn
@@ -81,6 +81,9 @@ def survives(
     death until it has ended. Its status, its result, the number of jobs that were enqueued, and *state* must be the
     same each time. Time passes by itself: sleeps, timeouts and the pauses before retries end at once.
 
+    The job may end dead. Its failure handler (`when_dead`, or its compensations) then runs too, its process dies at
+    each point as well, and its status is compared. Check separately that the job ends as you expect.
+
     Connections that a handler opens do not see the test's transaction. For such a handler, pass an autocommit
     connection to the database of `supervisor_db`, and let *reset* clean your tables.
 
@@ -99,7 +102,8 @@ def survives(
         The points at which the process has died.
 
     Raises:
-        AssertionError: The job ends differently after a death, or does not succeed without one.
+        AssertionError: The job ends differently after a death. Or, without any death, it fails before its first
+            step or uses a step wrongly.
     """
     if isinstance(job, BoundHandler):
         job = job.from_payload(arguments)
@@ -120,6 +124,7 @@ class _End:
     status: str | None
     reason: str | None
     result: Any
+    failure_handler: str | None
     jobs: dict[str, int]
     state: object
     error: str | None
@@ -146,8 +151,8 @@ class _Trials:
 
     def all(self) -> Actions[list[str]]:
         """Run the job without a death, and then with each death."""
-        first = yield from self._trial(DeathPlan())
-        if first.status != "done":
+        first = yield from self._trial(plan := DeathPlan())
+        if first.status != "done" and (first.reason == "step" or set(plan.points) <= {AT_THE_END}):
             raise AssertionError(f"{self.job.kind} does not succeed, without any death: {first.status}, {first.error}")
         plan = DeathPlan()
         second = yield from self._trial(plan)
@@ -191,33 +196,41 @@ class _Trials:
         yield CallOfTest(self.reset)
         yield testing_sql.forget_signals(self.schema, self.signals)
         [(job_id, _)] = yield CallOfTest(lambda: enqueue_many(self.conn, [self.job], schema=self.schema))
-        runs.job_id = job_id
+        runs.job_id = awaited = job_id
         kinds: dict[int, str] = {}
         yield from runs.start()
+        yield from runs.declare_follow_ups()
         unsent, messages = dict(self.signals), list(self.messages)
         for _ in range(_MOST_RUNS):
             ran: Ran | None = yield from runs.next()
             if ran is not None:
                 kinds[ran.id] = ran.kind
-                if ran.id == job_id and ran.status != "queued":
-                    break
+                if isinstance(ran.exception, NeedsPsycopg):
+                    raise AssertionError(str(ran.exception))
+                if ran.id != awaited or ran.status == "queued":
+                    continue
+            left = [row[0] for row in (yield testing_sql.listed(self.schema)) if runs.is_mortal(row[0], row[5])]
+            if not left:
+                break
+            if awaited not in left:
+                awaited = left[0]
             elif unsent:
                 for name, value in unsent.items():
                     yield CallOfTest(partial(signal, self.conn, name, value, schema=self.schema))
                 unsent = {}
-            elif messages:
+            elif messages and awaited == job_id:
                 yield CallOfTest(partial(send, self.conn, job_id, *messages.pop(0), schema=self.schema))
             elif not (yield from self._time_passes()):
-                yield from self._stuck(job_id)
+                yield from self._stuck(awaited)
         else:
             raise AssertionError(f"{self.job.kind} has not ended after {_MOST_RUNS} runs")
         yield from runs.end()
         kinds |= {row[0]: row[1] for row in (yield testing_sql.listed(self.schema))}
-        ended: list[EndOfJob] = yield testing_sql.gathered(self.schema, [job_id])
+        one, last = yield testing_sql.gathered(self.schema, [job_id, awaited])
         state = copy.deepcopy((yield CallOfTest(self.state)))  # it may be an object that the next run changes
-        [one] = ended
-        jobs = Counter(kind for id_, kind in kinds.items() if id_ > job_id)
-        return _End(one.status, one.reason, json.loads(one.value or "null"), dict(jobs), state, one.error)
+        jobs = dict(Counter(kind for id_, kind in kinds.items() if id_ > job_id))
+        follow_up, error = None if awaited == job_id else last.status, last.error or one.error
+        return _End(one.status, one.reason, json.loads(one.value or "null"), follow_up, jobs, state, error)
 
     def _time_passes(self) -> Actions[bool]:
         """Let time pass until a job is due. False if none will ever be."""

@@ -2,13 +2,14 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import AsyncExitStack
 from datetime import timedelta
 from typing import Any
 
 import psycopg
 import pytest
 
-from supervisor import Job, NewJob, handler
+from supervisor import Ended, Job, NewJob, handler
 from supervisor.testing import survives
 from tests.db.shared import shares_db
 from tests.support.database import Database
@@ -245,3 +246,89 @@ def test_it_takes_a_handler_and_its_arguments(conn: psycopg.Connection[Any], ban
     assert bank.charges == ["k", "k"]
     with pytest.raises(TypeError, match="key beside a job"):
         survives(conn, pay.new_job("k"), key="k")
+
+
+@pytest.mark.parametrize("where", ["except", "when_dead"])
+@pytest.mark.parametrize("keyed", [True, False])
+def test_a_refund_is_compared_when_the_job_ends_dead(conn, where, keyed):
+    refunds = []
+
+    def refund(job: Job) -> None:
+        if not keyed or job.step_key() not in refunds:
+            refunds.append(job.step_key())
+
+    @handler("v.undo", replay="strict")
+    def undo(job: Job, ended: Ended) -> None:
+        job.sleep("patience", 60)
+        job.undo(ended.steps[0], refund, job)
+
+    @handler("v.saga", replay="strict", max_attempts=1, when_dead=undo if where == "when_dead" else None)
+    def saga(job: Job) -> None:
+        job.step("charge", int)
+        try:
+            job.step("ship", int, "no carrier")
+        except ValueError:
+            if where == "except":
+                job.step("refund", refund, job)
+            raise
+
+    point = "after the call of 'refund', before that is stored"
+    if where == "when_dead":
+        point = "after the call of 'undo charge', before that is stored, in its failure handler"
+    if keyed:
+        assert point in survives(conn, saga, reset=refunds.clear, state=lambda: len(refunds))
+        assert len(refunds) == 1
+    else:
+        with pytest.raises(AssertionError, match=f"dies {point}\n  state: 2, without the death: 1"):
+            survives(conn, saga, reset=refunds.clear, state=lambda: len(refunds))
+
+
+def test_the_failure_handler_runs_after_a_missed_deadline(conn):
+    reasons = []
+
+    @handler("v.tell")
+    def tell(ended: Ended) -> None:
+        reasons.append(ended.reason)
+
+    @handler("v.late", when_dead=tell, finish_within=3600)
+    def late(job: Job) -> None:
+        job.wait_for("never")
+
+    assert survives(conn, late, reset=reasons.clear)[-1].endswith("in its failure handler")
+    assert set(reasons) == {"deadline"}
+
+
+def test_a_step_that_is_used_wrongly_is_no_outcome(conn):
+    @handler("v.wrong")
+    def wrong(job: Job) -> None:
+        job.step("fine", int)
+        job.step("charge", "not a function")
+
+    with pytest.raises(AssertionError, match="does not succeed, without any death"):
+        survives(conn, wrong)
+
+
+@pytest.mark.parametrize("library", ["asyncpg", "sqlalchemy"])
+async def test_on_asyncpg_steps_work_and_a_transaction_says_what_to_do(shop, open_async, library):
+    async def book(conn) -> None:
+        await conn.execute("select 1")
+
+    @handler("v.asyncpg", replay="strict")
+    async def order(job: Job, writes: bool) -> None:
+        await job.step("charge", int)
+        await job.sleep("rest", 60)
+        if writes:
+            await job.step_transaction("book", book)
+
+    async with AsyncExitStack() as stack:
+        if library == "asyncpg":
+            conn = await stack.enter_async_context(open_async.asyncpg())
+        else:
+            engine = await stack.enter_async_context(open_async.engine("asyncpg"))
+            conn = await stack.enter_async_context(engine.connect())
+        assert "after 'charge' is stored" in await survives(conn, order, writes=False)
+        with pytest.raises(AssertionError, match=r"but asyncpg\. .*psycopg\.AsyncConnection\.connect"):
+            await survives(conn, order, writes=True)
+    async with await psycopg.AsyncConnection.connect(shop.conninfo, autocommit=True) as advised:
+        await advised.execute("select supervisor.cancel_job(array(select id from supervisor.job))")
+        assert "after the commit of the transaction 'book'" in await survives(advised, order, writes=True)
