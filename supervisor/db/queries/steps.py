@@ -37,6 +37,7 @@ class Identity(TypedDict, total=False):
         at: When the handler got its outcome, in seconds since 1970.
         due: In a test, the time to which the end of its wait moves the clock.
         retried: Its time limit had passed, and has begun anew.
+        asked: Its workflow has stopped for it, after so many undos and at this follow-up (branches/kept_work.py).
         jobs: For a gather, a digest of each of its jobs.
         result: What its function has made the result of the job, as JSON text.
         hidden: The digest and the branch of its origin, if the row has asterisks for what is made from arguments.
@@ -51,6 +52,7 @@ class Identity(TypedDict, total=False):
     at: float
     due: float
     retried: bool
+    asked: list[int]
     jobs: list[str]
     result: str
     hidden: list[str]

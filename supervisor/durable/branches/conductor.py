@@ -27,6 +27,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from supervisor.db.queries.steps import PAST
+from supervisor.durable.branches import kept_work
 from supervisor.durable.branches.cancellation import Unwinding
 from supervisor.durable.branches.pending import Pending
 from supervisor.durable.branches.progress import Closed, NewWork
@@ -108,6 +109,8 @@ class Conductor:
         try:
             if not self.loaded:
                 self._open(await self.store.load(self.run))
+            if self.halted is None:
+                await kept_work.check(self.run, self.store, self.journal)
         except Exception as error:
             self.halt(error)
 

@@ -1,0 +1,127 @@
+"""A retry never silently skips or repeats work, and the commands that errors suggest are safe to paste."""
+
+import asyncio
+import shlex
+
+import pytest
+from structlog.testing import capture_logs
+
+from supervisor import Cancel, Ended, Job, adapters
+from supervisor.control.retry_preview import preview
+from tests.db.shared import shares_db
+from tests.durable.stage import DAY, db, key, shared_dbs, stage, turned  # noqa: F401
+from tests.durable.test_follow_ups import declared, undoing
+
+pytestmark = shares_db
+# ruff: noqa: F811 - the fixtures
+
+
+def previewed(stage, *step, **options):
+    found = adapters.of(stage.conn).run(preview("supervisor", stage.id, *step, **options))
+    return [(one.step, one.new_key) for one in found]
+
+
+def test_a_renamed_step_suggests_only_a_plain_retry(stage):
+    async def order(job: Job):
+        await job.step(turned(job, "charge", "pay"), stage.do, "charge")
+        await job.sleep("rest", DAY)
+
+    error = stage.play(order, replay="strict").error("step").splitlines()[0]
+    assert error.endswith(f"supervisor jobs retry {stage.id}")
+    assert "--from" not in error
+    assert stage.retry().effects == ["charge"]
+
+
+def test_a_suggested_command_quotes_the_name_for_the_shell(stage):
+    name = "it's $(date) `id` \\"
+
+    async def order(job: Job):
+        await job.step(name, object)
+
+    command = stage.play(order).error("step").splitlines()[0].partition("supervisor jobs ")[2]
+    assert shlex.split(command) == ["answer", str(stage.id), name, "--value", "JSON"]
+    assert '"' not in command
+
+
+@pytest.mark.parametrize("options", [{}, {"from_start": True}, {"from_start": True, "new_keys": True}])
+def test_the_preview_says_which_keys_change(stage, options):
+    keys = {}
+
+    async def order(job: Job):
+        def call(name):
+            keys.setdefault(name, []).append(job.step_key())
+
+        for name in ("check", "charge", "mail"):
+            await job.step(name, call, name)
+        raise Cancel("no")
+
+    stage.play(order, when_dead=undoing(stage, "charge"))
+    for _ in range(2):
+        said, before = previewed(stage, **options), {name: used[:] for name, used in keys.items()}
+        stage.retry(**options)
+        assert sorted(said) == sorted(
+            (name, used[-1] != used[-2]) for name, used in keys.items() if used != before[name]
+        )
+
+
+def folder_job(stage, way, **options):
+    """Its folder is compensated, after a part that does not show its dependence has filled it."""
+
+    async def set_up(job: Job):
+        async def beside():
+            await job.sleep("later", DAY)
+            await job.step("files", stage.do, "files")
+
+        branch = job.spawn("beside", beside) if way == "branch" else None
+        await job.step("folder", stage.do, "folder", item="ann" if way == "item" else None)
+        if way == "gather":
+            await job.gather("files", [child.new_job()])
+        else:
+            await (branch or job.step("files", stage.do, "files", item="a.txt"))
+        if "billing" not in stage.effects:
+            raise Cancel("no")
+
+    child = declared(lambda: stage.do("files"))
+    stage.play(set_up, when_dead=undoing(stage, "folder"), **options).do("billing")
+    stage.effects[:] = ["billing"]
+    return stage
+
+
+@pytest.mark.parametrize("way", ["gather", "branch"])
+def test_with_the_rules_of_0_3_later_work_is_repeated(stage, monkeypatch, way):
+    monkeypatch.setenv("SUPERVISOR_AS_RELEASE", "0.3")
+    assert sorted(folder_job(stage, way).retry().done()) == ["billing", "files", "folder"]
+
+
+@pytest.mark.parametrize("way", ["gather", "branch", "item"])
+def test_a_handler_warns_of_work_that_it_keeps(stage, way):
+    folder_job(stage, way)
+    with capture_logs() as logs:
+        assert stage.retry().done() == ["billing", "folder"]
+    assert [one["step"] for one in logs if one["event"] == "step.kept_after_undo"] == ["files"]
+
+
+@pytest.mark.parametrize("way", ["items", "tasks"])
+def test_other_items_of_a_loop_are_no_reason_to_warn(stage, way):
+    async def undo(job: Job, ended: Ended):
+        await job.undo(ended.steps[0], int)
+
+    async def order(job: Job):
+        async def one(item, delay):
+            await job.sleep("later", delay, item=item)
+            await job.step("charge", stage.do, "charge", item=item)
+            await job.gather("mail", [], item=item and (item, "mail"))
+
+        if way == "tasks":
+            await asyncio.gather(one(None, 0), one(None, DAY))
+        else:
+            await job.step("charge", stage.do, "charge", item="a")
+            await one("b", 0)
+        if len(stage.effects) == 2:
+            raise Cancel("no")
+
+    stage.play(order, when_dead=declared(undo))
+    with capture_logs() as logs:
+        stage.retry().done()
+    kept = [one["step"] for one in logs if one["event"] == "step.kept_after_undo"]
+    assert kept == (["mail"] if way == "tasks" else [])
