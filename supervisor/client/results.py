@@ -316,14 +316,14 @@ def id_of(job: object) -> int:
 
 
 def seconds_of(timeout: object) -> float | None:
-    """Return *timeout* in seconds. Raises CannotWait."""
+    """Return *timeout* in seconds, and 0 for a negative one. Raises CannotWait."""
     if timeout is None:
         return None
     if isinstance(timeout, timedelta):
         timeout = timeout.total_seconds()
-    if isinstance(timeout, bool) or not isinstance(timeout, int | float) or not 0 <= timeout < float("inf"):
-        raise CannotWait("timeout must be 0 or more seconds, or None")
-    return float(timeout)
+    if isinstance(timeout, bool) or not isinstance(timeout, int | float) or not timeout < float("inf"):
+        raise CannotWait("timeout must be seconds, a timedelta or None")
+    return max(0.0, float(timeout))
 
 
 install_waiter(result_of)

@@ -22,7 +22,7 @@ from supervisor.control.jobs import ids_of
 from supervisor.db.queries import stacks as stacks_sql
 from supervisor.db.statements import queue_schema
 from supervisor.errors import CannotWait
-from supervisor.model.job_options import Enqueued, Seconds, check_seconds
+from supervisor.model.job_options import Enqueued, Seconds, check_timeout
 from supervisor.model.stacks import Stack, from_data
 
 if TYPE_CHECKING:
@@ -94,7 +94,7 @@ def job_stack(
         SchemaMissing: the database is not migrated.
     """
     where, [job_id] = queue_schema(schema), ids_of([job])
-    seconds = check_seconds("timeout", timeout, MAX_WAIT_S)
+    seconds = check_timeout("timeout", timeout, MAX_WAIT_S)
     own = adapters.of(conn)
     adapter = own.listener or own
     return adapter.run(_committing(adapter, _asked(where, job_id, seconds)))

@@ -93,6 +93,12 @@ def check_int(name: str, value: object, least: int, most: int) -> int:
     return value
 
 
+def check_timeout(name: str, value: object, most: float) -> float:
+    """Return the seconds that a wait has left. A negative *value*, such as a deadline minus the time, leaves 0."""
+    seconds = value.total_seconds() if isinstance(value, timedelta) else value
+    return 0.0 if isinstance(seconds, int | float) and seconds < 0 else check_seconds(name, value, most, zero=True)
+
+
 def check_seconds(name: str, value: object, most: float, *, zero: bool = False) -> float:
     """Return *value*, seconds or a timedelta, as seconds up to *most*. 0 is allowed only if *zero* is true."""
     seconds = value.total_seconds() if isinstance(value, timedelta) else value

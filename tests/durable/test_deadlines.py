@@ -234,7 +234,7 @@ def test_other_time_limits_and_errors_are_not_taken_for_that_of_the_step(stage):
     assert stage.play(order).result == "TimeoutError"
 
 
-@pytest.mark.parametrize("timeout", [0, -1, "5", float("nan")])
+@pytest.mark.parametrize("timeout", [float("inf"), "5", float("nan")])
 def test_a_bad_timeout_is_refused_before_the_function_is_called(stage, timeout):
     async def order(job: Job):
         await job.step("charge", stage.do, "charge", timeout=timeout)

@@ -191,7 +191,7 @@ def test_a_handler_may_catch_a_refusal_of_a_step(kept, wrong, caught):
         calls = {
             "value": lambda: job.step("open", lambda: kept.do("open") and object()),
             "name": lambda: job.step("", kept.do, "never"),
-            "time": lambda: job.sleep("nap", -1),
+            "time": lambda: job.sleep("nap", "soon"),
             "nested": lambda: job.step("open", lambda: kept.do("open") and job.step("inner", kept.do, "never")),
             "jobs": lambda: job.gather("parts", [7]),
         }

@@ -380,6 +380,7 @@ FUNCTIONS: Final[dict[str, tuple[str, ...]]] = {
     "note_release": _WORKER,
     "beyond_0_3": ("worker", "operator", "reader"),
     "await_steps": _WORKER,
+    "arrived_at": _WORKER,
     "start_afresh": _WORKER,
     "note_steps": _WORKER,
     "steps_of": _WORKER,

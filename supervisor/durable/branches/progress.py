@@ -7,8 +7,10 @@ Elsewhere: outcomes and their order (conductor.py); a run that does not catch up
 
 from __future__ import annotations
 
+from itertools import filterfalse
 from typing import TYPE_CHECKING, Final
 
+from supervisor.durable.branches.tree import upwards
 from supervisor.durable.journal.call import OrderedEvent, Unsure
 from supervisor.model.outcome import Outcome
 from supervisor.model.steps import Waiting
@@ -16,9 +18,10 @@ from supervisor.model.transitions import JobEvent
 
 if TYPE_CHECKING:
     from supervisor.durable.branches.conductor import Conductor
-    from supervisor.durable.journal.call import Call
+    from supervisor.durable.journal.call import Call, Timer
 
 AT_ONCE: Final = Outcome(JobEvent.SNOOZED, None, 0.0)
+_NEXT_CALL_S: Final = 1.0
 
 
 class Closed(Waiting):
@@ -40,16 +43,20 @@ class NewWork:
             return await of.order(ended)
         pending.ready += [*pending.tentative, *waits.pauses_over()]
         pending.tentative = []
-        calls = sorted(pending.ready, key=lambda call: call.stored.place) + (pending.loose if new else [])
+        expired = waits.expired()
+        kept = [call for call in pending.loose if not new or (expired and _is_too_late(call, expired))]
+        calls = sorted(pending.ready, key=lambda call: call.stored.place)
+        calls += filterfalse(set(kept).__contains__, pending.loose)
         runs = any(not call.waits for call in calls)
         if of.store.draining() and (runs or (waits.paused and not of.running)):
             return of.leave(AT_ONCE)
         starting: list[Call] = []
         admits = bool(calls) and (not runs or of.store.holds())
         if admits:
-            pending.ready, pending.loose = [], [] if new else pending.loose
+            pending.ready, pending.loose = [], kept
             starting = [call for call in calls if self._admit(call)]
-        over = await waits.over()
+            expired = waits.expired()  # now also those of earlier runs
+        over = [] if self._awaits_thread(expired) else await waits.over(expired)
         ended, pending.ended = pending.ended, []
         if await of.order([*ended, *over], starting) or admits:
             return True
@@ -57,6 +64,16 @@ class NewWork:
             await of.notes.flush()
             return True
         return not (of.running or calls or pending.asked or pending.ended) and await self._rest()
+
+    def _awaits_thread(self, expired: list[Timer]) -> bool:
+        """Whether a thread under an *expired* timeout is on its way to a call, which may find its signal there."""
+        tree = self._of.tree
+        for one in (tree.root, *list(tree.others)) if expired and self._of.rest.quiet_s < _NEXT_CALL_S else ():
+            if one.task is None and one.call is None and not one.ended:
+                above = list(upwards(one)) if one.is_spawned else [one]
+                if any(timer.branch in above for timer in expired):
+                    return True
+        return False
 
     def _admit(self, call: Call) -> bool:
         """Let *call* begin. True if its function may run, once the notes are stored."""
@@ -99,3 +116,9 @@ class NewWork:
         elif await waits.hand_over():
             of.leave(waits.outcome(of.rest.back_in_s))
         return True
+
+
+def _is_too_late(call: Call, expired: list[Timer]) -> bool:
+    """Whether the new *call* would begin an effect under a timeout that is about to interrupt it."""
+    has_effect = not call.waits or call.jobs is not None
+    return has_effect and any(timer.blocks_steps and timer.branch in upwards(call.receiver) for timer in expired)

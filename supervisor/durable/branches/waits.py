@@ -4,7 +4,8 @@ While other branches keep the job in its worker, these waits end in place: the d
 and a few times a second for all others.
 
 Always true: waits that are over are reported in the order in which they ended, however late the job looks. Nothing
-is reported behind a message: the handler may cancel what is left, once it has seen that one.
+is reported behind a message: the handler may cancel what is left, once it has seen that one. A timeout is reported only
+when the handler has got everything that arrived before it, also for waits that begin late.
 
 Elsewhere: when the job leaves its worker (progress.py); the statements (db/schema/functions/057_steps.sql).
 """
@@ -13,7 +14,7 @@ from __future__ import annotations
 
 import math
 import time
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from supervisor.db.queries.steps import Wait, WaitAnswer
 from supervisor.durable.calls import gather
@@ -44,7 +45,7 @@ class Waits:
         self._journal = journal
         self._notes = notes
         self.open: dict[Call, None] = {}
-        self.timers: dict[Call, None] = {}
+        self.timers: dict[Timer, None] = {}
         self.paused: dict[Call, None] = {}
         self._known: list[tuple[Call, WaitAnswer]] = []  # those that were over when the journal was read
         self._unlinked: list[Call] = []
@@ -87,7 +88,7 @@ class Waits:
 
     def discard(self, call: Call) -> None:
         """Wait no longer for *call*."""
-        for calls in (self.open, self.timers, self.paused):
+        for calls in (self.open, cast("dict[Call, None]", self.timers), self.paused):
             calls.pop(call, None)
 
     @property
@@ -102,19 +103,29 @@ class Waits:
             del self.paused[call]
         return over
 
-    async def over(self, *, timers_only: bool = False) -> list[Call]:
-        """Remove and return the waits that are over, each with its outcome in `step`."""
+    def expired(self) -> list[Timer]:
+        """The timeouts whose time has passed."""
+        now = time.monotonic()
+        return [timer for timer in self.timers if timer.due <= now]
+
+    async def over(self, expired: list[Timer], *, timers_only: bool = False) -> list[Call]:
+        """Remove and return the waits that are over, each with its outcome in `step`. *expired* are the timers."""
         found: list[tuple[Call, WaitAnswer]] = []
+        now = time.monotonic()
         if self.open and not timers_only:
             found, self._known = self._known, []
-            if (found or self._timer_is_due) and any(call.kind == "message" for call in self.open):
-                found, self._look_at = [], 0.0  # a message may have come first, and only a look offers it
-            if self._look_at <= time.monotonic() and not found:
+            if expired or (found and any(call.kind == "message" for call in self.open)):
+                found, self._look_at = [], 0.0  # something may have come first, and only a look offers a message
+            if self._look_at <= now and not found:
                 found = await self._look([*self.open, *(call for call in self.timers if call in self._told)])
-        now = time.monotonic()
-        found += [(call, WaitAnswer("failed", None, now - call.due, None)) for call in self.timers if call.due <= now]
+        found += [(timer, WaitAnswer("failed", None, now - timer.due, None)) for timer in expired]
         over: list[Call] = []
-        for call, answer in sorted(found, key=lambda one: -(one[1].ago_s or 0.0)):
+        by_arrival, least = any(_rank(*one) for one in found), math.inf
+        for call, answer in sorted(found, key=lambda one: -_ago_s(*one, by_arrival=by_arrival)):
+            if (rank := _rank(call, answer)) > least:  # the handler's next wait may have ended before it too
+                self._look_at = 0.0
+                break
+            least = rank
             if call.kind == "message" and over and call.branch.is_spawned:  # it may have lost a race to those
                 self._look_at = 0.0
                 break
@@ -126,17 +137,13 @@ class Waits:
                 self.discard(call)
                 if call.step is None:
                     self._journal.begin(call)
-                call.ends(state, value, call.took_s + now - call.asked_at, _PASSED if isinstance(call, Timer) else None)
+                ran_s = call.took_s + time.monotonic() - call.asked_at
+                call.ends(state, value, ran_s, _PASSED if isinstance(call, Timer) else None)
                 over.append(call)
             if call.kind == "message":
                 self._look_at = 0.0  # for those behind it, and for other waits for its topic
                 break
         return over
-
-    @property
-    def _timer_is_due(self) -> bool:
-        now = time.monotonic()
-        return any(call.due <= now for call in self.timers)
 
     async def _look(self, calls: list[Call]) -> list[tuple[Call, WaitAnswer]]:
         await self._notes.flush()  # gathered jobs are written to the row of their step
@@ -162,11 +169,11 @@ class Waits:
     def are_long(self) -> bool:
         """Whether they are worth leaving the worker for."""
         soon = time.monotonic() + IN_PLACE_S
-        return bool(self.open or self.paused) and all(call.due > soon for call in self.paused)
+        return bool(self.open or self.paused) and not self.expired() and all(call.due > soon for call in self.paused)
 
     async def hand_over(self) -> bool:
         """Make sure that the database wakes the job for just these waits. False if it had to be told first."""
-        timers = [call for call in self.timers if isinstance(call, Timer) and call.outlasts_run]
+        timers = [call for call in self.timers if call.outlasts_run]
         calls = [*self.open, *timers]
         if self._told.issuperset(calls):
             return True
@@ -183,6 +190,18 @@ class Waits:
         seconds = min([back_in_s, *(call.due - time.monotonic() for call in timed)])
         delay = None if seconds == math.inf else math.ceil(max(0.0, seconds) * 10) / 10
         return Outcome(JobEvent.WAITING if self.open else JobEvent.SNOOZED, None, delay)
+
+
+def _rank(call: Call, answer: WaitAnswer) -> int:
+    """0 if something has arrived, 1 if the time of a wait has passed, 2 if that of a block has."""
+    return 2 if isinstance(call, Timer) else int(call.kind == "sleep" or answer.ends == "failed")
+
+
+def _ago_s(call: Call, answer: WaitAnswer, *, by_arrival: bool) -> float:
+    """How long ago a wait ended. With *by_arrival*, its signal or last result counts, even if that came earlier."""
+    if by_arrival and call.kind in ("signal", "jobs") and answer.ends == "done":
+        return max(answer.ago_s or 0.0, -(answer.left_s or 0.0))
+    return answer.ago_s or 0.0
 
 
 def _wait(call: Call) -> Wait:

@@ -15,7 +15,7 @@ from supervisor.durable.calls.timeout import LimitedBlock
 from supervisor.durable.journal.call import TIMER, Call
 from supervisor.durable.journal.origin import hash_of
 from supervisor.model.items import Item
-from supervisor.model.job_options import MAX_DELAY_S, Seconds, check_int, check_seconds
+from supervisor.model.job_options import MAX_DELAY_S, Seconds, check_int, check_timeout
 from supervisor.model.payload import check_key
 from supervisor.model.steps import MAX_STEP_NAME_BYTES, MAX_STEPS
 
@@ -51,7 +51,7 @@ class Branching(StepCaller):
 
     def timeout(self, duration: Seconds, item: Item | None) -> LimitedBlock:
         """A block that is interrupted after *duration*."""
-        seconds = self._checked("timeout", check_seconds, "duration", duration, MAX_DELAY_S, zero=True)
+        seconds = self._checked("timeout", check_timeout, "duration", duration, MAX_DELAY_S)
         plain = self._item("timeout", item)
         return LimitedBlock(self.spawns, seconds, plain, self._count(TIMER, plain))
 

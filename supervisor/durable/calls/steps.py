@@ -16,6 +16,7 @@ import asyncio
 import inspect
 from collections.abc import Callable, Mapping, Sequence
 from datetime import MAXYEAR, MINYEAR, UTC, datetime, timedelta
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from supervisor.client.inheriting import with_inherited
@@ -28,10 +29,10 @@ from supervisor.durable.journal.call import Call, Procedure, label_of
 from supervisor.durable.journal.origin import digest_of_jobs, hash_of, places_in
 from supervisor.durable.values.forms import ANYTHING, form_of
 from supervisor.durable.values.losses import PLAIN_DATA
-from supervisor.errors import InvalidStep, MessageTimeout, SignalTimeout
+from supervisor.errors import InvalidStep, MessageTimeout, SignalTimeout, StepTimeout
 from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.items import Item
-from supervisor.model.job_options import MAX_DELAY_S, Seconds, check_int, check_seconds
+from supervisor.model.job_options import MAX_DELAY_S, Seconds, check_int, check_seconds, check_timeout
 from supervisor.model.new_job import MAX_TRIES, NewJob
 from supervisor.model.options import MAX_TIMEOUT_S
 from supervisor.model.payload import check_key
@@ -81,7 +82,7 @@ class WorkerSteps(Branching, Chance):
             form = form_of(function)
         except Unstorable as error:
             self.reject(name, f"{error}. {PLAIN_DATA}")
-        limit_s = None if timeout is None else self._checked(name, check_seconds, "timeout", timeout, MAX_TIMEOUT_S)
+        limit_s = None if timeout is None else self._checked(name, check_timeout, "timeout", timeout, MAX_TIMEOUT_S)
         call = self.new_call(name, kind, args, function, item)
         is_followed = (handler := self.run.handler) is not None and handler.when_dead is not None
         if handler is not None and is_followed:
@@ -89,6 +90,8 @@ class WorkerSteps(Branching, Chance):
         call.announced = find is not None or (is_followed and kind == "step")
         if find is not None:
             call.find_after = self._checked(name, check_seconds, "find_after", find_after, MAX_DELAY_S, zero=True)
+        if limit_s == 0:  # only a recorded or found result counts
+            function, attempts, limit_s = partial(_time_out, call), 1, None
         tries = StepFunction(self, call, form, function, args, find, attempts, backoff, limit_s)
         return self.carry_out(call, tries.procedure())
 
@@ -104,7 +107,7 @@ class WorkerSteps(Branching, Chance):
 
     def sleep(self, name: str, duration: Seconds, item: Item | None = None) -> Any:
         """Go on after *duration*."""
-        for_s = self._checked(name, check_seconds, "duration", duration, MAX_DELAY_S, zero=True)
+        for_s = self._checked(name, check_timeout, "duration", duration, MAX_DELAY_S)
         call = self.new_call(name, "sleep", item=item)
         call.for_s = for_s
         return self.carry_out(call, self._wait(call))
@@ -133,7 +136,7 @@ class WorkerSteps(Branching, Chance):
         return self.carry_out(calls[0], self._first(calls))
 
     def _signals(self, names: list[str], timeout: Seconds | None, item: Item | None) -> list[Call]:
-        for_s = None if timeout is None else self._checked(names[0], check_seconds, "timeout", timeout, MAX_DELAY_S)
+        for_s = None if timeout is None else self._checked(names[0], check_timeout, "timeout", timeout, MAX_DELAY_S)
         calls = [self.new_call(name, "signal", item=item) for name in names]
         for call in calls:
             call.signal, call.rivals = call.name, calls
@@ -144,16 +147,14 @@ class WorkerSteps(Branching, Chance):
         """Take the next message of *topic*, and give its value."""
         call = self.new_call(topic, "message", item=item)
         if timeout is not None:
-            call.for_s = self._checked(topic, check_seconds, "timeout", timeout, MAX_DELAY_S, zero=True)
+            call.for_s = self._checked(topic, check_timeout, "timeout", timeout, MAX_DELAY_S)
         return self.carry_out(call, self._wait(call))
 
     def receive_until(self, topic: str, condition: Any, timeout: Seconds | None, item: Item | None) -> Any:
         """Take messages of *topic* until *condition* holds for their values, and give these."""
         if not callable(condition) or inspect.iscoroutinefunction(condition):
             self.refuse(topic, "its condition must be a plain function that takes the list of messages")
-        for_s = (
-            None if timeout is None else self._checked(topic, check_seconds, "timeout", timeout, MAX_DELAY_S, zero=True)
-        )
+        for_s = None if timeout is None else self._checked(topic, check_timeout, "timeout", timeout, MAX_DELAY_S)
         start = self.new_call(NOW, "branch", item=item)
         return self.carry_out(start, self._until(start, topic, condition, for_s))
 
@@ -289,3 +290,7 @@ class WorkerSteps(Branching, Chance):
         except Exception as error:
             call.error = error
             raise
+
+
+def _time_out(call: Call, *args: object) -> NoReturn:
+    raise StepTimeout(call.label, 0.0)

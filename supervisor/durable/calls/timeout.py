@@ -19,6 +19,7 @@ from supervisor.durable.journal.call import Timer
 
 class _Limit(Timer):
     interruption: Interruption | None = None
+    blocks_steps = True
 
     def __init__(self, branch: Branch, for_s: float, interruptions: Interruptions) -> None:
         super().__init__(branch, for_s)

@@ -32,7 +32,7 @@ from supervisor.durable.values.stored_classes import callers_variables
 from supervisor.errors import InvalidStep
 from supervisor.model.follow_up_rules import uses_later_option
 from supervisor.model.items import Item
-from supervisor.model.job_options import Seconds, check_seconds
+from supervisor.model.job_options import Seconds, check_timeout
 from supervisor.model.options import MAX_TIMEOUT_S
 from supervisor.runtime.log import get_logger
 
@@ -55,7 +55,7 @@ class InferredSteps(WorkerSteps):
         """A block whose writes commit together with the step."""
         if not transaction_block.patch.on:
             super().transaction(name)
-        limit_s = None if timeout is None else self._checked(name, check_seconds, "timeout", timeout, MAX_TIMEOUT_S)
+        limit_s = None if timeout is None else self._checked(name, check_timeout, "timeout", timeout, MAX_TIMEOUT_S)
         return TransactionBlock(self, self.new_call(name, "transaction", item=item), limit_s)
 
     def series(self, *, for_parent: bool) -> WorkerSeries:

@@ -53,7 +53,7 @@ class Stuck(CatchUp):
         pending, journal = of.pending, self._journal
         if not self._rest.all_rest(sleeps=not of.closing, timers=bool(pending.dropped), locks=False):
             # A time limit that no earlier run has reached fires only if the handler seems to hang.
-            return self._rest.is_out and await of.order(await of.waits.over(timers_only=True))
+            return self._rest.is_out and await of.order(await of.waits.over(of.waits.expired(), timers_only=True))
         if self._at_locks:
             return await of.hand(self._at_locks.take_any(journal))
         if (wanted := journal.wanted) is not None and (call := journal.swapped(pending.loose, wanted)) is not None:

@@ -138,6 +138,19 @@ begin
 end
 $fn$;
 
+-- arrived_at: when the signal of a wait was sent, or its last gathered job ended; null if that is unknown. Internal.
+create or replace function {schema}.arrived_at(p_step {schema}.step) returns timestamptz
+language plpgsql stable {pinned_joins} as $fn$
+begin
+    if p_step.signal is not null then
+        return (select g.sent_at from {schema}.signal g where g.name = p_step.signal);
+    end if;
+    return (select max(coalesce((select d.finished_at from {schema}.dead_letter d where d.id = m.id),
+                                (select r.stored_at from {schema}.result r where r.job_id = m.id)))
+              from unnest(p_step.jobs) as m (id));
+end
+$fn$;
+
 -- read_journals: the steps that jobs have begun, for each job in their order. A run reads them before its first one.
 --
 -- Params   p_ids: ascending, since rows of jobs may be locked.
@@ -190,6 +203,7 @@ $fn$;
 -- Others   Steps that are not named no longer wake their job.
 -- Returns  for each wait its job, its position in the arrays, and ends, value, ago_s and left_s as in read_journals. A row
 --          with the position 0 says that a run holds its job; the others have no rows. The call may be repeated.
+--          For a signal or gathered jobs that are there, left_s is negative: it counts to the time of their arrival.
 -- Locks    the rows of the jobs, in the order of ids.
 create or replace function {schema}.await_steps(
     p_session bigint, p_ids bigint[], p_claims bigint[], p_jobs bigint[], p_names text[], p_numbers integer[], p_places integer[],
@@ -228,7 +242,7 @@ begin
     end if;
     return query
     select w.job, w.nth::integer, e.state, e.value::text, extract(epoch from v_now - e.at)::float8,
-           extract(epoch from s.until - v_now)::float8
+           extract(epoch from coalesce(case when e.state = 'done' then {schema}.arrived_at(s.step) end, s.until) - v_now)::float8
       from unnest(p_jobs, p_names, p_numbers) with ordinality as w (job, name, number, nth)
      cross join lateral (select x as step, x.until from {schema}.step x
                           where x.job_id = w.job and x.name = w.name collate "C" and x.number = w.number offset 0) s
