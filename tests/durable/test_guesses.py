@@ -136,7 +136,12 @@ def test_with_a_foreign_task_factory_no_later_run_picks_another_task(stage, chai
 
 
 @pytest.mark.parametrize(("tasks", "until"), [(2, "FIRST_COMPLETED"), (3, "FIRST_COMPLETED"), (2, "ALL_COMPLETED")])
-def test_with_a_foreign_task_factory_arguments_may_change_after_sets_of_one_task(stage, tasks, until):
+@pytest.mark.parametrize("release", ["0.3", "0.4"])
+def test_with_a_foreign_task_factory_arguments_may_change_after_sets_of_one_task(
+    stage, tasks, until, release, monkeypatch
+):
+    monkeypatch.setenv("SUPERVISOR_AS_RELEASE", release)
+
     @middleware
     async def set_factory(job: Job):
         asyncio.get_running_loop().set_task_factory(lambda on, coro, **more: asyncio.Task(coro, loop=on, **more))
@@ -153,7 +158,7 @@ def test_with_a_foreign_task_factory_arguments_may_change_after_sets_of_one_task
         stage.start(work).signal("answer 0").signal("answer 1").finish()
     finally:
         hooks().around.pop()
-    assert stage.status == ("done" if (tasks, until) == (2, "FIRST_COMPLETED") else "dead")
+    assert stage.status == ("done" if release == "0.3" or (tasks, until) == (2, "FIRST_COMPLETED") else "dead")
 
 
 def test_after_an_undo_all_steps_of_a_pool_keep_the_keys_of_their_items(stage):

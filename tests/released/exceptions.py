@@ -37,6 +37,9 @@ ADDED = {
     "3 e2e/test_cli_schedules.py::test_a_producer_adds_changes": "`schedules add --json` has the next ticks too",
     "1 process/test_drain.py::test_an_orphan_that_could": "a neighbour that sees all processes gone awaits no lease",
     "1 process/test_drain.py::test_an_orphan_whose": "a neighbour that sees all processes gone awaits no lease",
+    "34 durable/test_deadlines.py::test_a_bad_timeout_is_refused_before_the_function_is_called[pg18-0": "it times out",
+    "34 durable/test_deadlines.py::test_a_bad_timeout_is_refused_before_the_function_is_called[pg18--1": "it times out",
+    "4 upgrade/test_compatibility.py::test_a_handler_may_catch_a_refusal_of_a_step[pg18-time": "a sleep may be negative",
 }
 """These expect that something is missing or refused."""
 
@@ -56,6 +59,9 @@ WORDING = {
     "2 e2e/test_cli_needs.py::test_an_outage_is_seen": "'is away' is now 'unavailable'",
     "23 process/test_imports.py::test_jobs_get_their_own_answers": "a warning names what is open, but not its variable",
     "23 process/test_imports.py::test_each_thing_that_a_fork": "a warning names what is open, but not its variable",
+    "234 process/test_steps.py::test_a_dead_job_begins_again_where_it_is_told_to": "the suggested retry has --dry-run",
+    "34 durable/test_agents.py::test_wrong_answers_end_the_job_at_once": "the suggested retry has --dry-run",
+    "34 unit/test_handlers_agent.py::test_a_model_without_an_end": "the suggested retry has --dry-run",
 }
 """These expect the words of a text for people."""
 
