@@ -6,7 +6,7 @@ import shlex
 import pytest
 from structlog.testing import capture_logs
 
-from supervisor import Cancel, Ended, Job, adapters
+from supervisor import Cancel, Ended, Job, adapters, handler, workflow
 from supervisor.control.retry_preview import preview
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, key, shared_dbs, stage, turned  # noqa: F401
@@ -64,7 +64,7 @@ def test_the_preview_says_which_keys_change(stage, options):
         )
 
 
-def folder_job(stage, way, **options):
+def folder_job(stage, way, declare=handler):
     """Its folder is compensated, after a part that does not show its dependence has filled it."""
 
     async def set_up(job: Job):
@@ -82,7 +82,8 @@ def folder_job(stage, way, **options):
             raise Cancel("no")
 
     child = declared(lambda: stage.do("files"))
-    stage.play(set_up, when_dead=undoing(stage, "folder"), **options).do("billing")
+    stage.id = declare("customer.set_up", when_dead=undoing(stage, "folder"))(set_up).enqueue(stage.conn).id
+    stage.go().finish().error("cancel")
     stage.effects[:] = ["billing"]
     return stage
 
@@ -99,6 +100,18 @@ def test_a_handler_warns_of_work_that_it_keeps(stage, way):
     with capture_logs() as logs:
         assert stage.retry().done() == ["billing", "folder"]
     assert [one["step"] for one in logs if one["event"] == "step.kept_after_undo"] == ["files"]
+
+
+@pytest.mark.parametrize("way", ["gather", "branch", "item"])
+@pytest.mark.parametrize("repeats", [True, False])
+def test_a_workflow_asks_before_it_keeps_work(stage, way, repeats, request):
+    if repeats:
+        request.getfixturevalue("key")
+    error = folder_job(stage, way, workflow).retry().error("step")
+    assert f"supervisor jobs retry {stage.id} --dry-run --from 'files'" in error
+    assert stage.effects == ["billing"]
+    stage.retry(**{"from_step": "files"} if repeats else {})
+    assert sorted(stage.done()) == ["billing", *["files"] * repeats, "folder"]
 
 
 @pytest.mark.parametrize("way", ["items", "tasks"])

@@ -39,7 +39,7 @@ ADDED = {
     "1 process/test_drain.py::test_an_orphan_whose": "a neighbour that sees all processes gone awaits no lease",
     "34 durable/test_deadlines.py::test_a_bad_timeout_is_refused_before_the_function_is_called[pg18-0": "it times out",
     "34 durable/test_deadlines.py::test_a_bad_timeout_is_refused_before_the_function_is_called[pg18--1": "it times out",
-    "4 upgrade/test_compatibility.py::test_a_handler_may_catch_a_refusal_of_a_step[pg18-time": "a sleep may be negative",
+    "4 upgrade/test_compatibility.py::test_a_handler_may_catch_a_refusal_of_a_step[pg18-time": "it ends at once",
 }
 """These expect that something is missing or refused."""
 

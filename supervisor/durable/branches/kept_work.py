@@ -41,7 +41,7 @@ async def check(run: HostedRun, store: Store, journal: Journal) -> None:
     now = [len(undone), json.loads(job.headers).get(FOLLOW_UP_HEADER, {}).get("id")]
     asked = (step.identity or {}).get("asked", now)
     is_confirmed = asked[0] == now[0] and asked[1] != now[1]
-    if handler is None or not getattr(handler, "is_workflow", False) or handler.when_dead is None or is_confirmed:
+    if handler is None or not handler.is_workflow or handler.when_dead is None or is_confirmed:
         did = "keeps its recorded result, unless it gets other arguments or jobs"
         log.warning("step.kept_after_undo", step=label_of(step), reason=reason, did=did, remedy=again)
         return
