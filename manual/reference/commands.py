@@ -15,6 +15,7 @@ import typer.main
 from manual.pages import anchor
 from manual.reference import markdown
 from supervisor.cli.app import app
+from supervisor.cli.help_page import EXAMPLES
 
 _INTRODUCTION: Final = """\
 Every command with its arguments and options, as `--help` shows them. [Commands](commands.md) says how to use them, and
@@ -98,7 +99,7 @@ def document() -> str:
         "## Options of every command",
         markdown.table(
             ("option", "meaning"),
-            [*(_row(one) for one in root.params if one.opts[0] in _EVERYWHERE), ("`--help`", "Print the help.")],
+            [*(_row(one) for one in root.params if one.opts[0] in _EVERYWHERE), ("`--help`, `-h`", "Print the help.")],
         ),
         "These options stand alone, without a command:",
         markdown.table(("option", "meaning"), [_row(one) for one in root.params if one.opts[0] not in _EVERYWHERE]),
@@ -111,4 +112,6 @@ def document() -> str:
             *markdown.paragraphs(_help(command), "text"),
             markdown.table(("argument or option", "meaning"), map(_row, own)),
         ]
+        if examples := EXAMPLES.get(words.partition(" ")[2]):
+            parts.append(markdown.code("text", "\n".join(f"{words} {one}".rstrip() for one in examples)))
     return markdown.page("Command line", "the help of the commands", parts)

@@ -69,7 +69,13 @@ class _CommandLine(GroupWithEnvFile):
         return sorted(self.commands, key=[name for names in _SECTIONS.values() for name in names].index)
 
 
-app = typer.Typer(name="supervisor", cls=_CommandLine, no_args_is_help=True, pretty_exceptions_enable=False)
+app = typer.Typer(
+    name="supervisor",
+    cls=_CommandLine,
+    no_args_is_help=True,
+    pretty_exceptions_enable=False,
+    context_settings={"help_option_names": ["-h", "--help"]},
+)
 jobs = typer.Typer(name="jobs", no_args_is_help=True, help="List and show jobs, and give commands for them.")
 
 queues = typer.Typer(

@@ -1,4 +1,4 @@
-"""`supervisor enqueue`: adds one job from a shell."""
+"""`supervisor enqueue`: adds jobs from a shell."""
 
 import difflib
 import inspect
@@ -90,14 +90,27 @@ def enqueue(
         ),
     ] = "{}",
     *,
+    lines: Annotated[
+        str | None,
+        typer.Option(
+            metavar="FILE",
+            help="Add a job for each line of this file (JSON Lines), with the line as its payload; - reads stdin.",
+            show_default=False,
+        ),
+    ] = None,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
     **given: Any,
 ) -> None:
-    """Add one job."""
-    from supervisor.cli import output
+    """Add one job, or many with --lines.
+
+    With --lines, the options apply to every job, and either all jobs are added or none. A key can take a value from
+    each payload: --unique-key 'user:{user_id}'.
+    """
+    from supervisor.cli import enqueue_lines, output
     from supervisor.cli.common import connection, load
+    from supervisor.cli.error_report import wrong_use
     from supervisor.client.enqueueing import enqueue_many
     from supervisor.db.queries.kinds import declared
     from supervisor.db.queries.operator import refusals
@@ -110,24 +123,32 @@ def enqueue(
         for name, one in _PARAMETERS.items()
         if given.get(name) not in (None, [])
     }
+    if lines is not None and payload != "{}":
+        raise wrong_use("--lines", "takes the payloads from its file: leave out PAYLOAD-JSON")
     payload = payload_text(payload)
     # Check the job before connecting: this reports a mistyped option even if the database cannot be reached.
     job = NewJob(kind, payload, **options)
+    jobs = {1: job} if lines is None else enqueue_lines.read_jobs(lines, kind, options)
     settings = load(database_url=database_url, schema=schema)
     with connection(settings) as conn, refusals(settings.schema_), conn.transaction():
-        try:
-            [added] = enqueue_many(conn, [job], on_conflict=on_conflict, schema=settings.schema_)
-        except InvalidJob as error:  # this command adds one job, so its error needs no index
-            raise InvalidJob(error.field.removeprefix("jobs[0]."), error.reason) from None
         own, running = declared(conn, settings.schema_, kind)
-    if as_json:
+        if lines is not None:
+            enqueue_lines.check_keys(jobs, own)
+        try:
+            answers = enqueue_many(conn, jobs.values(), on_conflict=on_conflict, schema=settings.schema_)
+        except InvalidJob as error:  # an index would mean nothing to the user
+            raise InvalidJob(error.field.removeprefix("jobs[0]."), error.reason) from None
+    if lines is not None:
+        enqueue_lines.print_result(kind, dict(zip(jobs, answers, strict=True)), as_json=as_json)
+    elif as_json:
+        [added] = answers
         where = options.get("queue") or own.get("queue", job.queue)
         output.print_json({"id": added.id, "created": added.created, "kind": kind, "queue": where})
-    elif added.created:
-        output.console().print(f"job {added.id} enqueued", style="green")
+    elif answers[0].created:
+        output.console().print(f"job {answers[0].id} enqueued", style="green")
     else:
         what = "was replaced if it had not started" if on_conflict == "replace" else "stays; no job was added"
-        output.console().print(f"job {added.id} holds the unique key and {what}", style="yellow")
+        output.console().print(f"job {answers[0].id} holds the unique key and {what}", style="yellow")
     if running and kind not in running:
         output.console(stderr=True).print(no_handler(kind, running), style="yellow")
 

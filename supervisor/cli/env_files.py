@@ -24,6 +24,7 @@ from typing import Annotated, Any, Final
 import typer
 from typer.core import TyperCommand, TyperGroup
 
+from supervisor.cli import help_page
 from supervisor.cli.single_names import warn_of_lists
 from supervisor.errors import SettingsInvalid
 
@@ -50,6 +51,12 @@ class CommandWithEnvFile(TyperCommand):
             warn_of_lists(ctx)
             return super().invoke(ctx)
 
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        """Print the help, with groups of options and examples."""
+        help_page.arrange(ctx, self.get_params(ctx))
+        super().format_help(ctx, formatter)
+        help_page.print_examples(ctx)
+
 
 class GroupWithEnvFile(TyperGroup):
     """A group that takes the options before the name of its command."""
@@ -57,6 +64,11 @@ class GroupWithEnvFile(TyperGroup):
     def __init__(self, *args: Any, **given: Any) -> None:
         super().__init__(*args, **given)
         self.params += _options()
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        """Print the help."""
+        help_page.arrange(ctx, self.get_params(ctx))
+        super().format_help(ctx, formatter)
 
 
 def _note(ctx: typer.Context, paths: list[str] | None) -> None:

@@ -148,7 +148,7 @@ def choose_database(words: list[str]) -> list[str]:
 def choose_all(words: list[str]) -> None:
     """If nothing chooses a database, let the command of *words* work on all queues, or say which it leaves out."""
     command, options = next(iter(words), None), {word.partition("=")[0] for word in words}
-    if command not in _ON_ALL + _ON_ONE or options & {"--database-url", "--help"} or worker_database():
+    if command not in _ON_ALL + _ON_ONE or options & {"--database-url", "--help", "-h"} or worker_database():
         return
     if len(found := queues()) < 2:
         return
@@ -188,7 +188,7 @@ def prepare() -> None:
 
 def pass_settings_on(words: list[str]) -> None:
     """If the command of *words* needs that, let its subprocesses get the settings that manage.py has made."""
-    if "--help" not in words and _IMPORTING.intersection(words):
+    if {"--help", "-h"}.isdisjoint(words) and _IMPORTING.intersection(words):
         launcher.hand_over()
 
 

@@ -1,0 +1,69 @@
+"""`supervisor enqueue KIND --lines FILE`: adds a job for each line of a file in the format JSON Lines.
+
+Always true: all jobs are added or none. An error about a job names its line.
+
+Elsewhere: the options (enqueue.py).
+"""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+from supervisor.cli import output
+from supervisor.cli.error_report import CommandFailed, wrong_use
+from supervisor.errors import InvalidJob
+from supervisor.model.new_job import NewJob
+from supervisor.model.payload import json_text
+
+if TYPE_CHECKING:
+    from supervisor.model.job_options import Enqueued
+
+
+def read_jobs(path: str, kind: str, options: Mapping[str, Any]) -> dict[int, NewJob]:
+    """The job of each line that is not empty, by the number of the line. The *path* - is the standard input."""
+    try:
+        text = json_text(sys.stdin.buffer.read() if path == "-" else Path(path).read_bytes())
+    except OSError as error:
+        raise wrong_use("--lines", f"{path} cannot be read: {error.strerror}") from None
+    except InvalidJob as error:
+        raise wrong_use("--lines", f"{error.reason}. No job was added") from None
+    jobs = {}
+    for number, line in enumerate(re.split(r"\r*\n|\r", text), 1):  # splitlines would also split inside of strings
+        if line.removeprefix("\ufeff").strip():
+            try:
+                jobs[number] = NewJob(kind, line, **options)
+            except InvalidJob as error:
+                raise _refusal(number, error) from None
+    return jobs
+
+
+def check_keys(jobs: Mapping[int, NewJob], declared: Mapping[str, Any]) -> None:
+    """Check that each payload can fill the keys. The database checks that too, but it does not know the lines."""
+    for number, job in jobs.items():
+        try:
+            job.filled(declared)
+        except InvalidJob as error:
+            raise _refusal(number, error) from None
+
+
+def _refusal(number: int, error: InvalidJob) -> CommandFailed:
+    reason = re.sub(r"character \d+ \(line 1, (column \d+)\)", r"\1", error.reason)
+    advice = ". Write one JSON object on each line" if "JSON text" in reason else ""
+    return wrong_use(f"line {number}:", f"{error.field}: {reason}{advice}. No job was added")
+
+
+def print_result(kind: str, added: Mapping[int, Enqueued], *, as_json: bool) -> None:
+    """Print what has become of the job of each line."""
+    created = sum(one.created for one in added.values())
+    if as_json:
+        jobs = [{"line": number, "id": one.id, "created": one.created} for number, one in added.items()]
+        output.print_json({"kind": kind, "created": created, "jobs": jobs})
+        return
+    text = "1 job enqueued" if created == 1 else f"{output.count(created)} jobs enqueued"
+    if taken := [number for number, one in added.items() if not one.created]:
+        text += f"; {output.count(len(taken))} not, because another job holds the unique key (first in line {taken[0]})"
+    output.console().print(text, style="green" if created and not taken else "yellow")

@@ -1,0 +1,82 @@
+"""What `--help` shows beyond the docstring of a command: placeholders of values, groups of options, and examples."""
+
+from collections.abc import Sequence
+from typing import Any, Final
+
+import typer
+
+from supervisor.cli.selection import option_of
+from supervisor.control.selection import CONDITIONS
+
+_MOST_UNGROUPED: Final = 10
+_CONNECTION: Final = {"Database and settings": "--database-url --schema --database --env-file"}
+_FILTERS: Final = {"Filters": " ".join(map(option_of, CONDITIONS))}
+_GROUPS: Final = {
+    "run": {
+        "Workers": "--processes --concurrency --prefetch --lease-s --drain-timeout-s",
+        "Celery": "--celery --celery-threads",
+        "Monitoring": "--health-port --name --run-dir --log-format --log-level",
+    },
+    "enqueue": {
+        "Time": "--at --in --start-within --finish-within",
+        "Attempts and timeouts": "--max-attempts --max-crashes --timeout --progress-timeout",
+        "Unique jobs": "--unique-key --on-conflict --unique-for --unique-state",
+        "Order": "--ordering-key --on-dead --after --after-failed --fair-key --fair-weight",
+        "Concurrency and rate limits": "--concurrency-key --concurrency-limit --rate-key --rate-limit --rate-period "
+        "--rate-cost",
+    },
+}
+"""The titles of a command's groups, each with its options. The commands with all filters have `_FILTERS`."""
+
+EXAMPLES: Final = {
+    "run": ("--handlers shop.jobs --migrate --reload", "--handlers shop.jobs --queues 'critical*4,default' -p 4"),
+    "enqueue": (
+        """email.welcome '{"user_id": 7}'""",
+        "report.build --in 10m --unique-key report",
+        "email.welcome --lines users.jsonl",
+    ),
+    "try": ("""email.welcome '{"user_id": 7}'""", """email.welcome '{"user_id": 7}' --pdb"""),
+    "status": ("", "--json"),
+    "doctor": ("--quiet", "--json --fail-on problem"),
+    "migrate": ("", "--sql"),
+    "signal": ("""approval:17 '{"approved": true}'""",),
+    "consume": ("orders.created=invoice.write --name billing --in-order",),
+    "jobs list": ("--status dead", "--kind email.welcome --within 1h", """--payload-contains '{"user_id": 7}'"""),
+    "jobs show": ("41", "41 --json"),
+    "jobs retry": ("41 42", "41 --from charge", "--kind email.welcome --status dead --dry-run"),
+    "jobs cancel": ("41", "--kind report.build --older-than 2h --dry-run"),
+    "jobs reschedule": ("41 --in 6h", "--queue bulk --in 6h --dry-run"),
+    "jobs delete": ("--status dead --older-than 30d --dry-run",),
+    "jobs correct": ("""41 '{"email": "ann@example.com"}' --retry""",),
+    "queues set": ("mail --max-running 20", "mail --rate 100/min"),
+    "queues pause": ("mail",),
+    "schedules add": ("report:42 report.daily --cron '0 8 * * *' --tz Asia/Tokyo", "sync sync.all --every 90m"),
+    "schedules set": ("report.daily --cron '0 4 * * *'",),
+}
+"""The arguments of each example, by the words of its command."""
+
+
+def arrange(ctx: Any, parameters: Sequence[Any]) -> None:
+    """Give the *parameters* of a command their placeholders and groups. Only the help reads these attributes."""
+    options = [one for one in parameters if one.param_type_name == "option"]
+    groups = dict(_GROUPS.get(_words(ctx), {}))
+    if CONDITIONS.keys() <= {one.name for one in options}:
+        groups |= _FILTERS
+    if len(options) > _MOST_UNGROUPED:
+        groups |= _CONNECTION
+    titles = {option: title for title, members in groups.items() for option in members.split()}
+    for one in options:
+        one.rich_help_panel = titles.get(one.opts[0])
+        if one.is_flag:
+            one.metavar = ""  # typer would show <bool>, although a flag takes no value
+
+
+def print_examples(ctx: Any) -> None:
+    """Print the examples of a command. Their lines are not wrapped, so they can be copied."""
+    if examples := EXAMPLES.get(_words(ctx)):
+        typer.echo("\n".join(["", " Examples:", *(f"   {ctx.command_path} {one}".rstrip() for one in examples), ""]))
+
+
+def _words(ctx: Any) -> str:
+    """The words of the command, without the name of the program."""
+    return str(ctx.command_path).removeprefix(ctx.find_root().command_path).strip()

@@ -1,0 +1,76 @@
+"""The help follows convention, and `enqueue --lines` adds all jobs of a file or none."""
+
+import json
+import shlex
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from manual.reference.commands import commands
+from supervisor.cli.app import run
+from supervisor.cli.help_page import EXAMPLES
+from tests.support.database import Database
+
+Enqueue = Callable[..., tuple[int, str]]
+
+
+def test_each_command_answers_to_h_and_shows_no_value_for_a_flag(capsys: pytest.CaptureFixture[str]) -> None:
+    for words in commands():
+        assert run([*words.split()[1:], "-h"], "supervisor") == 0
+        shown = capsys.readouterr().out
+        assert "Usage:" in shown
+        assert "<bool>" not in shown, words
+
+
+@pytest.mark.parametrize(
+    ("words", "order"),
+    [
+        ("enqueue", ["--lines", "─ Unique jobs", "--on-conflict", "─ Database and settings", "Examples:"]),
+        ("jobs retry", ["--rehearse", "─ Filters", "--older-than", "supervisor jobs retry 41 42"]),
+    ],
+)
+def test_a_long_help_has_groups_and_examples(capsys: pytest.CaptureFixture[str], words: str, order: list[str]) -> None:
+    assert run([*words.split(), "--help"], "supervisor") == 0
+    assert sorted(order, key=capsys.readouterr().out.index) == order
+
+
+def test_each_example_is_a_valid_command_line() -> None:
+    known = commands()
+    for words, examples in EXAMPLES.items():
+        for example in examples:
+            assert known[f"supervisor {words}"].make_context(words, shlex.split(example)).args == []
+
+
+@pytest.fixture
+def enqueue(db: Database, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> Enqueue:
+    def give(content: bytes, *options: str) -> tuple[int, str]:
+        (file := tmp_path / "jobs.jsonl").write_bytes(content)
+        code = run(["enqueue", "k", "--lines", str(file), "--database-url", db.conninfo, *options], "supervisor")
+        return code, "".join(capsys.readouterr())
+
+    return give
+
+
+def test_each_line_becomes_a_job_however_the_file_was_saved(db: Database, enqueue: Enqueue) -> None:
+    text = '\r\n{"n": "a\u2028b"}\r\n  \n\ufeff{"n": 2}'
+    for encoding in ("utf-8", "utf-8-sig", "utf-16"):
+        assert enqueue(text.encode(encoding), "--queue", "bulk") == (0, "2 jobs enqueued\n")
+    assert enqueue(b"\n") == (0, "0 jobs enqueued\n")
+    stored = db.rows("select queue, payload from supervisor.job order by id")
+    assert stored == [("bulk", {"n": "a\u2028b"}), ("bulk", {"n": 2})] * 3
+
+
+@pytest.mark.parametrize("bad", [b'{"n": ', b"[1]", b'{"n": "\xe9"}', b'{"n": "\\u0000"}', b'{"n": [1]}'])
+def test_a_bad_line_is_named_and_no_job_is_added(db: Database, enqueue: Enqueue, bad: bytes) -> None:
+    code, said = enqueue(b'{"n": 1}\n\n' + bad + b'\n{"n": 4}\n', "--unique-key", "k:{n}")
+    assert (code, "line 3" in said, "No job was added" in said) == (2, True, True), said
+    assert db.value("select count(*) from supervisor.job") == 0
+
+
+def test_lines_whose_unique_key_is_taken_are_reported(enqueue: Enqueue) -> None:
+    content = b'{"n": 1}\n{"n": 2}\n{"n": 1}\n'
+    _, said = enqueue(content, "--unique-key", "a:{n}")
+    assert said == "2 jobs enqueued; 1 not, because another job holds the unique key (first in line 3)\n"
+    answer = json.loads(enqueue(content, "--unique-key", "b:{n}", "--json")[1])
+    assert [(one["line"], one["created"]) for one in answer["jobs"]] == [(1, True), (2, True), (3, False)]
