@@ -22,7 +22,7 @@ def start(service):
 
 
 def becomes(db, job_id, status):
-    wait_until(lambda: (job(db, job_id) or {}).get("status") == status, 30, f"job {job_id} is {status}")
+    db.wait_for(f"select status::text from supervisor.jobs where id = {job_id}", status, 30)
 
 
 def kept(db, job_id):

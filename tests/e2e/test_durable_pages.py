@@ -157,7 +157,7 @@ def test_an_order_that_is_cancelled_is_undone(db: Database, terminals: Terminals
     terminals.command(cancel)
     wait_until(lambda: db.statuses() == {"cancelled": 1, "done": 1}, 20, "the follow-up is done")
     printed = [line for line in terminals.log.read_text().splitlines() if line.startswith(("order ", "re"))]
-    assert printed == ["order 7 has ended: operator", "refunded payment-7", "released box-7"]
+    assert printed == ["refunded payment-7 of order 7", "released box-7"]
 
 
 def test_a_reminder_beside_a_wait(db, tmp_path):

@@ -74,6 +74,7 @@ SHOWN: Final = {
     "from-arq-rq-dramatiq.md": ["arq_rq_dramatiq"],
     "from-celery.md": ["celery"] * 2,
     "from-django-tasks.md": ["django_tasks"],
+    "saga.md": ["saga"],
     "tenants.md": ["tenant_schemas", "tenant_databases"],
 }
 

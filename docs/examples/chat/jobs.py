@@ -4,7 +4,7 @@ from datetime import timedelta
 from uuid import uuid4
 
 from psycopg import AsyncConnection
-from supervisor import Job, handler
+from supervisor import AsyncJob, Job, workflow
 from supervisor.errors import MessageTimeout, SignalTimeout
 
 import model
@@ -17,8 +17,8 @@ create table if not exists refund (chat bigint, order_id bigint)
 PATIENCE = timedelta(days=1)
 
 
-@handler("chat.converse", replay="strict", max_crashes=10)
-async def converse(job: Job) -> None:
+@workflow("chat.converse", max_crashes=10)
+async def converse(job: AsyncJob) -> None:
     lines: list[Line] = []  # each run builds it again from the stored steps
 
     async def keep(line: Line) -> None:
@@ -39,7 +39,7 @@ async def converse(job: Job) -> None:
             await keep(await job.step("show", show, job, Line("tool", await refund_if_approved(job, wanted))))
 
 
-async def refund_if_approved(job: Job, wanted: Refund) -> str:
+async def refund_if_approved(job: AsyncJob, wanted: Refund) -> str:
     token = await job.step("ask", ask, job, f"Refund order {wanted.order_id}?")
     try:
         approved = await job.wait_for(f"approval:{job.id}:{token}", timeout=PATIENCE)  # needs no worker meanwhile

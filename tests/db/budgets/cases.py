@@ -7,6 +7,7 @@ To add a function, let a case reach it. $running and the like are the jobs of ca
 import json
 from typing import NamedTuple
 
+from supervisor.db.queries.depths import PLANS
 from supervisor.db.schema.constants import PRUNED
 
 
@@ -153,6 +154,9 @@ CASES = [
     case("work", foreign="{k}"),
     case("work_guarded", kinds="{k}", startable=1),
     case("work", backlog=1, since=0, limit=1),
+    case(_ACK, "bury_finished", payload="{}", headers="{}", job=json.dumps(
+        {"claims": 1, "kind": "k", "queue": "q", "priority": 0, "attempts": 1, "max_attempts": 1, "crashes": 0, "last_error": "e"}
+    )[:-1] + ', "id": $running}', grows=DAYS),  # it finds the job by its id, in the history of any day
     case("finish_job", *_GATES, claims=1, took=1),
     case("select await_results('w', '{$running}', 60)", "finish_with_results", results="{1}", for_s="{60}"),
     *(case("note_spent", "settle", *_GATES, events=f"{{{event}}}", spent="{5}", **_SETTLE)
@@ -251,6 +255,12 @@ CASES = [
     case("doctor_history", days=2),
     case("add_tally", minutes="{0}", events="{done}", counts="{1}"),
     case("add_run_stats", rows="[]"),
+    case("record_backlog", "record_backlog", "backlog_samples", sizes='{"": 1}', age_s=0, periods_s="{60,900}",
+         slots="{60,96}", period_s=60, points=60),
+    case("sampled_due"),
+    case("update job set started_at = 'epoch' where id = $running",
+         "update session set doing = '{\"jobs\": [{\"id\": $running}]}' where id = $session",
+         PLANS, "silent_jobs", least_s=0),
     *each("run_sums run_lines", period_s=60, first=0, points=5, bar_s=60),
     case("note_rebuild", index_name="i", outcome="done", wait_s=1, before_bytes=1, after_bytes=1, reason=None),
 
