@@ -117,8 +117,8 @@ def _give(form: CommandForm, jobs: Selection | list[int], how: How) -> None:
         form.tell(output.console(), answer)
         if answer.left:
             say(f"left alone: {_some(answer.left)}: {given.why_left}")
-        if missing:
-            say(f"{given.unfit}{', or not in the plan' if unplanned else ''}: {_some(missing)}")
+        if unfit := sorted(set(missing).difference(form.refused)):
+            say(f"{given.unfit}{', or not in the plan' if unplanned else ''}: {_some(unfit)}")
     if answer.added:
         say(f"added meanwhile, as follow-ups are: {_some(answer.added)}: {given.verb} again after the end")
     if missing or answer.left:

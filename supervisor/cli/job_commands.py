@@ -46,6 +46,7 @@ class CommandForm:
 
     def __init__(self, command: JobCommand) -> None:
         self.command = command
+        self.refused: list[int] = []  # jobs that have a fitting status; `tell` says why they were not changed
 
     def prepare(self, settings: Settings, jobs: Selection | list[int]) -> None:
         """Read what the answer needs to know about the jobs, before they are changed."""
@@ -119,10 +120,12 @@ class _RetryForm(CommandForm):
         from supervisor.adapters.psycopg import PsycopgAdapter
         from supervisor.cli.common import connection
 
-        if isinstance(jobs, list) and len(jobs) <= _MOST_LISTED:
+        if isinstance(jobs, list):
             with connection(settings) as conn:
                 try:
-                    self._steps = {one: PsycopgAdapter(conn).run(self._preview(settings.schema_, one)) for one in jobs}
+                    run, few = PsycopgAdapter(conn).run, jobs if len(jobs) <= _MOST_LISTED else []
+                    self.refused = run(retry_preview.committed(settings.schema_, jobs))
+                    self._steps = {one: run(self._preview(settings.schema_, one)) for one in few}
                 except Exception as error:
                     if sqlstate(error) != _NOT_PERMITTED:  # the retry itself needs no right on a table
                         raise
@@ -148,6 +151,8 @@ class _RetryForm(CommandForm):
 
     def tell(self, out: Console, answer: Answer) -> None:
         super().tell(out, answer)
+        for job_id in self.refused:
+            say(f"job {job_id} has committed its transaction, and a retry would repeat it: do its other steps by hand")
         for job_id, steps in self._repeated(answer):
             for step in steps[:_MOST_LISTED]:
                 say(f"job {job_id}: {step.text}")

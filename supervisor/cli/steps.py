@@ -157,7 +157,8 @@ def answer(
     elif answered:
         output.console().print(f"job {job_id} put back", style="green")
     if row is not None:
-        say(f"job {job_id} is {row['status']}, not dead: nothing was changed")
+        why = "has committed its transaction" if row["reason"] == "committed" else f"is {row['status']}, not dead"
+        say(f"job {job_id} {why}: nothing was changed")
         raise typer.Exit(exit_codes.FAILED)
 
 

@@ -35,6 +35,11 @@ class RepeatedStep(NamedTuple):
         return f"{title} {verb}, with {'a new' if self.new_key else 'the same'} idempotency key"
 
 
+def committed(schema: str, ids: list[int]) -> Operation[list[int]]:
+    """Those of the jobs that a retry leaves alone, because it would repeat their committed transaction."""
+    return commands.committed(schema, ids)
+
+
 def preview(
     schema: str, job_id: int, from_step: str | None = None, *, from_start: bool = False, new_keys: bool = False
 ) -> Operation[list[RepeatedStep]]:

@@ -115,7 +115,7 @@ def test_an_answer_can_be_corrected_until_the_job_has_acted_on_it(db, conn, orig
     db.execute("update supervisor.step set seen = 32 where name = 'pay' and origin is not null")
     kill(db, job_id)
     db.execute(add, [job_id, "ship", 33, "step"])
-    with pytest.raises(InvalidJob, match=f"jobs retry {job_id} --from"):
+    with pytest.raises(InvalidJob, match=f"jobs retry {job_id} --dry-run --from"):
         answer_step(conn, job_id, "pay", "83")
     assert journal(db, job_id, "value")["pay"] == ("82",)
 

@@ -192,3 +192,19 @@ def test_a_dry_run_lists_the_steps_that_would_run_again(cli, db):
     steps = cli(*words, "--new-keys", "--json").document["repeated_steps"]
     assert [(one["step"], one["new_key"]) for one in steps] == [(ODD, True), ("book", True), ("parts", True)]
     assert (job(db, job_id)["status"], db.rows("select from supervisor.past_step")) == ("cancelled", [])
+
+
+@pytest.mark.parametrize(
+    "words", ["retry", "retry --dry-run", "retry --from charge", "correct --retry", "answer charge --again"]
+)
+def test_no_command_retries_a_job_that_has_committed_its_transaction(cli, db, words):
+    [job_id] = enqueue(db, "k")
+    begun(db, job_id, "charge", state="begun")
+    db.execute("select supervisor.cancel_job(array[%s::bigint])", [job_id])
+    db.execute("update supervisor.dead_letter set status = 'dead', reason = 'committed'")
+    command, *options = words.split()
+    ran = cli("jobs", command, str(job_id), *options)
+    assert ran.code != 0
+    assert "has committed its transaction" in ran.err
+    assert "neither" not in ran.err
+    assert (job(db, job_id)["status"], db.rows("select state from supervisor.step")) == ("dead", [("begun",)])

@@ -61,6 +61,7 @@ WORDING = {
     "23 process/test_imports.py::test_each_thing_that_a_fork": "a warning names what is open, but not its variable",
     "234 process/test_steps.py::test_a_dead_job_begins_again_where_it_is_told_to": "the suggested retry has --dry-run",
     "34 durable/test_agents.py::test_wrong_answers_end_the_job_at_once": "the suggested retry has --dry-run",
+    "34 durable/test_repair.py::test_an_answer_can_be_corrected": "the suggested retry has --dry-run",
     "34 unit/test_handlers_agent.py::test_a_model_without_an_end": "the suggested retry has --dry-run",
 }
 """These expect the words of a text for people."""

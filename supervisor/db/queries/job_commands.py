@@ -102,6 +102,14 @@ def put_back(schema: str, ids: Sequence[int], start: Start | None = None) -> Ope
     return [row[0] for row in back]
 
 
+def committed(schema: str, ids: Sequence[int]) -> Operation[list[int]]:
+    """Those of the jobs that are dead, but are never retried because their transaction is committed."""
+    text = (
+        "select id from {schema}.dead_letter where id = any (%s::text::bigint[]) and reason = 'committed' order by id"
+    )
+    return [row[0] for row in (yield from send(schema, text, numbers(ids)))]
+
+
 def repeated_steps(schema: str, job_id: int, start: Start, from_start: bool) -> Operation[Rows]:
     """The steps that a retry would run again. Without *from_start*, a *start* without a step is a plain retry."""
     return (yield from ask(schema, "repeated_steps", id=job_id, from_start=from_start, **start._asdict()))

@@ -60,7 +60,7 @@ select k.name || case when k.number > 1 then '#' || k.number else '' end, k.item
        k.kind = 'jobs' or k.renewed or %(new_keys)s::boolean and (k.left_at is not null or k.place >= start.place)
   from (select x.*, max(x.began_at) over (partition by x.name, x.number) as last_begun from known x) k, start
  where k.kind in ('step', 'transaction', 'jobs') and coalesce(k.repeats, k.left_at > k.last_begun)
-   and exists (select from {schema}.dead_letter d where d.id = %(id)s::bigint)
+   and exists (select from {schema}.dead_letter d where d.id = %(id)s::bigint and d.reason <> 'committed')
  order by k.place
 
 

@@ -143,7 +143,7 @@ language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_
 declare
     v_place integer;
 begin
-    perform from {schema}.dead_letter d where d.id = p_id for update;
+    perform from {schema}.dead_letter d where d.id = p_id and d.reason <> 'committed' for update;
     if not found then
         return;
     end if;
@@ -181,7 +181,7 @@ begin
         raise exception 'say either what the step returned, or that it must run again' using errcode = '22023';
     end if;
     perform {schema}.check_value(p_value);
-    perform from {schema}.dead_letter d where d.id = p_id for update;
+    perform from {schema}.dead_letter d where d.id = p_id and d.reason <> 'committed' for update;
     if not found then
         return;
     end if;

@@ -189,7 +189,9 @@ begin
                unique_key = v_keys ->> 'unique_key', fair_key = v_keys ->> 'fair_key', tags = v_tags, errors = {schema}.noted(d.errors, v_entry)
          where d.id = p_id;
     end if;
-    if p_from_step is not null then
+    if (p_retry or p_from_step is not null) and exists (select from {schema}.dead_letter d where d.id = p_id and d.reason = 'committed') then
+        raise exception 'retry: job % has committed its transaction, and a retry would repeat it', p_id using errcode = '22023';
+    elsif p_from_step is not null then
         begin
             perform {schema}.retry_job_from(p_id, p_from_step, false);
             if not found then
