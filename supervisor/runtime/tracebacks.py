@@ -24,6 +24,7 @@ KEPT_START_CHARS: Final = 2000
 
 _PACKAGE: Final = Path(__file__).parents[1].as_posix() + "/"
 _INSTALLED: Final = ("/site-packages/", "/dist-packages/", "/lib/python3", "/Lib/", "<frozen")
+_INNERMOST_FIRST: Final = "(most recent call first):\n"  # as faulthandler writes the stacks after a crash
 _PLUMBING: Final = re.compile(
     r"/(python3[^/]*|Lib)/(asyncio/|concurrent/|importlib/|threading\.py|contextlib\.py)|<frozen"
 )
@@ -112,7 +113,7 @@ def _parse(text: str) -> list[str | _Frame]:
         if found.start() > position:
             parts.append(text[position : found.start()])
         elif parts and isinstance(parts[-1], _Frame):
-            parts[-1].raised = False
+            parts[-1].raised = text.endswith(_INNERMOST_FIRST, 0, position - len(parts[-1].text))
         parts.append(frame := _Frame(found[0], found[1], found[2]))
         position = found.end()
         frame.raised = not text.startswith(f"{frame.indent}[", position)  # more frames follow such a remark

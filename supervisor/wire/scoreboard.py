@@ -205,6 +205,8 @@ class Scoreboard:
         self._words[word] = sequence - 1
         if error:
             text = cut(error, ERROR_BYTES)
+            if len(text) < len(error.encode(errors="replace")):
+                text = cut(error, ERROR_BYTES - 3) + b"..."
             length = len(text)
             self._bytes[offset + 120 : offset + 120 + length] = text
         if reason:

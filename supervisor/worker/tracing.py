@@ -41,6 +41,7 @@ from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import LogThrottle, add_source, get_logger
 from supervisor.runtime.package import extra_command
 from supervisor.runtime.secrets import mask
+from supervisor.runtime.tracebacks import shorten_traceback
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings
 from supervisor.worker.run import Run
@@ -49,7 +50,8 @@ if TYPE_CHECKING:
     from opentelemetry.sdk.trace import TracerProvider
     from opentelemetry.trace import Span, Tracer
 
-_MAX_FRAMES: Final = 20
+_MAX_FRAMES: Final = 200
+_MAX_STACKTRACE_CHARS: Final = 4096
 _MAX_HEADER: Final = 512  # characters; the limit of the W3C recommendation
 _EXPORTERS: Final = "opentelemetry_traces_exporter"
 _OTLP: Final = {"http/protobuf": "otlp_proto_http", "grpc": "otlp_proto_grpc"}
@@ -328,7 +330,8 @@ def _add_error(span: Span, error: BaseException) -> str:
     """Add *error* to *span* without its message, because that may quote the payload. Return the name of its type."""
     name = tracing.name_of(error)
     frames = traceback.format_tb(error.__traceback__, limit=-_MAX_FRAMES)
-    span.add_event("exception", {"exception.type": name, "exception.stacktrace": mask("".join(frames))})
+    stacktrace = shorten_traceback(mask("".join(frames)), _MAX_STACKTRACE_CHARS)
+    span.add_event("exception", {"exception.type": name, "exception.stacktrace": stacktrace})
     return name
 
 

@@ -72,7 +72,7 @@ def test_long_texts_are_cut_between_characters(board: Scoreboard) -> None:
     board.return_(index, "failed", "x" + "€" * 100 + "\ud800")
     [entry] = board.read().entries
     assert entry.kind == "é" * 24
-    assert entry.error == "x" + "€" * 42
+    assert entry.error == "x" + "€" * 41 + "..."
 
 
 def test_events_are_the_words_that_settle_a_run() -> None:

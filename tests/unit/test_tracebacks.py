@@ -44,6 +44,12 @@ def test_frames_of_libraries_are_left_out_before_those_of_the_application() -> N
     assert short == f"{HEAD}{APP}  [... 49 frames of libraries ...]\n{LIBRARY}"
 
 
+def test_the_stack_of_a_crash_keeps_its_innermost_frame_which_comes_first() -> None:
+    head = "Current thread 0x1 (most recent call first):\n"
+    short = shorten_traceback(head + LIBRARY * 50 + APP + OURS * 3, 400)
+    assert short.startswith(f"{head}{LIBRARY}  [... 49 frames of libraries ...]\n{APP}")
+
+
 def test_a_long_message_loses_its_middle() -> None:
     short = shorten_traceback("x" * 5000 + HEAD + APP, 500)
     assert len(short) <= 500

@@ -33,8 +33,9 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from supervisor.model.claims import Settlement
-from supervisor.model.outcome import RECYCLED, Outcome
+from supervisor.model.outcome import MAX_ERROR_BYTES, RECYCLED, Outcome
 from supervisor.model.transitions import JobEvent
+from supervisor.runtime.tracebacks import shorten_traceback
 from supervisor.wire.scoreboard import Phase, ScoreboardEntry, ScoreboardSnapshot
 
 
@@ -84,7 +85,7 @@ def _outcome(entry: ScoreboardEntry, started: list[ScoreboardEntry], death: Deat
     if death.caused not in (None, "fault"):
         return Outcome(JobEvent.INTERRUPTED, f"interrupted ({death.caused}): {death.why}", reason="interrupted")
     if len(started) == 1:
-        trace = f"\n{death.trace}" if death.trace else ""
+        trace = f"\n{shorten_traceback(death.trace, MAX_ERROR_BYTES)}" if death.trace else ""
         delay = 0.0 if entry.progressed else None
         return Outcome(JobEvent.CRASHED, f"its worker died while running it: {death.why}{trace}", delay, "crash")
     others = ", ".join(str(other.job_id) for other in started if other.job_id != entry.job_id)[:200]
