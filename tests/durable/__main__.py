@@ -45,6 +45,7 @@ def _asked():
     words.add_argument("--service", action="store_true", help="on a service, with kills, stops and cancels")
     words.add_argument("--previous", action="store_true", help="against the published release")
     words.add_argument("--unvaried", action="store_true", help="only plain asyncio and threads, none strict")
+    words.add_argument("--sagas", action="store_true", help="only workflows with compensations")
     words.add_argument("--show", type=int, default=3, help="how many wrong and how many refused programs are printed")
     words.add_argument("--shrink-s", type=float, default=30, help="how long each of these is made smaller")
     words.add_argument("--hangs-s", type=float, default=30, help="a job that takes so long without a service is wrong")
@@ -85,7 +86,7 @@ def main() -> int:
 
 def _program(asked, number):
     program = generate(asked.seed, number, previous=asked.previous)
-    return program if asked.unvaried or asked.previous else varied(program, asked.seed, number)
+    return program if asked.unvaried or asked.previous else varied(program, asked.seed, number, saga=asked.sagas)
 
 
 def _drained(asked, numbers, drained):

@@ -42,6 +42,16 @@ def test_random_programs_do_what_they_do_in_memory(where, count):
 def test_so_do_those_that_are_strict_name_their_items_or_are_undone(where, count):
     code, figures, said = run(*where, *f"--programs {count} --seed 2 --everywhere 199 --shrink-s 0".split())
     assert (code, figures.get("programs")) == (0, count), said
+    assert figures["reversed"] > 0, said
+
+
+@pytest.mark.release
+@pytest.mark.timeout(20_000 if FULL else 600)
+@pytest.mark.parametrize(("where", "count"), [([], 3000 if FULL else 100), (["--service"], 300 if FULL else 40)])
+def test_each_effect_of_a_failed_workflow_is_compensated_once(where, count):
+    code, figures, said = run(*where, *f"--programs {count} --seed 3 --sagas --shrink-s 0".split())
+    assert (code, figures.get("programs")) == (0, count), said
+    assert figures["reversed"] > count, said
 
 
 @pytest.mark.timeout(400)

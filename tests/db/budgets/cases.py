@@ -154,9 +154,8 @@ CASES = [
     case("work", foreign="{k}"),
     case("work_guarded", kinds="{k}", startable=1),
     case("work", backlog=1, since=0, limit=1),
-    case(_ACK, "bury_finished", payload="{}", headers="{}", job=json.dumps(
-        {"claims": 1, "kind": "k", "queue": "q", "priority": 0, "attempts": 1, "max_attempts": 1, "crashes": 0, "last_error": "e"}
-    )[:-1] + ', "id": $running}', grows=DAYS),  # it finds the job by its id, in the history of any day
+    case(_ACK, "bury_finished", payload="{}", headers="{}", job='{"id": $running, "claims": 1, "last_error": "e"}',
+         grows=DAYS),  # it finds the job by its id, in the history of any day
     case("finish_job", *_GATES, claims=1, took=1),
     case("select await_results('w', '{$running}', 60)", "finish_with_results", results="{1}", for_s="{60}"),
     *(case("note_spent", "settle", *_GATES, events=f"{{{event}}}", spent="{5}", **_SETTLE)

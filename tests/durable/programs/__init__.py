@@ -3,6 +3,7 @@
 python -m tests.durable --programs 20000 --seed 1               without a service
 python -m tests.durable --programs 5000 --seed 1 --first 15000  the last quarter of these
 python -m tests.durable --programs 1000 --seed 1 --service      on a service whose workers are killed
+python -m tests.durable --programs 3000 --seed 1 --sagas        only workflows with compensations
 python -m tests.durable --programs 200 --seed 1 --previous      against the published release
 
 tree.py        what a program is made of, and which programs have a defined outcome
@@ -12,6 +13,7 @@ source.py      a program as Python source
 shrink.py      the smallest program that is still wrong
 world.py       what programs call: a provider that writes everything into a ledger
 handlers.py    the handlers that run a program as a job
+compensations.py   the compensations of a workflow, and their check
 start.py       the start of each run; the two editions and neighbour.py serve it
 in_memory.py   the oracle: the same source with a stand-in for `job`
 patient.py     the oracle's races, which end as they did for the job

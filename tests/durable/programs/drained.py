@@ -16,11 +16,12 @@ from typing import NamedTuple
 
 import psycopg
 
-from supervisor import adapters, cancel_jobs, retry_jobs, signal
+from supervisor import adapters, answer_step, cancel_jobs, retry_jobs, signal
 from supervisor.db.queries import testing as testing_sql
 from supervisor.model.handler import registry
 from supervisor.testing.deaths import DeathPlan, MortalRuns
 from tests.durable.programs import world
+from tests.durable.programs.compensations import answer_to
 from tests.durable.programs.handlers import add, job_of
 from tests.durable.programs.judge import Observed
 
@@ -202,12 +203,15 @@ class _Trial:
         runs.drains = lambda: bool(self._drains) and _calls(ledger.events()) >= self._drains[0]
         runs.job_id = job_id
         self._carry_out(runs.start())
-        if new_job.kind.endswith("undone"):
+        self._is_saga = new_job.kind.endswith("compensated")
+        if new_job.kind.endswith("undone") or self._is_saga:
             self._carry_out(_declare_follow_up(new_job.kind))
         self._plan_a_death()
         job.status = self._to_the_end(runs, ledger)
         [end] = self._carry_out(_ended(job_id))
-        if job.status == "dead":
+        if self._is_saga:
+            job.compensation = self._compensated(runs)
+        elif job.status == "dead":
             # Whatever an operator's retry leads to must be right too. A refusal counts even if the retry mends it.
             self.done_to_it.append(f"retry of the job, which was dead ({end.reason})")
             refusal = end if end.reason == "step" else None
@@ -218,6 +222,25 @@ class _Trial:
         job.result, job.reason, job.error = json.loads(end.value or "null"), end.reason, end.error
         job.rows = self._rows("select label, x from program_effect where trial = %s", self._name)
         job.chunks = world.chunks_of(self._rows, job_id)
+
+    def _compensated(self, runs):
+        """Run the compensation job to its end, and return its status. None if there is none."""
+        status = None
+        for _ in range(_MOST_RUNS):
+            if (ran := self._carry_out(runs.next())) is None:
+                return status
+            if not ran.kind.endswith(".compensate"):
+                continue
+            status, self.points = ran.status, len(self._plan.points)
+            if self._plan.death is not None:
+                self.done_to_it.append(f"death {self._plan.death}")
+                self._plan_a_death()
+            if ran.reason == "in_doubt":
+                self.done_to_it.append("answer for an interrupted step")
+                self.do(answer_step(self.conn, ran.id, *answer_to(self._name, ran.error)))
+            elif status == "dead":
+                return ran.error
+        return "runs for ever"
 
     def _plan_a_death(self):
         self._plan.points.clear()
@@ -239,6 +262,10 @@ class _Trial:
                     return ran.status
                 while runs.drains():
                     self.done_to_it.append(f"drain after call {self._drains.pop(0)}")
+                if self._is_saga and self.runs in self._cuts.cancels:
+                    self.done_to_it.append(f"cancel after run {self.runs}")
+                    self.do(cancel_jobs(self.conn, [ran.id]))
+                    return "cancelled"
                 self._between_runs(ran.id)
         return "runs for ever"
 

@@ -18,6 +18,7 @@ class Figures:
     runs: int = 0
     effects: int = 0
     dead: int = 0
+    compensated: int = 0
     ways: Counter = field(default_factory=Counter)
     faults: Counter = field(default_factory=Counter)
     wrong: dict[int, Verdict] = field(default_factory=dict)
@@ -30,9 +31,11 @@ class Figures:
             self.jobs += 1
             self.runs += sum(one.what == "run" for one in job.events)
             self.effects += len(job.of("call")) + len(job.rows)
+            self.compensated += len(job.of("reverse"))
             self.dead += verdict.word == "right" and job.status == "dead"
             self.faults["killed runs"] += len(job.killed)
-            self.faults.update(cut.partition(" after ")[0] for cut in job.cuts if cut.startswith(("cancel", "drain")))
+            counted = ("cancel", "drain", "answer")
+            self.faults.update(cut.partition(" after ")[0] for cut in job.cuts if cut.startswith(counted))
             if verdict.word != "right":
                 getattr(self, verdict.word).setdefault(number, verdict)
         self.ways.update(ways_of(job.source))
@@ -50,6 +53,7 @@ class Figures:
                 f"programs  {self.programs} {dict(self.ways) or ''}",
                 f"jobs      {self.jobs} ({self.dead} dead, as their program raises in memory)",
                 f"effects   {self.effects}",
+                f"reversed  {self.compensated}",
                 f"runs      {self.runs}",
                 f"cuts      {self.runs - self.jobs} (waits, failures, and {dict(self.faults)})",
                 f"wrong     {len(self.wrong)}{_some(self.wrong)}",

@@ -6,11 +6,12 @@ from itertools import product
 import supervisor
 from supervisor import Cancel, Job, NewJob, handler
 from tests.durable.programs import first_edition
+from tests.durable.programs.compensations import COMPENSATE
 from tests.durable.programs.tree import ways_of
 from tests.durable.programs.world import Boom, World, ledger_of, mix
 
 _OPTIONS = {"result_for": 86_400, "max_attempts": 5, "max_crashes": 1000}
-_OF_HANDLER = ("edited", "strict", "undone", "versioned")
+_OF_HANDLER = ("edited", "strict", "undone", "versioned", "workflow", "compensated")
 """The ways that need a handler of their own."""
 VERSION = "TEST_PROGRAMS_VERSION"
 """The variable with the version of the handlers that have one."""
@@ -34,9 +35,9 @@ def _kind(colour, ways):
     return ".".join(["program", colour, *(way for way in _OF_HANDLER if way in ways)])
 
 
-def _declare(ways, **options):
+def _declare(ways, declare=handler, **options):
     for colour in ("async", "plain"):
-        handler(_kind(colour, ways), **_OPTIONS, **options)(getattr(first_edition, f"run_{colour}"))
+        declare(_kind(colour, ways), **_OPTIONS, **options)(getattr(first_edition, f"run_{colour}"))
 
 
 if hasattr(Job, "spawn"):
@@ -48,13 +49,17 @@ if hasattr(Job, "spawn"):
             steps = sorted(ended.steps, key=lambda step: mix(step.value))
             job.undo(steps[0], world.undo, steps[0].value)
 
-    for ways in product(*((None, way) for way in _OF_HANDLER)):
+    for ways in product(*((None, way) for way in _OF_HANDLER[:-1])):
+        if "workflow" in ways and ("strict" not in ways or "undone" in ways):
+            continue
         _declare(
             ways,
+            supervisor.workflow if "workflow" in ways else handler,
             replay="strict" if "strict" in ways else None,
             when_dead=undo_one if "undone" in ways else None,
             version=int(os.environ.get(VERSION, "1")) if "versioned" in ways else None,
         )
+    _declare(("strict", "workflow", "compensated"), supervisor.workflow, compensate=COMPENSATE)
 else:
     _declare(())
 

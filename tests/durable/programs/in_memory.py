@@ -121,6 +121,9 @@ class _InMemory(World):
     def give_up_once(self):
         pass
 
+    def may_give_up(self, x):
+        pass
+
 
 class _OracleWorld(_InMemory):
     def __init__(self, job, ledger, overcome):

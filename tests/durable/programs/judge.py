@@ -13,6 +13,7 @@ from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from typing import Any, NamedTuple
 
+from tests.durable.programs import compensations
 from tests.durable.programs.in_memory import expected
 from tests.durable.programs.tree import ALWAYS, ways_of
 from tests.durable.programs.world import Boom, Event
@@ -29,6 +30,7 @@ class Observed:
         killed: The runs whose process died or lost its lease.
         cuts: What was done to the job, in words.
         refused_before: The error of a refusal, after which the job was retried.
+        compensation: The status of its compensation job, if it has one.
     """
 
     source: str
@@ -42,6 +44,7 @@ class Observed:
     cuts: list[str] = field(default_factory=list)
     refused_before: str | None = None
     chunks: list[str] = field(default_factory=list)
+    compensation: str | None = None
 
     def of(self, *whats):
         """The events of these sorts by label, each list in the order of the runs."""
@@ -79,12 +82,26 @@ def _shown(event):
 
 
 def judge(job: Observed) -> Verdict:
+    if "compensated" in ways_of(job.source):
+        return _judged_saga(job)
     undo = next((place for place, one in enumerate(job.events) if one.what == "undo"), None)
     if undo is None:
         return _judged(job)
     before, after = (replace(job, events=events) for events in (job.events[:undo], job.events[undo:]))
     word, findings, _ = _judged(before)
     harm = [*_repeats(after), *_keys(after), *_after_undo(before, after, job.events[undo].label)]
+    return Verdict("wrong" if harm else word, harm + findings, job)
+
+
+def _judged_saga(job):
+    """Up to its end it is judged as any program. One that gives up has a result, and one that is cancelled has none."""
+    forward = replace(job, rows=[row for row in job.rows if not row[0].startswith(compensations.REVERSED)])
+    if job.compensation:  # which takes the chunks of its steps back
+        forward = replace(forward, events=[one for one in job.events if one.what != "said"])
+    if gave_up := re.search(r"gives up with (\d+)", job.error or ""):
+        forward = replace(forward, status="done", result=int(gave_up[1]))
+    word, findings, _ = _judged(forward)
+    harm = list(compensations.findings(job, job.compensation))
     return Verdict("wrong" if harm else word, harm + findings, job)
 
 
@@ -124,7 +141,7 @@ def _judged(job):
         *_after_the_race(job, oracle),
     ]
     lacks = [f"{one.label} is missing" for one in oracle.effects if not one.optional and one[:2] not in effects]
-    lacks += _end(job, oracle)
+    lacks = [] if job.status == "cancelled" and job.compensation else [*lacks, *_end(job, oracle)]
     if harm or (lacks and (job.status, job.reason) != ("dead", "step")):
         return Verdict("wrong", harm + lacks, job)
     if job.refused_before and job.status == "done":

@@ -17,8 +17,9 @@ from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
-from supervisor import cancel_jobs, result_of, retry_jobs, signal
+from supervisor import answer_step, cancel_jobs, result_of, retry_jobs, signal
 from tests.durable.programs import world
+from tests.durable.programs.compensations import answer_to
 from tests.durable.programs.handlers import VERSION, add, job_of
 from tests.durable.programs.judge import Observed
 from tests.support.service import Service
@@ -47,8 +48,11 @@ class Batch:
         self._added = {}
         self._unsent = []
         self._retried = {}
+        self.answers = 0
         last = db.value("select coalesce(max(id), 0) from supervisor.job")  # an aged database has a million
         self._own = f"id > {last} and kind ~ '^program.(async|plain)'"
+        self._compensations = f"{self._own} and kind ~ 'compensate$'"
+        self._programs = f"{self._own} and kind !~ 'compensate$'"
         self._sender = world.Sender(last)
         db.execute(world.TABLE)
 
@@ -70,22 +74,35 @@ class Batch:
             signal(conn, f"{one[1]} {one[2]}", one[2])
             self._unsent.remove(one)
 
-    def living(self, conn):
-        rows = conn.execute(f"select id from supervisor.job where {self._own}")
+    def living(self, conn, *, compensations=False):
+        rows = conn.execute(f"select id from supervisor.job where {self._own if compensations else self._programs}")
         return [job for (job,) in rows]
 
     def retry(self, conn):
-        """Retry each cancelled job, and each dead one once. Returns how many there were."""
+        """Retry each cancelled job, and each dead one once, except sagas. Returns how many there were."""
         ended = conn.execute(
             "select id, status::text, reason, last_error from supervisor.dead_letter"
-            f" where {self._own} and (status = 'cancelled' or id <> all (%s::bigint[]))",
+            f" where {self._programs} and kind !~ 'compensated' and (status = 'cancelled' or id <> all (%s::bigint[]))",
             [list(self._retried)],
         ).fetchall()
         for job, status, reason, error in ended:
             retry_jobs(conn, [job])
             if status == "dead":
                 self._retried[job] = error if reason == "step" else None
-        return len(ended)
+        return len(ended) + self._help_compensations(conn)
+
+    def _help_compensations(self, conn):
+        """Answer for interrupted steps, and retry a compensation job that was killed too often."""
+        dead = conn.execute(
+            "select id, reason, last_error, payload #>> '{ended,payload,trial}' from supervisor.dead_letter"
+            f" where {self._compensations} and reason in ('in_doubt', 'crashes')"
+        ).fetchall()
+        for job, reason, error, trial in dead:
+            if reason == "in_doubt":
+                self.answers += answer_step(conn, job, *answer_to(trial, error))
+            else:
+                retry_jobs(conn, [job])
+        return len(dead)
 
     def finish(self, conn, revive=lambda: None):
         """Return when all jobs have ended, or none ends any more."""
@@ -93,7 +110,7 @@ class Batch:
         while time.monotonic() - moved < _STILL_S:
             revive()
             self.send_signals(conn)
-            left = len(self.living(conn))
+            left = len(self.living(conn, compensations=True))
             if not self.retry(conn) and not left:
                 return
             if least is None or left != least:
@@ -106,7 +123,9 @@ class Batch:
         for trial, label, x in self._db.rows("select trial, label, x from program_effect"):
             rows[trial].append((label, x))
         found, conn = {}, self._db.connect()
-        for job, status, error, reason in self._db.rows(_JOBS + self._own):
+        followed = "select (payload #>> '{ended,id}')::bigint, status::text from supervisor.jobs where "
+        compensations = dict(self._db.rows(followed + self._compensations))
+        for job, status, error, reason in self._db.rows(_JOBS + self._programs):
             number, source, trial = self._added[job]
             events = world.FileLedger(trial).events()
             value = result_of(conn, job, timeout=10) if status == "done" else None
@@ -114,6 +133,7 @@ class Batch:
             found[number] = Observed(
                 source, events, rows[trial], status, value, reason, error, killed(job, runs),
                 refused_before=self._retried.get(job), chunks=world.chunks_of(_rows_on(conn), job),
+                compensation=compensations.get(job),
             )  # fmt: skip
         return found
 
@@ -142,6 +162,7 @@ def serve(db, sources, rng, *, previous=False):
         batch.finish(conn)
         faults.stop()
         found = batch.observed(faults.killed)
+        faults.done.update(["answer for an interrupted step"] * batch.answers)
         return {
             number: found.get(number) or Observed(sources[number], [], [], "lost") for number in sources
         }, faults.done

@@ -76,6 +76,8 @@ class _Writer:
                     self.line("job.restart(**w.arguments, round=round + 1, x=x)")
             if "undone" in self.ways:
                 self.line("w.give_up_once()")
+            if "compensated" in self.ways and all(node.kind != "background" for node in program.body):
+                self.line("w.may_give_up(x)")
             self.line("return x")
         if self.ways:
             self.line(f"# ways: {' '.join(self.ways)}")

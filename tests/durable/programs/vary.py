@@ -9,6 +9,8 @@ edited      comments change between its runs
 wrapped     a neighbour wraps its threads and tasks
 versioned   the version of its handler rises between its runs, and `job.version` chooses steps
 keyed       `send_or_start` adds its job, and sends its messages
+workflow    `@workflow` declares it; about half of the strict programs
+compensated it is a workflow with `compensate`. It mostly gives up at its end, and is never retried
 """
 
 import random
@@ -20,18 +22,22 @@ _REPEATABLE = ("step", "sleep", "dawdle", "loop", "if", "together", "pool", "tas
 """After an undo these lead to the same values again. A race may end otherwise, and a transaction would write twice."""
 
 
-def varied(program: Program, seed: int, number: int) -> Program:
+def varied(program: Program, seed: int, number: int, *, saga: bool = False) -> Program:
     rng = random.Random(f"ways {seed} {number}")
     shares = {"explicit": 0.2, "functions": 0.5, "items": 0.5, "undone": 0.12, "edited": 0.25, "wrapped": 0.25}
     ways = {way for way, share in shares.items() if rng.random() < share}
-    if number % 2:
+    if number % 2 or saga:
         ways |= {"strict", "explicit", "functions"}
     body, restarts = program.body, program.restarts
+    if saga or (number % 4 == 1 and "undone" not in ways):
+        ways = (ways - {"undone"}) | {"workflow"}
+    if saga or ("workflow" in ways and number % 8 == 1):
+        ways, restarts = (ways - {"edited"}) | {"compensated"}, 0
     if "undone" in ways:
         body, restarts = (Node("step", 0), *_repeatable(body)), 0
     plain = program.plain or ("explicit" in ways and rng.random() < 0.2)  # threads can race only through `job`
     body = _changed(body, ways, rng)
-    if "undone" not in ways:
+    if not ways & {"undone", "compensated"}:
         ways |= {way for way in ("versioned", "keyed") if rng.random() < 0.15}
     made = Program(body, plain, restarts, tuple(sorted(ways)))
     assert is_defined(made), (seed, number)
@@ -59,6 +65,10 @@ def _changed_node(node, ways, rng):
         options["how"] = "until"
     if "strict" in ways and "items" not in ways:
         options["clock"] = False
+    if "workflow" in ways and node["bound"]:
+        options["bound"] = "partial"
+    if "compensated" in ways and node.kind in ("step", "transaction", "again"):
+        options |= {"name": node["name"] or rng.choice("abc"), "clock": False, "undoes": False}
     if "explicit" in ways:
         options["wait_for"] = False
         if node["how"] in ("group", "threads", "map"):

@@ -23,7 +23,7 @@ from typing import Any, NamedTuple
 
 from supervisor import Cancel, Job, NewJob
 from supervisor.errors import JobsFailed, SignalTimeout
-from tests.durable.programs.tree import ALWAYS
+from tests.durable.programs.tree import ALWAYS, ways_of
 
 TABLE = "create table program_effect (trial text not null, label text not null, x bigint not null)"
 LATE_SIGNALS = ("late", "later")
@@ -45,7 +45,7 @@ class Event(NamedTuple):
 
     Attributes:
         what: run (value: its pid), call (an effect), write (an effect if it is committed), failure, find, said,
-            saw, or undo.
+            saw, undo, in (value: the step of an effect), or reverse.
         run: The token of the run.
     """
 
@@ -178,6 +178,7 @@ class World:
     def effect(self, label, x, fails, key):
         label = str(label)
         self._may_fail(label, fails, key)
+        self._note_step(label)
         self._note("call", label, x, key)
         return mix(label, x)
 
@@ -199,6 +200,19 @@ class World:
         if not any(one.what == "undo" for one in self._ledger.events()):
             raise Cancel("gives up")
 
+    def may_give_up(self, x):
+        if x % 8:
+            raise Cancel(f"gives up with {x}")
+
+    def _note_step(self, label):
+        if "compensated" in ways_of(self.arguments.get("source", "")):
+            from supervisor.model.steps import inside_step  # release 0.2.0 has none
+
+            self._note("in", label, inside_step.get().label)
+
+    def reverse(self, label, key):
+        self._note("reverse", label, None, key)
+
     def undo(self, value):
         """Take back the call that has returned *value*."""
         calls = (one for one in self._ledger.events() if one.what == "call")
@@ -206,6 +220,7 @@ class World:
 
     def wrote(self, label, x, fails):
         self._may_fail(label, fails, None)
+        self._note_step(label)
         self._note("write", label, x)
         return mix(label, x)
 
