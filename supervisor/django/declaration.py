@@ -91,6 +91,7 @@ class TaskOptions(UsingOptions, total=False):
     max_result_bytes: int
     rehearse: bool
     when_dead: Handler[...]
+    on_failure: Handler[...]
     replay: Literal["inferred", "strict"]
     version: int
     steps: bool

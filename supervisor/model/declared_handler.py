@@ -86,6 +86,7 @@ class Handler(BoundHandler[P]):
         needs: What its jobs need outside of the database.
         rehearse: Whether a rehearsal may connect to other systems.
         when_dead: The handler that follows its dead and cancelled jobs. *follow_up* is the same as it is stored.
+        on_failure: The handler that is told of its dead jobs. *alert* is the same as it is stored.
         expects_steps: Whether its function may make steps, as far as its declaration shows.
         task_rules: How workers treat it if it runs a Celery task; None for any other handler.
         is_workflow: Whether `workflow` has declared it.
@@ -124,6 +125,8 @@ class Handler(BoundHandler[P]):
     rehearse: bool
     when_dead: Handler[...] | None
     follow_up: dict[str, Any] | None
+    on_failure: Handler[...] | None
+    alert: dict[str, Any] | None
     replay: Replay | None
     version: int | None
     steps: bool | None
@@ -158,6 +161,7 @@ class Handler(BoundHandler[P]):
         needs: str | Iterable[str] | None = None,
         rehearse: bool = False,
         when_dead: Handler[...] | None = None,
+        on_failure: Handler[...] | None = None,
         replay: Replay | None = None,
         version: int | None = None,
         steps: bool | None = None,
@@ -204,9 +208,9 @@ class Handler(BoundHandler[P]):
         self.batch = batch
         self.batch_by = headers_of_batch(kind, batch, batch_by)
         self.rehearse = rehearse
-        if when_dead is not None and not isinstance(when_dead, Handler):
-            raise InvalidHandler(kind, f"when_dead must be a function with @handler, not {type(when_dead).__name__}")
         self._follow_with(when_dead)
+        self.on_failure = on_failure
+        self.alert = None if on_failure is None else _follow_up_of(kind, "on_failure", on_failure)
         self.signature = signature_of(kind, fn, batch)
         if replay not in (None, *REPLAYS):
             raise InvalidHandler(kind, f"replay must be 'strict' or 'inferred', not {replay!r}")
@@ -230,7 +234,7 @@ class Handler(BoundHandler[P]):
 
     def _follow_with(self, when_dead: Handler[...] | None) -> None:
         self.when_dead = when_dead
-        self.follow_up = None if when_dead is None else _follow_up_of(self.kind, when_dead)
+        self.follow_up = None if when_dead is None else _follow_up_of(self.kind, "when_dead", when_dead)
 
     def _entries(self, cron: Sequence[Cron], options: Mapping[str, Any]) -> tuple[CronEntry, ...]:
         """Return *cron* as it is stored. Names and payloads are checked against this handler."""
@@ -339,11 +343,13 @@ def _returns(kind: str, fn: Callable[..., Any], result_for: object, max_bytes: o
     return Returns(kind, fn, kept_s=kept_s, max_bytes=most, each=each)
 
 
-def _follow_up_of(kind: str, follows: Handler[...]) -> dict[str, Any]:
-    """What the database needs to add a job of *follows* for one of *kind*. Raises InvalidHandler."""
+def _follow_up_of(kind: str, option: str, follows: Handler[...]) -> dict[str, Any]:
+    """What the database needs to add a job of *follows* for one of *kind*. Raises InvalidHandler for *option*."""
+    if not isinstance(follows, Handler):
+        raise InvalidHandler(kind, f"{option} must be a function with @handler, not {type(follows).__name__}")
 
     def refused(reason: str) -> InvalidHandler:
-        return InvalidHandler(kind, f"when_dead: {follows.kind!r} {reason}")
+        return InvalidHandler(kind, f"{option}: {follows.kind!r} {reason}")
 
     signature, options = follows.signature, {**follows.declared, **follows.settled}
     types = {name: signature.model.model_fields[field].annotation for name, field in signature.fields.items()}

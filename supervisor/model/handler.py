@@ -110,6 +110,7 @@ class HandlerOptions(DeclaredOptions, total=False):
     needs: str | Iterable[str] | None
     rehearse: bool
     when_dead: Handler[...] | None
+    on_failure: Handler[...] | None
     replay: Literal["strict"]
     version: int | None
     steps: Literal[True]
@@ -140,6 +141,7 @@ def handler(
     needs: str | Iterable[str] | None = None,
     rehearse: bool = False,
     when_dead: Handler[...] | None = None,
+    on_failure: Handler[...] | None = None,
     replay: Replay | None = None,
     version: int | None = None,
     steps: bool | None = None,
@@ -203,7 +205,9 @@ def handler(
             `job.rehearsal`, and must do no harm.
         when_dead: The handler of a job that is added whenever one of this kind is dead or cancelled, whatever has ended
             it. It takes an `Ended` (docs/endings.md). This applies from the first start of a supervisor that declares
-            it, also while none runs.
+            it, also while none runs. It is for compensations: retries and the next job of the same key wait for it.
+        on_failure: The handler of a job that is added whenever one of this kind is dead, but not when it is cancelled.
+            It takes an `Ended` too. Use it for alerts: nothing waits for it (docs/hooks.md).
         replay: With "strict", its branches and time limits go through `job`, and nothing is guessed or patched for
             it. With "inferred", it may make steps in any task or thread (docs/durable.md). None means the
             supervisor's setting.
@@ -253,6 +257,7 @@ def handler(
             needs=needs,
             rehearse=rehearse,
             when_dead=when_dead,
+            on_failure=on_failure,
             replay=replay,
             version=version,
             steps=steps,

@@ -16,6 +16,8 @@ CORRECTED = {
     "2 e2e/test_rehearsal.py::test_the_command_says_it": "it said that nothing was changed, although files can be",
     "1 outbox/test_alone.py::test_a_database_that_is_away_makes_it_unready_and_restarts_nothing"
     "[pg18-consume": "a missing topic was reported as a broker that cannot be reached",
+    "4 process/test_guest.py::test_a_program_in_a_session_of_its_own_outlives_the_worker"
+    "[pg18-0.3": "as release 0.3, a subprocess outlived its worker, which it did not under 0.3.0",
 }
 """These expect a wrong result."""
 

@@ -131,6 +131,7 @@ begin
     if found then
         delete from {schema}.result r where r.job_id = v_id;
         perform {schema}.note_failures(array[v_id], array[p_job ->> 'kind'], array[p_job ->> 'last_error'], true);
+        perform {schema}.add_alerts(array[v_id]);
     end if;
 end
 $fn$;

@@ -3,7 +3,7 @@
 -- What must hold   Adding an alert cannot fail over what the dead job holds, because that job could not end then.
 --                  Nothing waits for an alert, so it lacks the header of a follow-up.
 
--- add_alerts: add the alerts of jobs that have just entered the dead letters. Internal; called by bury_jobs.
+-- add_alerts: add the alerts of jobs that have just entered the dead letters. Internal; called by bury_jobs and bury_finished.
 --
 -- Headers  The alert gets those of the job, apart from the queue's own, and its tags. The job names its alert.
 -- Rights   those of its owner: a worker may not add rows to job.
@@ -32,7 +32,7 @@ begin
          where j.id = n.added
         returning d.id as dead, j.id as added)
     update {schema}.dead_letter d
-       set headers = d.headers || jsonb_build_object({alert_header}, jsonb_build_object('id', f.added, 'claims', d.claims))
+       set headers = coalesce(d.headers, '{}') || jsonb_build_object({alert_header}, jsonb_build_object('id', f.added, 'claims', d.claims))
       from filled f where d.id = f.dead;
 end
 $fn$;
