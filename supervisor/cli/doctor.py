@@ -159,7 +159,10 @@ async def _ask(
             patience_s=limits.patience_s,
             connect_timeout_s=settings.connect_timeout_s,
         ) as conn:
-            return await examine(conn, settings, address=address, kinds=known, purpose=str(role.value), limits=limits)
+            queues = frozenset((handlers or {}).values())
+            return await examine(
+                conn, settings, address=address, kinds=known, queues=queues, purpose=str(role.value), limits=limits
+            )
     except DatabaseUnavailable as error:
         return await examine(None, settings, kinds=known, limits=limits, unreachable=error.reason)
 

@@ -22,6 +22,7 @@ from supervisor.doctor.checks import (
     gates,
     jobs,
     local,
+    names,
     outbox,
     replication,
     schedules,
@@ -85,6 +86,7 @@ CHECKS: Final[tuple[Check, ...]] = (
     Check("leases", Prerequisite.SCHEMA, jobs.leases),
     Check("kinds", Prerequisite.SCHEMA, jobs.kinds),
     Check("stuck", Prerequisite.SCHEMA, stuck.stuck),
+    Check("names", Prerequisite.SCHEMA, names.names),
     Check("queues", Prerequisite.SCHEMA, gates.queues),
     Check("keys", Prerequisite.SCHEMA, gates.keys),
     Check("parents", Prerequisite.SCHEMA, gates.parents),
@@ -106,6 +108,7 @@ async def examine(
     limits: Thresholds | None = None,
     unreachable: str | None = None,
     cgroup: Path | None = None,
+    queues: frozenset[str] = frozenset(),
 ) -> Report:
     """Run every check that can run. What a check finds never raises an error.
 
@@ -115,10 +118,11 @@ async def examine(
         kinds: The kinds that the configured handlers declare. None if they are not known.
         purpose: The role whose rights the role of *conn* must have: worker, operator, reader or producer.
         cgroup: The directory from which this container's limits are read.
+        queues: The queues that the configured handlers declare.
     """
     limits = limits or Thresholds()
     ask = None if conn is None else Asker(conn, settings.schema_, patience_s=limits.patience_s)
-    context = Context(settings, ask, address, kinds, purpose, limits, cgroup or ROOT)
+    context = Context(settings, ask, address, kinds, purpose, limits, cgroup or ROOT, queues)
     findings: list[Finding] = []
     skipped: list[str] = []
     schema_missing = False

@@ -305,6 +305,11 @@ class Asker:
         """For each queue, the seconds that its first due job has waited."""
         return dict(await self._rows("doctor_due", plans=True))
 
+    async def names(self) -> tuple[list[str], list[str]]:
+        """The kinds whose handlers have run here, and the queues that these declare or that are in use."""
+        [(kinds, queues)] = await self._rows("doctor_names")
+        return kinds, queues
+
     async def kinds(self, *, limit: int) -> list[tuple[str, int, int, list[str]]]:
         """Kinds in a sample of the waiting jobs.
 

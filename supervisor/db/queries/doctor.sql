@@ -14,6 +14,18 @@ select l.queue, max(extract(epoch from pg_catalog.clock_timestamp() - x.run_at))
  order by l.queue
 
 
+-- doctor_names: list the kinds whose handlers have run here, and the queues that these declare or that are in use.
+--
+-- Returns  one row: kinds, queues. A name may come twice.
+-- Locks    none. The tables have a row per kind, per lane, and per set of handlers that has run lately.
+with declared as (
+    select h.kind::text, h.options from {schema}.handler h
+    union all
+    select k.key, k.value from {schema}.handler_version v cross join lateral pg_catalog.jsonb_each(v.kinds) k)
+select array(select d.kind from declared d),
+       array(select coalesce(d.options ->> 'queue', 'default') from declared d union all select l.queue from {schema}.lane l)
+
+
 -- doctor_gated: find faulty entries among jobs with gates.
 --
 -- Params   limit: the most rows of `gated` that are read, oldest ids first, and the most parked jobs read per lane.

@@ -1,0 +1,44 @@
+"""Checks that the queues and kinds that the settings name exist."""
+
+import difflib
+from collections.abc import Iterable, Iterator
+
+from supervisor.doctor.context import Context
+from supervisor.doctor.report import Verdict, note, ok
+from supervisor.settings import ALL_QUEUES, Settings, variable
+
+
+async def names(context: Context) -> Iterable[Verdict]:
+    """Finds queues, retention rules and consumed topics that match no handler.
+
+    These are only notes: a producer may choose any queue, and another service may have the handler.
+    """
+    named = list(_named(context.settings))
+    if not named:
+        return [ok("the settings name no queue and no kind")]
+    kinds, queues = await context.db.names()
+    if context.kinds is None and not kinds:
+        return [ok("not checked, because no handlers are known here")]
+    known = {"kind": {*kinds, *(context.kinds or ())}, "queue": {*queues, *context.queues}}
+    found = []
+    for field, sort, name in named:
+        if name not in known[sort]:
+            similar = difflib.get_close_matches(name, known[sort], n=1)
+            found.append(
+                note(
+                    f"{variable(field)} names the {sort} {name!r}, which matches no handler"
+                    + (" and no queue in use" if sort == "queue" else ""),
+                    f"correct the name: did you mean {similar[0]!r}?" if similar else "correct the name, or remove it",
+                )
+            )
+    return found or [ok("each queue and kind in the settings matches a handler or a queue in use")]
+
+
+def _named(settings: Settings) -> Iterator[tuple[str, str, str]]:
+    """For each name in the settings: its field, "queue" or "kind", and the name."""
+    yield from (("queues", "queue", one.name) for one in settings.queues if one.name != ALL_QUEUES)
+    for field in ("keep_history_by", "keep_dead_by"):
+        for jobs, _ in getattr(settings, field):
+            sort, _, name = jobs.partition(":")
+            yield field, sort, name
+    yield from (("consume", "kind", kind) for _, kind in settings.consume)
