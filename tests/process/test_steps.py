@@ -256,7 +256,7 @@ def test_a_dead_job_begins_again_where_it_is_told_to(db: Database, service: Star
         result(db, job_id)
     db.execute("update supervisor.step set value = '\"seven\"' where job_id = %s", [job_id])
     db.execute("select supervisor.retry_job(array[%s::bigint])", [job_id])
-    with pytest.raises(JobFailed, match=f"does not fit its return type.*supervisor jobs retry {job_id} --from 'type'"):
+    with pytest.raises(JobFailed, match=f"does not fit its return type.*jobs retry {job_id} --dry-run --from 'type'"):
         result(db, job_id)
     with pytest.raises(Exception, match="has no step 'typo'"):
         db.execute("select supervisor.retry_job_from(%s, 'typo')", [job_id])

@@ -42,6 +42,7 @@ from supervisor.model.steps import Found, Waiting, inside_step
 from supervisor.runtime import encryption
 from supervisor.runtime.causes import with_causes
 from supervisor.runtime.log import get_logger
+from supervisor.runtime.suggestions import preview_retry
 
 log = get_logger("worker")
 _NO_BLOCK: Final = nullcontext()
@@ -81,8 +82,8 @@ class StepFunction:
         try:
             return self.form.decode(call.stored.value or "null")
         except Unstorable as error:
-            again = f"supervisor jobs retry {self.steps.run.job.id} --from {call.label!r}"
-            unfit = call.unanswered(self.steps.run.job, f"{error}. Change the type back, or run it again: {again}")
+            again = preview_retry(self.steps.run.job.id, call.label)
+            unfit = call.unanswered(self.steps.run.job, f"{error}. Change the type back, or preview a retry: {again}")
             if self.steps.may_catch():
                 raise unfit from error
             call.step = call.stored._replace(again="answer")
