@@ -203,6 +203,16 @@ def test_an_interrupted_step_is_asked_about_after_the_others_are_compensated(sta
     assert last(stage).status == "done"
 
 
+def test_a_step_that_is_cancelled_while_it_waits_to_ask_find_is_asked_about(stage, shop):
+    async def fulfil(job: AsyncJob):
+        await job.step("charge", hangs, find=hangs, find_after=DAY)
+
+    stage.start(fulfil, declare=workflow, compensate={"charge": shop.refund}, timeout=1).go(60)
+    assert stage.events == ["failed", "waiting"]
+    cancel_jobs(stage.conn, stage.id)
+    assert last(stage.go()).reason == "in_doubt"
+
+
 @pytest.mark.parametrize("how", ["raises", "times out"])
 def test_a_compensation_that_accepts_none_is_called_first_for_an_unfinished_step(stage, shop, how):
     def refund(receipt: Receipt | None, order_id: int) -> None:

@@ -111,7 +111,7 @@ begin
                                             order by s.ended_at, s.seen, s.place)
                                   filter (where s.state = 'done' and s.kind <> 'jobs' and s.origin is distinct from {forgotten_origin}), '[]'),
                 'unfinished', coalesce(jsonb_agg(n.named || jsonb_build_object('interrupted',
-                                           s.state = 'begun' and s.until is null or (s.last_error ^@ 'StepTimeout:') is true) order by s.place)
+                                           s.state = 'begun' or (s.last_error ^@ 'StepTimeout:') is true) order by s.place)
                                        filter (where s.state <> 'done' and s.kind = 'step'), '[]'),
                 'gathers', coalesce(jsonb_agg(n.named order by s.place) filter (where s.kind = 'jobs'), '[]'))
               from {schema}.step s
