@@ -75,8 +75,9 @@ def root_level() -> int:
 
 def lower_root_level(least: int) -> None:
     """Let the root logger and its handlers for stdout and stderr pass records from the level *least* on."""
-    for one in (logging.root, *_root_terminals()):
-        one.setLevel(min(one.level, least))
+    logging.root.setLevel(min(logging.root.level, least))
+    for handler in _root_terminals():
+        handler.setLevel(min(handler.level, least))
 
 
 def _root_terminals() -> list[logging.Handler]:
