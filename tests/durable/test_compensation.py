@@ -208,7 +208,7 @@ def test_a_step_that_is_cancelled_while_it_waits_to_ask_find_is_asked_about(stag
         await job.step("charge", hangs, find=hangs, find_after=DAY)
 
     stage.start(fulfil, declare=workflow, compensate={"charge": shop.refund}, timeout=1).go(60)
-    assert stage.events == ["failed", "waiting"]
+    assert stage.events == ["failed", "snoozed"]
     cancel_jobs(stage.conn, stage.id)
     assert last(stage.go()).reason == "in_doubt"
 
