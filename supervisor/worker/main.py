@@ -187,6 +187,7 @@ class Worker:
             on_short=self._claim_was_short,
             on_full=self._claim_was_full,
         )
+        limits = RunLimits(self._board, settings.kill_after_s)
         steps = StepStore(
             self._new_link("pg-supervisor steps"),
             settings.schema_,
@@ -194,6 +195,7 @@ class Worker:
             counts.step_ended,
             lease_until=self._session.lease_until,
             draining=self._draining.is_set,
+            limits=limits,
         )
         self._progress = Progress(link, settings.schema_, lambda: self._session.id)
         self._logs = LogStore(
@@ -212,13 +214,15 @@ class Worker:
             counts=counts,
             handlers=self._handlers,
             offers=Offers(
-                Transactions(pools, settings.schema_, settings.keep_level, lambda: self._session.id, counts.step_ended),
+                Transactions(
+                    pools, settings.schema_, settings.keep_level, lambda: self._session.id, counts.step_ended, limits
+                ),
                 self._progress.report,
                 steps,
                 self._handlers,
                 self._traces,
                 self._hooks,
-                RunLimits(self._board, settings.kill_after_s),
+                limits,
             ),
             sink=self._claim_loop,
             lease_until=self._session.lease_until,

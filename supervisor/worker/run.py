@@ -52,16 +52,21 @@ RunKey: TypeAlias = tuple[int, int]
 """A job's id and the fencing token of one claim of it."""
 
 _FOR_EVER_S = 366 * 86400.0
+_PAUSED_CHECK_S: Final = 0.05
 _SUCCESS: Final = Outcome.done()
 
 log = get_logger("worker")
 
 
 class Renewal(NamedTuple):
-    """Progress gives a run so many *seconds* more, but not beyond *latest*, the end of its timeout (monotonic)."""
+    """Progress gives a run so many *seconds* more, but not beyond *latest*, the end of its timeout (monotonic).
+
+    While it is *paused*, its deadline may come nearer again (time_limits.py).
+    """
 
     seconds: float
     latest: float
+    paused: bool = False
 
 
 class Run:
@@ -315,6 +320,8 @@ class Run:
     def at_deadline(self, loop: asyncio.AbstractEventLoop, then: Callable[..., object], *args: object) -> None:
         """Set its timer to call *then* at its deadline, however often progress moves that."""
         awaited = self.deadline
+        if self.renewal is not None and self.renewal.paused:
+            awaited = min(awaited, time.monotonic() + _PAUSED_CHECK_S)
 
         def reached() -> None:
             if self.deadline > awaited:

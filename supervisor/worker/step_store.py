@@ -29,12 +29,15 @@ from supervisor.db.queries import steps as steps_sql
 from supervisor.db.queries import streams as streams_sql
 from supervisor.db.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
 from supervisor.db.queries.streams import StreamChange
+from supervisor.durable.branches.waits import IN_PLACE_S
 from supervisor.durable.host import HostedRun, finish_on
 from supervisor.durable.journal.call import TIMER, label_of
 from supervisor.errors import DatabaseUnavailable, InvalidStep, LeaseLost, SchemaMissing
 from supervisor.model.steps import WAITS
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.worker.gather_store import WorkerChildren
+from supervisor.worker.run import Run
+from supervisor.worker.time_limits import RunLimits
 
 T = TypeVar("T")
 
@@ -82,6 +85,7 @@ class StepStore:
         session: Returns the worker's session, or 0 while the worker has none or changes it.
         ended: Called when a step has ended and this is stored: with its run, its kind, and done or failed.
         lease_until: Returns the monotonic time until which the worker certainly holds its leases.
+        limits: Pauses the `progress_timeout` of a run while it waits for the database, or for a step's next attempt.
     """
 
     streams_live = True
@@ -96,6 +100,7 @@ class StepStore:
         *,
         lease_until: Callable[[], float] = lambda: math.inf,
         draining: Callable[[], bool] = lambda: False,
+        limits: RunLimits | None = None,
     ) -> None:
         self.loop = asyncio.get_running_loop()
         self.draining = draining
@@ -103,6 +108,7 @@ class StepStore:
         self._schema = schema
         self._session = session
         self._ended = ended
+        self._limits = limits or RunLimits()
         self._lease_until = lease_until
         self._waiting: list[_Request] = []
         self._sending: asyncio.Task[None] | None = None
@@ -137,7 +143,12 @@ class StepStore:
         if self._sending is None:
             self._sending = asyncio.Task(self._send())  # past the task factory: it is no branch of this run
         try:
-            return await request.rows
+            if not isinstance(run := request.run, Run) or run.renewal is None:
+                return await request.rows
+            if request.sort == "store" and (pause_s := max((one.pause_s or 0.0 for one in request.parts), default=0.0)):
+                self._limits.extend(run, min(pause_s, IN_PLACE_S))  # for a longer pause, the job leaves its worker
+            with self._limits.paused(run):
+                return await request.rows
         except asyncio.CancelledError:
             if request.sort != "store":
                 request.answered = True

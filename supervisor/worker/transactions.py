@@ -21,7 +21,7 @@ from contextlib import (
     asynccontextmanager,
     contextmanager,
 )
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
@@ -33,6 +33,7 @@ from supervisor.db.queries.steps import StepNote, noted
 from supervisor.errors import LeaseLost
 from supervisor.model.run_services import Lend
 from supervisor.worker.run import Run
+from supervisor.worker.time_limits import RunLimits
 
 if TYPE_CHECKING:
     from supervisor.durable.calls.steps import WorkerSteps
@@ -89,6 +90,7 @@ class Transactions:
         keep: What the history keeps of done jobs.
         session: Returns the worker's current session.
         step_ended: Called when a step that is a transaction has ended: with its run, its kind, and done or failed.
+        limits: Pauses the `progress_timeout` of a run while it waits for a connection.
     """
 
     pools: Connections
@@ -96,6 +98,7 @@ class Transactions:
     keep: int
     session: Callable[[], int]
     step_ended: Callable[[Run, str, str], None] = lambda *_: None
+    limits: RunLimits = field(default_factory=RunLimits)
 
     def on(self, lend: Lend | None) -> Transactions:
         """The same, on the connection of *lend* if that is given."""
@@ -123,7 +126,8 @@ class HandlerTransaction:
     async def __aenter__(self) -> Any:
         pools = self._transactions.pools
         self._block = pools.connection(self._run) if isinstance(pools, HandlerPools) else _in_block(pools)
-        self._conn = await self._block.__aenter__()
+        with self._transactions.limits.paused(self._run):
+            self._conn = await self._block.__aenter__()
         self._run.use_connection(self._conn)
         return self._conn
 
@@ -158,7 +162,8 @@ class HandlerTransaction:
         try:
             run, pools = self._run, self._transactions.pools
             if isinstance(pools, HandlerPools):
-                self._conn = self._stack.enter_context(pools.sync_connection(run.deadline, run.use_connection, run))
+                with self._transactions.limits.paused(run):
+                    self._conn = self._stack.enter_context(pools.sync_connection(run.deadline, run.use_connection, run))
             else:
                 self._conn = self._stack.enter_context(pools.sync_connection(run.deadline, run.use_connection))
                 self._stack.enter_context(self._conn.transaction())

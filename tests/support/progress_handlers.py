@@ -38,3 +38,27 @@ def in_thread(job: Job, seconds: float, then: str = "return") -> None:
 @handler("progress.batch", batch=5, progress_timeout=LIMIT_S, kill_after=2, max_attempts=1)
 async def together(items: Batch[dict[str, float]]) -> None:
     await on_loop(items.jobs[0], items[0]["seconds"])
+
+
+@handler("progress.import", progress_timeout=LIMIT_S, kill_after=0.5, max_attempts=1)
+def import_in_thread(job: Job, seconds: float) -> None:
+    with job.transaction():
+        for _ in reports(job, seconds):
+            time.sleep(0.05)
+
+
+@handler("progress.import.async", progress_timeout=LIMIT_S, kill_after=0.5, max_attempts=1)
+async def import_on_loop(job: Job, seconds: float, then: Literal["return", "stall"] = "return") -> None:
+    async with job.transaction():
+        await on_loop(job, seconds, then)
+
+
+@handler("progress.retrying", progress_timeout=LIMIT_S, replay="strict", max_attempts=1)
+async def retrying(job: Job) -> None:
+    failures = ["the first attempt fails"]
+
+    async def call() -> None:
+        if failures:
+            raise ConnectionError(failures.pop())
+
+    await job.step("call", call, attempts=2, backoff=LIMIT_S + 1)

@@ -221,9 +221,10 @@ class BranchStates:
 
     @cached_property
     def _held(self) -> set[int]:
-        """The ids of the objects in whose `async with` block a branch is, or that one in a call may `release`."""
+        """The ids of the objects in whose `async with` block a branch is, or that a task in a call may `release`."""
         found = [one for branch in self._all for link in awaited_chain(branch.coroutine) for one in _entered(link)]
-        frames = (frame for branch in self._all if branch.call is not None for frame in self._stack(branch))
+        in_calls = (branch for branch in self._all if branch.call is not None and branch.task is not None)
+        frames = (frame for branch in in_calls for frame in self._stack(branch))
         found += [one for frame in frames if "release" in frame.f_code.co_names for one in variables_of(frame).values()]
         return {id(getattr(one, "_lock", None) if type(one) is asyncio.Condition else one) for one in found}
 
