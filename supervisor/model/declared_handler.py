@@ -86,7 +86,8 @@ class Handler(BoundHandler[P]):
         needs: What its jobs need outside of the database.
         rehearse: Whether a rehearsal may connect to other systems.
         when_dead: The handler that follows its dead and cancelled jobs. *follow_up* is the same as it is stored.
-        on_failure: The handler that is told of its dead jobs. *alert* is the same as it is stored.
+        on_failure: The handler that is told of its dead jobs.
+        alert: The same, as it is stored.
         expects_steps: Whether its function may make steps, as far as its declaration shows.
         task_rules: How workers treat it if it runs a Celery task; None for any other handler.
         is_workflow: Whether `workflow` has declared it.

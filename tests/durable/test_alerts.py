@@ -118,6 +118,18 @@ def test_a_workflow_has_compensations_and_an_alert(stage, alert):
     assert [[step.name for step in ended.steps] for ended in alert.told] == [["charge"]]
 
 
+def test_an_alert_may_not_compensate(stage):
+    def undo(job: Job, ended: Ended):
+        job.undo(ended.steps[0], stage.do, "refund")
+
+    def order(job: Job):
+        job.step("charge", stage.do, "charge")
+        fail()
+
+    assert stage.start(order, on_failure=declared(undo)).effects == ["charge"]
+    assert "when_dead" in stage.ran[-1].error
+
+
 def test_the_refusal_of_a_handler_names_the_option(stage):
     with pytest.raises(InvalidHandler, match="on_failure must be a function with @handler"):
         declared(fail, on_failure=print)

@@ -14,6 +14,7 @@ from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_PAYLOAD_B
 from supervisor.model.progress_timeout import PROGRESS_HEADER
 from supervisor.model.steps import (
     ALERT_HEADER,
+    ALERT_OF_HEADER,
     BEGUN_BY_HEADER,
     FOLLOW_UP_HEADER,
     FOLLOWS_HEADER,
@@ -153,6 +154,7 @@ PLACEHOLDERS: Final = {
     "round_header": f"'{ROUND_HEADER}'",
     "inherited_header": f"'{INHERITED_HEADER}'",
     "alert_header": f"'{ALERT_HEADER}'",
+    "alert_of_header": f"'{ALERT_OF_HEADER}'",
     "follows_header": f"'{FOLLOWS_HEADER}'",
     "follow_up_header": f"'{FOLLOW_UP_HEADER}'",
     "undone_header": f"'{UNDONE_HEADER}'",

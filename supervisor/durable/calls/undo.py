@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any
 from supervisor.db.queries.follow_ups import step_undone
 from supervisor.db.statements import DEFAULT_SCHEMA
 from supervisor.model.ended import EndedStep
-from supervisor.model.steps import FOLLOWS_HEADER, MAX_STEP_NAME_BYTES
+from supervisor.model.steps import ALERT_OF_HEADER, FOLLOWS_HEADER, MAX_STEP_NAME_BYTES
 
 if TYPE_CHECKING:
     from supervisor.durable.calls.steps import WorkerSteps
@@ -27,9 +27,12 @@ def undo(steps: WorkerSteps, finished: EndedStep, as_step: Callable[[str], Any])
     """Call *as_step* with a name, and note that *finished* is undone. On the event loop, return a coroutine."""
     if not isinstance(finished, EndedStep):
         steps.refuse("undo", "give one of `ended.steps` first: undo(step, function, *args)")
+    headers = json.loads(steps.run.job.headers)
+    if ALERT_OF_HEADER in headers:
+        steps.refuse("undo", "an on_failure handler cannot compensate, because a retry does not wait: use when_dead")
     label = finished.label.encode()[: MAX_STEP_NAME_BYTES - len("undone ")].decode(errors="ignore").rstrip()
     answer = as_step(f"undo {label}")
-    ended_id = json.loads(steps.run.job.headers).get(FOLLOWS_HEADER)
+    ended_id = headers.get(FOLLOWS_HEADER)
     if ended_id is None:  # a test or a person has added this job
         return answer
     schema = steps.host.schema or DEFAULT_SCHEMA  # the check of a release has none, and sends nothing

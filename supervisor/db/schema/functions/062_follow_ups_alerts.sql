@@ -5,7 +5,7 @@
 
 -- add_alerts: add the alerts of jobs that have just entered the dead letters. Internal; called by bury_jobs and bury_finished.
 --
--- Headers  The alert gets those of the job, apart from the queue's own, and its tags. The job names its alert.
+-- Headers  The alert gets those of the job, apart from the queue's own, and its tags. The two name each other.
 -- Rights   those of its owner: a worker may not add rows to job.
 create or replace function {schema}.add_alerts(p_ids bigint[]) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
@@ -26,7 +26,7 @@ begin
         update {schema}.job j
            set payload = jsonb_build_object(v_alerts -> (n.ord::integer - 1) ->> 'parameter', {schema}.as_ended(d)),
                tags = tsvector_to_array(array_to_tsvector(j.tags || d.tags)),
-               headers = {schema}.passed_on(d.headers)
+               headers = jsonb_build_object({alert_of_header}, d.id) || {schema}.passed_on(d.headers)
           from unnest(v_dead, v_added) with ordinality as n (dead, added, ord)
           join {schema}.dead_letter d on d.id = n.dead
          where j.id = n.added
