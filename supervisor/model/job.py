@@ -21,7 +21,7 @@ from asyncio import CancelledError
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, TypeVarTuple, overload
+from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, TypeVarTuple, Unpack, overload
 
 from supervisor.model.run_services import JobTransaction, RunServices, Steps, StepTransaction
 from supervisor.model.steps import FIND_AFTER_S
@@ -36,6 +36,7 @@ if TYPE_CHECKING:
     from supervisor.model.ended import EndedStep
     from supervisor.model.items import Item
     from supervisor.model.job_options import Seconds
+    from supervisor.model.job_views import StepOptions, Timed
     from supervisor.model.new_job import NewJob
 
 T = TypeVar("T")
@@ -103,7 +104,8 @@ class Job:
     def transaction(self) -> JobTransaction:
         """Finish the job in one transaction with the handler's own writes: their effect happens exactly once.
 
-        ``async with job.transaction() as conn`` in an async handler, ``with`` in a plain one.
+        ``async with job.transaction() as conn`` in an async handler, ``with`` in a plain one. A workflow may use it
+        only inside a step.
 
         Only the end of the block ends the transaction. A commit or a rollback in it, also as SQL, raises
         `psycopg.ProgrammingError`, and so does a use of the connection afterwards. After `SET LOCAL ROLE`, reset the
@@ -192,32 +194,10 @@ class Job:
 
     @overload
     def step(
-        self,
-        name: str,
-        function: Callable[[*Ts], Coroutine[Any, Any, T]],
-        *args: *Ts,
-        find: Callable[..., Any] | None = None,
-        attempts: int = 1,
-        backoff: Backoff | BackoffFunction | None = None,
-        find_after: Seconds = FIND_AFTER_S,
-        item: Item | None = None,
-        timeout: Seconds | None = None,
-        formerly: str | Sequence[str] = (),
+        self, name: str, function: Callable[[*Ts], Coroutine[Any, Any, T]], *args: *Ts, **options: Unpack[StepOptions]
     ) -> Awaitable[T]: ...
     @overload
-    def step(
-        self,
-        name: str,
-        function: Callable[[*Ts], Any],
-        *args: *Ts,
-        find: Callable[..., Any] | None = None,
-        attempts: int = 1,
-        backoff: Backoff | BackoffFunction | None = None,
-        find_after: Seconds = FIND_AFTER_S,
-        item: Item | None = None,
-        timeout: Seconds | None = None,
-        formerly: str | Sequence[str] = (),
-    ) -> Any: ...
+    def step(self, name: str, function: Callable[[*Ts], Any], *args: *Ts, **options: Unpack[StepOptions]) -> Any: ...
     def step(
         self,
         name: str,
@@ -239,7 +219,8 @@ class Job:
 
         A value that would be read back as another one stops the job: a subclass of the annotated model, a `SecretStr`,
         or a field that is excluded. All fields of a model count as set. Where the annotation says `Any`, you get plain
-        JSON. Of the arguments, only a digest is stored.
+        JSON; a workflow stops if that is not what the function returned. Of the arguments, only a digest is stored.
+        For keyword arguments, pass `functools.partial(function, key=value)`.
 
         A stored error keeps its class, message, arguments, attributes and causes. Of an HTTP response it keeps the
         status, the headers, and the body if that was read. Nothing is pickled.
@@ -294,28 +275,14 @@ class Job:
         return self._steps().undo(step, lambda name: self.step(name, function, *args, **options))
 
     @overload
-    def step_transaction(
-        self, name: str, *, item: Item | None = None, timeout: Seconds | None = None, formerly: str | Sequence[str] = ()
-    ) -> StepTransaction: ...
+    def step_transaction(self, name: str, **options: Unpack[Timed]) -> StepTransaction: ...
     @overload
     def step_transaction(
-        self,
-        name: str,
-        function: Callable[[Any, *Ts], Coroutine[Any, Any, T]],
-        *args: *Ts,
-        item: Item | None = None,
-        timeout: Seconds | None = None,
-        formerly: str | Sequence[str] = (),
+        self, name: str, function: Callable[[Any, *Ts], Coroutine[Any, Any, T]], *args: *Ts, **options: Unpack[Timed]
     ) -> Awaitable[T]: ...
     @overload
     def step_transaction(
-        self,
-        name: str,
-        function: Callable[[Any, *Ts], Any],
-        *args: *Ts,
-        item: Item | None = None,
-        timeout: Seconds | None = None,
-        formerly: str | Sequence[str] = (),
+        self, name: str, function: Callable[[Any, *Ts], Any], *args: *Ts, **options: Unpack[Timed]
     ) -> Any: ...
     def step_transaction(
         self,
