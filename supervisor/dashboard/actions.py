@@ -20,6 +20,7 @@ from supervisor.control.commands import JobCommand
 from supervisor.control.needs import close_need, open_need
 from supervisor.control.queues import pause_queue, read_rate, resume_queue, set_queue, unset_queue
 from supervisor.control.schedules import pause_schedule, resume_schedule, run_schedule
+from supervisor.dashboard import parameters
 from supervisor.dashboard.correction import correct
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.shared_answers import SharedAnswers
@@ -155,6 +156,8 @@ class Done:
         if self.missing:
             unfit = {"release": "not holding an ordering key", "answer": "not dead"}.get(self.command, kind.unfit)
             parts.append(f"{_jobs(self.missing)} left alone: {unfit} any more.")
+            if self.command == "retry":
+                parts.append("A dead job whose transaction is committed is left alone too.")
         return " ".join(parts) or "Nothing was to be done."
 
 
@@ -181,13 +184,24 @@ async def carry_out(answers: SharedAnswers, command: str, ids: list[int], fields
     elif command == "send":
         done = await _send(answers, ids, fields)
     else:
-        given = job_command(command, fields)
+        given = _retry(fields) if command == "retry" else job_command(command, fields)
         answer = await answers.send(lambda schema: given.carry_out(schema, ids))
         waiting = sum(one.waits_on for one in answer.moved.values())
         done = Done(command, answer.done, answer.asked, len(answer.left), len(answer.missing), waiting)
     answers.forget()
     log.info("dashboard.order", order=command, job_ids=list(ids)[:20], done=done.done, asked=done.asked)
     return done
+
+
+def _retry(fields: Mapping[str, str]) -> JobCommand:
+    """A retry, which may begin again at `from_step` or `from_start`, and then perhaps with `new_keys`."""
+    from_step = parameters.text(fields, "from_step", exact=True)
+    from_start, new_keys = (parameters.choice(fields, name, ("1",)) is not None for name in ("from_start", "new_keys"))
+    if from_step and from_start:
+        raise RequestRefused(400, "Give from_step or from_start, not both.")
+    if new_keys and not (from_step or from_start):
+        raise RequestRefused(400, "new_keys needs from_step or from_start, which say what is repeated.")
+    return job_commands.RetryJobs(from_step, from_start, new_keys=new_keys)
 
 
 async def _answer(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str, str]) -> Done:

@@ -2,9 +2,11 @@
 
 GET   /  /charts  /jobs  /jobs/ID  /failures  /queues  /schedules  /outbox  /health
                                                    and with .json (the first as /overview.json)
+GET   /jobs/ID/retry?from_step=...&new_keys=1      what a retry from that step would repeat
 GET   /jobs/open?id=ID                             leads to that job
 GET, POST  /jobs/all, /queues/all                  order=..., and the filter of the list: GET asks, POST does it
 POST  /jobs/order                                  order=retry|cancel|force|reschedule|release, id=..., and a time
+                                                   order=retry, id=..., from_step=... or from_start=1, new_keys=1
                                                    order=signal, id=..., signal=... (percent-encoded), value=JSON
                                                    order=send, id=..., topic=... (percent-encoded), value=JSON
                                                    with ask=1, these two only show what would be sent
@@ -48,6 +50,7 @@ from supervisor.dashboard.pages import (
     outbox,
     overview,
     queues,
+    retry,
     schedules,
     sending,
 )
@@ -104,6 +107,12 @@ def _of_database(dashboard: Answering, view: DatabaseView) -> list[BaseRoute]:
         ("queues", "/queues/all", "/queues/all.json", lambda request: all_queues.ask(answers, request.query_params)),
         ("jobs", "/jobs", "/jobs.json", lambda request: jobs.page(answers, request.query_params)),
         ("jobs", "/jobs/{id:int}", "/jobs/{id:int}.json", lambda request: job.page(answers, request.path_params["id"])),
+        (
+            "jobs",
+            "/jobs/{id:int}/retry",
+            "/jobs/{id:int}/retry.json",
+            lambda request: retry.page(answers, request.path_params["id"], request.query_params),
+        ),
         (
             "failures",
             "/failures",

@@ -1,8 +1,8 @@
-"""A NUL in the value of a step: later runs get it, and people can read the job, before and after it is done."""
+"""People can read the values of steps before and after a job is done, also long ones and those with a NUL."""
 
 import json
 
-from supervisor import Job, answer_step, handler, signal
+from supervisor import Job, answer_step, handler, signal, workflow
 from supervisor.testing import drain
 from tests.e2e.test_cli import Cli
 
@@ -41,3 +41,20 @@ def test_a_value_may_hold_nul(db, tmp_path, dashboard):
     assert [ran.event for ran in drain(conn)] == ["done"]
     assert values() == [IN_HISTORY] * 3
     assert db.value("select steps::jsonb -> 0 -> 'value' from supervisor.history") == IN_HISTORY
+
+
+def summarize() -> str:
+    return "word " * 200 + "the end"
+
+
+@workflow("values.long")
+def reads_much(job: Job, customer: str) -> None:
+    job.step("summarize", summarize)
+
+
+def test_the_page_of_a_finished_workflow_has_its_arguments_and_results(db, service, dashboard):
+    job_id = reads_much.enqueue(db.connect(), customer="Ann Smith").id
+    service(handlers=__name__, processes=1)
+    db.wait_for("select count(*) from supervisor.history", 1, 30)
+    text = dashboard().get(f"/jobs/{job_id}").text
+    assert ("Ann Smith" in text, text.count("the end")) == (True, 1)

@@ -4,6 +4,7 @@ from datetime import UTC, datetime, timedelta
 from typing import Final
 
 from tests.pictures import shop_handlers as jobs
+from tests.support.backlog import add_due, record
 from tests.support.database import Database
 
 HOST: Final = "jobs-1"
@@ -12,7 +13,7 @@ insert into supervisor.tally (minute, queue, event, n)
 select date_trunc('minute', now()) - back * interval '1 min', queue, event, n
   from generate_series(0, 59) back,
        lateral (values ('mail', 'done', 130), ('orders', 'done', 60), ('invoices', 'done', 55),
-                       ('catalog', 'done', 9 * (back %% 15 / 9)),
+                       ('media', 'done', 280 * (back < 45)::int), ('catalog', 'done', 9 * (back %% 15 / 9)),
                        ('payments', 'done', 190 * (back > %(outage)s)::int),
                        ('mail', 'failed', (back %% 17 = 6)::int),
                        ('invoices', 'dead', coalesce((%(dead)s::int[])[back], 0))) usual (queue, event, mean),
@@ -52,4 +53,8 @@ def stage(db: Database) -> int:
     db.execute(_PAST_HOUR, {"outage": _OUTAGE_MIN, "dead": _DEAD_BY_MINUTE})
     db.execute("update supervisor.need set since = since - %s * interval '1 min'", [_OUTAGE_MIN])
     db.execute("update supervisor.parent set host = %s, started_at = now() - interval '2 days'", [HOST])
+    db.execute("delete from supervisor.figure")
+    sizes = {60 * back: {"media": min(7_400 + 260 * back, 900 * (45 - back))} for back in range(44, 0, -1)}
+    record(db.connect(), sizes)
+    add_due(db, "media", 7_400, kind="image.resize", waited_s=40)
     return fulfilment

@@ -25,6 +25,11 @@ async def import_catalog(supplier: str) -> None:
     await asyncio.Event().wait()
 
 
+@handler("image.resize", queue="media")
+async def resize(n: int) -> None:
+    await asyncio.sleep(4)
+
+
 async def _answer(seconds: float, value: object) -> object:
     await asyncio.sleep(seconds)
     return value

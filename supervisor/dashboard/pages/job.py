@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import asdict, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Final
+from typing import Any, Final
 
 from supervisor.client.signals import KEPT_S
 from supervisor.control.handler_steps import steps_of
@@ -17,9 +17,11 @@ from supervisor.control.time_spent import Period, fine_length, summary
 from supervisor.dashboard.actions import FORCE_S, JOB_COMMANDS
 from supervisor.dashboard.correction import editable
 from supervisor.dashboard.error_pages import RequestRefused
+from supervisor.dashboard.pages import retry
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import PATIENCE_S, SharedAnswers
 from supervisor.dashboard.time_bars import bars
+from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.db.queries import forecast as forecast_sql
 from supervisor.db.queries import gates as gates_sql
@@ -31,13 +33,14 @@ from supervisor.db.schema.constants import TIMER_STEP
 from supervisor.errors import SupervisorError
 from supervisor.model.forecast import words
 from supervisor.runtime.encryption import key_of
+from supervisor.runtime.tracebacks import shorten_traceback
 
 MOST_SHOWN: Final = 256 * 1024
 """A payload or result that takes more bytes in the database is not shown."""
 _MOST_TEXT: Final = 200_000
-_MOST_STEPS: Final = 100
 _MOST_NAMED: Final = 100
 _MOST_OF_VALUE: Final = 160
+_MOST_OF_ALL_VALUES: Final = 12_000
 _OWN_BUTTONS: Final = ("retry", "cancel", "reschedule", "release")
 _BAD: Final = frozenset({"failed", "dead", "crashed", "suspect", "cancelled"})
 
@@ -59,6 +62,22 @@ async def _stack(answers: SharedAnswers, job_id: int) -> JobStack | None:
             await asyncio.sleep(LOOK_EVERY_S)
             found = await read()
     return None if found is None else described(job_id, found)
+
+
+def _steps(conn: Conn, schema: str, job_id: int) -> list[dict[str, Any]]:
+    """The steps of a job. Their long values share the room that a page has for them, and so do their errors."""
+
+    def share(among: int) -> int:
+        return max(_MOST_OF_VALUE, _MOST_OF_ALL_VALUES // among)
+
+    read = partial(operator_sql.job_steps, conn, schema, job_id, most=retry.MOST_STEPS)
+    found = read(chars=_MOST_OF_VALUE)
+    if cut := sum(one["cut"] for one in found):
+        found = read(chars=share(cut))
+    failed = [one for one in found if one["last_error"]]
+    for one in failed:
+        one["last_error"] = shorten_traceback(one["last_error"], share(len(failed)))
+    return found
 
 
 async def refused(answers: SharedAnswers, job_id: int, fields: Mapping[str, str], refusal: RequestRefused) -> Page:
@@ -84,7 +103,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     held = await answers.pool.look(dashboard_sql.holder, job_id) if row["status"] == "running" else None
     stack = await _stack(answers, job_id) if row["status"] == "running" else None
     gate = await answers.pool.look(gates_sql.of_job, job_id)
-    found = await answers.pool.look(operator_sql.job_steps, job_id, most=_MOST_STEPS, chars=_MOST_OF_VALUE)
+    found = await answers.pool.look(_steps, job_id)
     steps = steps_of({**row, "steps": found})
     mailbox = await answers.pool.look(messages_sql.waiting, job_id, chars=_MOST_OF_VALUE)
     logs = await answers.pool.look(logs_sql.job_logs, job_id)
@@ -104,8 +123,11 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     )
     # A job that is due already would only lose its place in the queue.
     later = not row["waiting"] and row["run_at"] > datetime.now(UTC)
-    can_retry = row["status"] in ("dead", "cancelled")
+    can_retry = row["status"] in ("dead", "cancelled") and row["reason"] != "committed"
     asking = [step for step in steps if step.asks and can_retry]
+    needs_answer = any(step.state == "no value" or row["reason"] == "in_doubt" for step in asking)
+    starts = retry.starts(steps)
+    failed = [step for step in starts if step.state != "done"]
     return Page(
         "job.html",
         f"Job {job_id}",
@@ -119,6 +141,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "signals": awaited(found, datetime.now(UTC)) if living else [],
             "topics": list(dict.fromkeys(one["name"] for one in found if one["kind"] == "message")) if living else [],
             "messages": [{"topic": one.topic, "sent_at": one.sent_at, "text": one.line} for one in mailbox.first],
+            "repeats": await retry.repeats(answers, job_id) if can_retry and steps else None,
             "messages_all": mailbox.total,
             "steps_all": found[0]["steps_all"] if found else 0,
             "logs": [run._asdict() | {"lines": [line._asdict() for line in run.lines]} for run in logs],
@@ -156,9 +179,12 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "payload_key": key_of(row["payload"]),
             "result_key": key_of(row["result"]),
             "payload_kept": row["payload_bytes"] is not None,
+            "most_of_value": _MOST_OF_VALUE,
             "most_text": _MOST_TEXT,
             "can_retry": can_retry,
-            "plain_retry": can_retry and row["reason"] != "handled",
+            "plain_retry": can_retry and row["reason"] != "handled" and not needs_answer,
+            "starts": starts,
+            "suggested": next(reversed(failed or starts), None),
             "can_cancel": living and row["cancel_at"] is None,
             "can_force": row["status"] == "running",
             "can_move": row["status"] == "queued",
@@ -167,7 +193,9 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "other_commands": {
                 order: kind
                 for order, kind in JOB_COMMANDS.items()
-                if order not in _OWN_BUTTONS and row["status"] in kind.statuses
+                if order not in _OWN_BUTTONS
+                and row["status"] in kind.statuses
+                and not (kind.spares_running and row["status"] == "running")
             },
             "can_release": gate is not None and gate.holds,
             "waits_for": None if gate is None else gate.words,

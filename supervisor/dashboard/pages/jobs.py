@@ -84,6 +84,7 @@ async def page(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
         refresh_s = 5.0 if first and not found.stopped and found.looked <= _MOST_REREAD else None
     ids = [row.id for row in found.rows]
     running = any(row.status == "running" for row in found.rows)
+    ended = [row.id for row in found.rows if row.status in ("dead", "cancelled")]
     commands = {}
     for order, kind in JOB_COMMANDS.items():
         with suppress(RequestRefused):  # it cannot change jobs with this status
@@ -99,6 +100,7 @@ async def page(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
         {
             "payloads": await answers.pool.look(dashboard_sql.payload_starts, ids) if ids else {},
             "stuck": {one.id for one in await answers.stuck_jobs()} if running else (),
+            "renewed": await answers.pool.look(dashboard_sql.with_new_keys, ended) if ended else (),
             "commands": commands,
             "choices": status_words(),
             "fields": [(address, name, CONDITIONS[name]) for address, name in FILTERS.items() if name != "status"],

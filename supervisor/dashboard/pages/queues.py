@@ -39,7 +39,7 @@ _COUNTED_IN_ALL: Final = 40_000
 Lines: TypeAlias = dict[str, dict[str, list[int]]]
 
 
-class KnownQueues(NamedTuple):
+class QueueOverview(NamedTuple):
     """The queues, their settings by name, the supervisors with their workers, and the backlogs of the last hour."""
 
     depths: list[QueueDepth]
@@ -88,7 +88,7 @@ def _dicts(found: Mapping[str, gates_sql.Gate]) -> dict[str, dict[str, Any]]:
     return {name: one._asdict() for name, one in found.items()}
 
 
-async def known(answers: SharedAnswers) -> KnownQueues:
+async def known(answers: SharedAnswers) -> QueueOverview:
     """The queues that are in use or have settings. Those whose jobs have waited longest come first.
 
     Running jobs are counted from the workers' reports, so a job that is claimed but not started does not count.
@@ -109,7 +109,7 @@ async def known(answers: SharedAnswers) -> KnownQueues:
     for depth in depths:
         depth.running = running[depth.queue]
         depth.at_least = [name for name in depth.at_least if name != "running"]
-    return KnownQueues(depths, settings, supervisors, history)
+    return QueueOverview(depths, settings, supervisors, history)
 
 
 def _counted(conn: Conn, schema: str) -> tuple[list[QueueDepth], list[BacklogSample]]:

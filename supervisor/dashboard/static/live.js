@@ -28,7 +28,9 @@ function busy() {
   const chosen = document.querySelector("[data-live] input[type=checkbox]:checked");
   const fields = document.querySelectorAll("[data-live] input:not([type=checkbox], [type=hidden]), [data-live] textarea");
   const filled = [...fields].some((field) => field.value !== field.defaultValue);
-  return frozen || document.hidden || typing || reading || chosen || filled;
+  const options = document.querySelectorAll("[data-live] select[name=from_step] option:checked");
+  const picked = [...options].some((option) => !option.defaultSelected);
+  return frozen || picked || document.hidden || typing || reading || chosen || filled;
 }
 
 async function refresh() {

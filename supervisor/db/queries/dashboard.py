@@ -38,6 +38,11 @@ def payload_starts(conn: Connection, schema: str, ids: Sequence[int]) -> dict[in
     return {row[0]: PayloadStart(*row[1:]) for row in found}
 
 
+def with_new_keys(conn: Connection, schema: str, ids: Sequence[int]) -> set[int]:
+    """Those of *ids* whose plain retry may repeat a step with a new idempotency key."""
+    return {row[0] for row in rows_sync(conn, schema, "with_new_keys", ids=list(ids))}
+
+
 def now(conn: Connection, schema: str) -> int:
     """The database's time, in seconds since 1970."""
     return int(rows_sync(conn, schema, "whole_seconds")[0][0])

@@ -12,6 +12,15 @@ select j.id, j.bytes, left(j.payload::text, %(chars)s::integer),
  where j.bytes is not null
 
 
+-- with_new_keys: find the jobs with a compensated step, which gets a new idempotency key when a retry repeats it.
+--
+-- Params   ids.
+-- Returns  id.
+-- Index    past_step_pkey.
+select i.id from unnest(%(ids)s::bigint[]) as i (id)
+ where exists (select from {schema}.past_step s where s.job_id = i.id and s.undone_at is not null offset 0)
+
+
 -- whole_seconds: read the database's clock.
 --
 -- Returns  the seconds since 1970, rounded down.

@@ -8,7 +8,7 @@ Elsewhere: which jobs run (parent/reporting/activity.py); the run times of each 
 import json
 from collections.abc import Iterable
 from itertools import accumulate
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from psycopg import AsyncConnection, Connection
 
@@ -20,7 +20,7 @@ from supervisor.runtime.formatting import length
 _LEAST_S: Final = 60.0
 _TIMES_USUAL: Final = 3
 _WITHOUT_HISTORY_S: Final = 300.0
-PARAMETERS: Final = {"least_s": _LEAST_S, "most": 2_000}
+PARAMETERS: Final[dict[str, Any]] = {"least_s": _LEAST_S, "most": 2_000}
 """Those of the statement silent_jobs."""
 
 

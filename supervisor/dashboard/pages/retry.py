@@ -1,0 +1,61 @@
+"""The page that shows what a retry from a step would repeat, and asks for confirmation. It changes nothing.
+
+Parameters of the address: from_step (empty: from the start), new_keys.
+
+Elsewhere: which steps run again (control/retry_preview.py); the retry (actions.py).
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import Any, Final
+
+from supervisor.control import retry_preview
+from supervisor.control.handler_steps import HandlerStep, steps_of
+from supervisor.dashboard import parameters
+from supervisor.dashboard.error_pages import RequestRefused
+from supervisor.dashboard.render import Page
+from supervisor.dashboard.shared_answers import SharedAnswers
+from supervisor.db.queries import operator as operator_sql
+
+MOST_STEPS: Final = 100
+_MOST_OF_NAMES: Final = 10_000  # characters, so that long names do not make a page large
+
+
+def starts(steps: Iterable[HandlerStep]) -> list[HandlerStep]:
+    """The latest of *steps* from which a retry can begin. Compensated steps run again in any retry."""
+    found = [step for step in steps if step.follow_up is None]
+    return found[-(_MOST_OF_NAMES // max((len(step.name) for step in found), default=1)) :]
+
+
+async def repeats(answers: SharedAnswers, job_id: int, from_step: str | None = None, **how: bool) -> dict[str, Any]:
+    """The first steps that a retry runs again, how many there are, and how many of them get new keys."""
+    found = await answers.read(lambda schema: retry_preview.preview(schema, job_id, from_step, **how))
+    return {
+        "steps": [one._asdict() | {"text": one.text} for one in found[:MOST_STEPS]],
+        "all": len(found),
+        "new_keys": sum(one.new_key for one in found),
+        "caveat": retry_preview.RENAMED,
+    }
+
+
+async def page(answers: SharedAnswers, job_id: int, params: Mapping[str, str]) -> Page:
+    """The preview. Raises RequestRefused if the job cannot be retried from that step."""
+    from_step = parameters.text(params, "from_step", exact=True)
+    new_keys = parameters.choice(params, "new_keys", ("1",)) is not None
+    row = None if job_id >= 2**63 else await answers.pool.look(operator_sql.show_job, job_id, most=0)
+    if row is None:
+        raise RequestRefused(404, f"There is no job {job_id}.")
+    if row["status"] not in ("dead", "cancelled"):
+        raise RequestRefused(409, f"Job {job_id} is {row['status']}. Only a dead or cancelled job can be retried.")
+    if row["reason"] == "committed":
+        raise RequestRefused(409, f"Job {job_id} cannot be retried, because its transaction is committed.")
+    found = await answers.pool.look(operator_sql.job_steps, job_id, most=MOST_STEPS, chars=0)
+    if from_step is not None and from_step not in [step.name for step in starts(steps_of({**row, "steps": found}))]:
+        raise RequestRefused(404, f"Job {job_id} has no such step among its latest steps.")
+    data = {
+        "id": job_id,
+        "kind": row["kind"],
+        "from_step": from_step,
+        "new_keys": new_keys,
+        "repeats": await repeats(answers, job_id, from_step, from_start=from_step is None, new_keys=new_keys),
+    }
+    return Page("retry.html", f"Retry job {job_id}", data)
