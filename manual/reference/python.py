@@ -29,6 +29,7 @@ _OTHER_TYPES: Final = "Types of arguments and answers"
 _PROTOCOL_METHODS: Final = {"__call__", "__enter__", "__aenter__", "__iter__", "__aiter__", "__await__"}
 _SECTION: Final = re.compile(r"^(Args|Attributes|Returns|Yields|Raises):\n((?:(?: .*)?(?:\n|$))+)", re.MULTILINE)
 _WIDTH: Final = 88
+_WITHOUT_MEMBERS: Final = ("Settings", "AsyncJob", "SyncJob")
 
 #: What public calls take or return, although no public module exports it.
 _TYPES: Final = {
@@ -53,7 +54,7 @@ _NOT_FOR_PROGRAMS: Final = {
     "Cron": "names_zone",
     "Ended": "kept_steps",
     "Handler": "own_kill_after more signature arguments returns entries follow_up model settled declared for_service"
-    " encode bind",
+    " encode bind compensations",
     "Job": "services",
     "JobDurability": "engine_spec in_durable_context wrap_run has_wrap_run_event_stream wrap_run_event_stream"
     " durable_sleep external_event_waiter get_default_conversation_id get_durable_operation_backend",
@@ -110,9 +111,10 @@ def members(of: Object) -> list[Object]:
     """The methods and attributes of a class that programs use, with those from its bases in this package.
 
     Left out are the arguments that its docstring describes, what an error inherits from a public one, and the fields
-    of the settings, which have their own page. Only Celery calls the members of its transport and backend.
+    of the settings, which have their own page. Only Celery calls the members of its transport and backend. The typed
+    views of `Job` have the members of `Job`.
     """
-    if not isinstance(of, Class) or of.name == "Settings" or of.path.startswith("supervisor.celery."):
+    if not isinstance(of, Class) or of.name in _WITHOUT_MEMBERS or of.path.startswith("supervisor.celery."):
         return []
     listed = _homes().keys()
     elsewhere = {one.path for base in of.mro() if base.path in listed and _is_error(of) for one in (base, *base.mro())}

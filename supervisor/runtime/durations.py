@@ -4,6 +4,7 @@ Elsewhere: writing them (formatting.py).
 """
 
 import re
+import warnings
 from collections.abc import Mapping
 from typing import Final
 
@@ -28,10 +29,11 @@ def sum_of(text: str, units: Mapping[str, float] = SECONDS) -> float | None:
 
 
 def seconds(text: str) -> float:
-    """*text* in seconds. A number without a unit is seconds too, except after hours or days. Raises ValueError."""
+    """*text* in seconds. A number without a unit is seconds too. Raises ValueError."""
     parts = _PART.findall(text)
     if text.rstrip()[-1:].isdecimal() and parts and SECONDS.get(parts[-1][1].lower(), 0) > 60:
-        raise ValueError("ends with a number that has no unit: write 1h30m, not 1h30")
+        advice = "its last number has no unit, so it counts as seconds. For minutes, write 1h30m instead of 1h30"
+        warnings.warn(f"duration {text!r}: {advice}", RuntimeWarning, stacklevel=2)
     found = sum_of(text + "s" if text.rstrip()[-1:].isdecimal() else text)
     if found is None:
         raise ValueError("is not a length of time: write 90 (seconds), 10s, 5m, 1h30m or 2d")

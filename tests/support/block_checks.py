@@ -23,6 +23,7 @@ import supervisor
 from manual.pages import Block
 from supervisor.cli.app import app
 from supervisor.control.selection import JobFilter
+from supervisor.model.handler import HandlerOptions
 from supervisor.model.options import EnqueueOptions
 
 _BEFORE: Final = r"(?:^|\$ |\$\(|&& |manage\.py |bin/|exec supervisor )(?:\w+=\S+ +)*"
@@ -123,5 +124,6 @@ def _in_call(call: ast.Call, names: dict[str, Any]) -> Iterator[str]:
     for rest in (one for one in parameters.values() if one.kind is one.VAR_KEYWORD):
         if "Unpack" not in str(rest.annotation):  # the arguments of a handler
             return
-        known |= (JobFilter if "JobFilter" in str(rest.annotation) else EnqueueOptions).__annotations__.keys()
+        named = (one for one in (JobFilter, HandlerOptions) if one.__name__ in str(rest.annotation))
+        known |= next(named, EnqueueOptions).__annotations__.keys()
     yield from (f"{name}() has no argument {one.arg}" for one in call.keywords if one.arg and one.arg not in known)

@@ -17,7 +17,7 @@ from typing import Any, get_args, get_origin, get_type_hints
 
 import psycopg
 
-from supervisor import Batch, Handler, Job
+from supervisor import Batch, Handler
 from supervisor.model.handler import registry
 from supervisor.testing import drain
 
@@ -31,7 +31,7 @@ def sample(kind: Any) -> Any:
 
 def payload(declared: Handler[...]) -> dict[str, Any]:
     """Arguments for a job of this handler."""
-    hints = {name: kind for name, kind in get_type_hints(declared.fn).items() if name != "return" and kind is not Job}
+    hints = {name: kind for name, kind in get_type_hints(declared.fn).items() if name not in ("return", "job")}
     for kind in hints.values():
         if get_origin(kind) is Batch:
             hints = {field.name: field.type for field in dataclasses.fields(get_args(kind)[0])}

@@ -53,10 +53,10 @@ def test_a_list_in_an_option_for_one_name_gets_a_warning(capsys: pytest.CaptureF
     assert "--queue takes one name, so 'mail,billing' is not read as a list" in capsys.readouterr().err
 
 
-def test_a_number_without_a_unit_after_hours_is_refused() -> None:
+def test_a_number_without_a_unit_after_hours_gets_a_warning() -> None:
     assert (seconds("90"), seconds("1m30"), seconds("1h30m")) == (90, 90, 5400)
-    with pytest.raises(ValueError, match="write 1h30m"):
-        seconds("1h30")
+    with pytest.warns(RuntimeWarning, match="write 1h30m"):
+        assert seconds("1h30") == 3630
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
