@@ -17,8 +17,8 @@ def warn_of_lists(ctx: Any) -> None:
     for parameter in ctx.command.params:
         if parameter.name not in _NAMES:
             continue
-        given = ctx.params.get(parameter.name) or ()
-        for value in [given] if isinstance(given, str) else given:
-            if _LIST.fullmatch(value):
+        given = ctx.params.get(parameter.name)
+        for value in given if isinstance(given, list | tuple) else [given]:
+            if isinstance(value, str) and _LIST.fullmatch(value):
                 option = parameter.opts[0] if parameter.opts[0].startswith("-") else parameter.name.upper()
                 say(f"{option} takes one name, so {value!r} is not read as a list")

@@ -176,10 +176,7 @@ def carry_out(adapter: SyncAdapter | AsyncAdapter, actions: Actions[T]) -> T | C
 def _draining(runs: Runs, ahead_s: float, limit: int) -> Actions[list[Ran]]:
     ran: list[Ran] = []
     yield from runs.start()
-    with compatibility.expecting(runs.release):
-        follow_ups = {kind: follow_up_rules.declaration(one) for kind, one in registry().items()}
-    if any(follow_ups.values()):
-        yield follow_ups_sql.declare(runs.schema, follow_ups)
+    yield from runs.declare_follow_ups()
     if ahead_s:
         yield testing_sql.bring_forward(runs.schema, ahead_s, runs.queue)
     while len(ran) < limit:
@@ -218,6 +215,13 @@ class Runs:
     def start(self) -> Actions[None]:
         """Open the session under which the jobs run."""
         self.release = yield testing_sql.start(self.schema, self.session)
+
+    def declare_follow_ups(self) -> Actions[None]:
+        """Tell the database the failure handler of each kind, as a service does when it starts."""
+        with compatibility.expecting(self.release):
+            follow_ups = {kind: follow_up_rules.declaration(one) for kind, one in registry().items()}
+        if any(follow_ups.values()):
+            yield follow_ups_sql.declare(self.schema, follow_ups)
 
     def end(self) -> Actions[None]:
         """Close the session."""

@@ -251,7 +251,8 @@ class Job:
             find_after: How long a call may still be under way after its process has died or it has timed out. *find*
                 is not asked before that.
             timeout: How long one try may take. An async function is cancelled then, and a plain one sees
-                `job.cancelled`. If it still runs after the handler's `kill_after`, its worker is killed.
+                `job.cancelled`. If it still runs after the handler's `kill_after`, its worker is killed. With zero or
+                less, the function is not called.
             formerly: Its earlier name, or several, the oldest first. Jobs that have stored it so do not repeat it.
                 The step keeps the `step_key` of the oldest name. If other steps still have that name, they and this
                 one get the stored steps in the order in which the handler comes to them.
@@ -357,7 +358,8 @@ class Job:
     def wait_for(self, signal: str, timeout: Seconds | None = None, *, item: Item | None = None) -> Any:
         """Go on when *signal* was sent, and return its value. See `sleep`; `supervisor.signal` sends one.
 
-        A signal that was sent before counts too. Only the first one of a name counts.
+        A signal that was sent before counts too, even with a *timeout* of zero or less. Only the first one of a name
+        counts.
 
         Raises:
             SignalTimeout: It did not come within *timeout*. If the handler does not catch this, the job is dead.
@@ -384,8 +386,8 @@ class Job:
         the repeated steps are received again.
 
         Raises:
-            MessageTimeout: None came within *timeout*, which may be 0. If the handler does not catch this, the job is
-                dead.
+            MessageTimeout: None came within *timeout*, which may be zero or less. If the handler does not catch this,
+                the job is dead.
         """
         return self._steps().receive(topic, timeout, item)
 

@@ -17,13 +17,9 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Any, Final
 
-from supervisor import compatibility
-from supervisor.db.queries import follow_ups as follow_ups_sql
 from supervisor.durable.journal.call import CANCELLED
 from supervisor.inline.due_jobs import Runs
 from supervisor.inline.job_services import OnConnection, on_connection
-from supervisor.model import follow_up_rules
-from supervisor.model.handler import registry
 from supervisor.model.outcome import Outcome
 from supervisor.model.steps import FOLLOWS_HEADER, current_step
 from supervisor.model.transitions import JobEvent
@@ -33,7 +29,6 @@ if TYPE_CHECKING:
     from supervisor.db.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
     from supervisor.db.queries.streams import StreamChange
     from supervisor.durable.host import HostedRun
-    from supervisor.inline.due_jobs import Actions
     from supervisor.inline.perform import Performance
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.new_job import NewJob
@@ -111,13 +106,6 @@ class MortalRuns(Runs):
         self.job_id: int | None = None
         self._plan = plan
         self._process = Process(plan)
-
-    def declare_follow_ups(self) -> Actions[None]:
-        """Tell the database the failure handler of each kind, as a service does when it starts."""
-        with compatibility.expecting(self.release):
-            follow_ups = {kind: follow_up_rules.declaration(one) for kind, one in registry().items()}
-        if any(follow_ups.values()):
-            yield follow_ups_sql.declare(self.schema, follow_ups)
 
     def is_mortal(self, job_id: int, headers: str) -> bool:
         """Whether this is the job or its failure handler. *headers* is JSON text."""

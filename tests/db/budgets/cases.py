@@ -155,7 +155,7 @@ CASES = [
     case("work_guarded", kinds="{k}", startable=1),
     case("work", backlog=1, since=0, limit=1),
     case(_ACK, "bury_finished", payload="{}", headers="{}", job='{"id": $running, "claims": 1, "last_error": "e"}',
-         grows=DAYS),  # it finds the job by its id, in the history of any day
+         grows=f"{DAYS} locks"),  # it finds the job by its id, in the history of any day
     case("finish_job", *_GATES, claims=1, took=1),
     case("select await_results('w', '{$running}', 60)", "finish_with_results", results="{1}", for_s="{60}"),
     *(case("note_spent", "settle", *_GATES, events=f"{{{event}}}", spent="{5}", **_SETTLE)
@@ -257,6 +257,7 @@ CASES = [
     case("record_backlog", "record_backlog", "backlog_samples", sizes='{"": 1}', age_s=0, periods_s="{60,900}",
          slots="{60,96}", period_s=60, points=60),
     case("sampled_due"),
+    case("with_new_keys", ids="{$dead}", grows=UNTIL_ANALYZED),
     case("update job set started_at = 'epoch' where id = $running",
          "update session set doing = '{\"jobs\": [{\"id\": $running}]}' where id = $session",
          PLANS, "silent_jobs", least_s=0),
