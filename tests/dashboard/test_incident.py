@@ -70,6 +70,12 @@ def test_the_person_on_call_gets_answers(db, service, dashboard, browser, produc
         [*_, link] = browser.wait(lambda: [one for one in browser.all(selector) if words in one.text], 30, selector)
         link.click()
 
+    def edit(old, new):
+        field = browser.one("#correct textarea")
+        text = field.get_property("value")
+        field.send_keys(Keys.CONTROL, "a", Keys.NULL, text.replace(old, new))
+        click("#correct button", "Save")
+
     def on_the_screen(selector):
         top = browser.script("return document.querySelector(arguments[0]).getBoundingClientRect().top", selector)
         return 0 <= top < size[1] - 100
@@ -85,6 +91,8 @@ def test_the_person_on_call_gets_answers(db, service, dashboard, browser, produc
     click("#backlog a")
     browser.wait_text("growing by", "#chart-backlog")
     keep("2-charts")
+    browser.open(f"{page.address}/queues")
+    keep("2-queues")
 
     # What is stuck? One click.
     browser.open(page.address)
@@ -108,15 +116,10 @@ def test_the_person_on_call_gets_answers(db, service, dashboard, browser, produc
     # The repair itself.
     keys = dict(db.rows("select name, value #>> '{}' from supervisor.step where job_id = %s", [workflow]))
     click("#correct summary")
-    browser.one("#correct textarea").send_keys("oops")
-    click("#correct button", "Save")
-    browser.wait_text("Nothing was changed", "#correct")
+    edit('""', "[1]")
+    browser.wait_text("address", "#correct [role=alert]")
     keep("6-edit-refused")
-    field = browser.one("#correct textarea")
-    text = field.get_property("value")
-    field.clear()
-    field.send_keys(text.removesuffix("oops").replace('""', '"1 Main Street"'))
-    click("#correct button", "Save")
+    edit("[1]", '"1 Main Street"')
     browser.wait_text("The job was corrected")
     assert browser.one("#repair select").get_property("value") == "ship"
     click("#repair option", "charge")

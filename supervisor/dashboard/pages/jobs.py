@@ -116,6 +116,7 @@ async def _counts(answers: SharedAnswers, filters: Mapping[str, str | None]) -> 
     if any(value for name, value in filters.items() if name not in ("status", "queue")):
         return {}
     queue = filters["queue"]
+    await answers.report_viewer()
     queues = await answers.shared("counts", _COUNTS_EVERY_S, lambda: known(answers))
     depths = [one for one in queues.depths if queue in (None, one.queue)]
     counts = {"queued": f"{backlog.size_words(BacklogSize.of(*depths))} due"}

@@ -51,6 +51,7 @@ class QueueOverview(NamedTuple):
 async def queues(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     """The page with the queues that have `q` in their name. Those whose jobs have waited longest come first."""
     text = parameters.text(params, "q")
+    await answers.report_viewer()
     data = await answers.shared(f"queues {text!r}", 1.0, lambda: _gather(answers, text))
     return Page("queues.html", "Queues", data, refresh_s=5.0)
 
