@@ -14,7 +14,10 @@ from supervisor.db.queries import job_commands as commands
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
 
-RENAMED: Final = "a step whose name or item has changed in the code gets a new idempotency key, and repeats its effect"
+RENAMED: Final = (
+    "a step gets a new idempotency key after all, and repeats its effect, if its name or item has changed in the code, "
+    "or if a compensation job that is still to finish reverses it"
+)
 
 
 class RepeatedStep(NamedTuple):

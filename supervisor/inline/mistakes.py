@@ -1,57 +1,149 @@
-"""Finds the names in a workflow's `compensate` that match no step, by reading its source. Tests and `check` ask.
+"""Finds mistakes in the source of a workflow that no run would notice. Tests fail on them, and `check` reports them.
 
-Always true: a name is reported only if all code that gets the `Job` could be read.
+Always true: a worker never asks. A name is reported as unknown only if all code that gets the `Job` could be read.
 """
 
 import ast
-from collections.abc import Iterator
+import random
+import uuid
+from collections.abc import Iterable, Iterator
 from fnmatch import fnmatchcase
 from functools import cache
 from glob import escape
+from inspect import signature
+from itertools import chain
 from types import FunctionType
 from typing import Final
 
-from supervisor.inline.sources import JOB_TYPES, named_by, sources_of
+from supervisor.inline.sources import JOB_TYPES, name_of, named_by, sources_of
 from supervisor.model.handler import Handler
 
 _STEPS: Final = ("step", "step_transaction")
+_FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
+_CLOCKS: Final = ("datetime.now", "datetime.utcnow", "datetime.today", "date.today")
+_RANDOM: Final = (uuid.uuid1, uuid.uuid4, random.random, random.randint, random.uniform, random.choice, random.shuffle)
 
 
 @cache
-def unknown_compensations(handler: Handler[...]) -> str | None:
-    """Say which names of *handler*'s `compensate` match none of its steps, if any."""
-    sources = list(sources_of(handler.written)) if handler.compensations else []
-    names = {name for function, tree in sources for name in _step_names(function, tree)}
-    unknown = [one for one in handler.compensations if not any(fnmatchcase(one, name) for name in names)]
-    if not (sources and unknown):
-        return None
-    return (
-        f"`compensate` names {unknown[0]!r}, but no step or step_transaction has that name. They are called: "
+def mistakes_in(handler: Handler[...]) -> list[str]:
+    """The mistakes of *handler*, if it is a workflow, each with its remedy."""
+    sources = [_Source(*one) for one in sources_of(handler.written)] if handler.is_workflow else []
+    if not sources:
+        return []
+    names = {name for source in sources for name in source.step_names()}
+    keys = [("job.step_key", name) for source in sources for name in source.key_names()]
+    found = [
+        f"`{user}` names {name!r}, but no step or step_transaction has that name. They are called: "
         f"{', '.join(sorted(names))}. In a loop, keep the name fixed and pass `item=`"
-    )
+        for user, name in (*(("compensate", name) for name in handler.compensations), *keys)
+        if not any(fnmatchcase(name, pattern) for pattern in names)
+    ]
+    compensations = [one.function for one in handler.compensations.values()]
+    places = [(sources[0], sources[0].outside_of_steps())]
+    places += [(one, chain(one.in_loops(), one.in_calls(compensations))) for one in sources]
+    return found + [f"{source.path}:{line}: {advice}" for source, each in places for line, advice in each]
 
 
-def _step_names(function: FunctionType, tree: ast.AST) -> Iterator[str]:
-    """The present and former names of the steps in *tree*, as patterns in which `*` is what cannot be read."""
-    nodes = list(ast.walk(tree))
-    jobs = {"job", *(n.arg for n in nodes if isinstance(n, ast.arg) and getattr(n.annotation, "id", "") in JOB_TYPES)}
-    local = {node.name for node in nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)}
-    for call in (node for node in nodes if isinstance(node, ast.Call)):
-        method, callee, args = getattr(call.func, "attr", None), call.func, call.args
-        given = {one.arg: one.value for one in call.keywords}
-        if method == "spawn" and len(args) > 1:
-            method, callee, args = getattr(args[1], "attr", None), args[1], args[2:]
-        if method in _STEPS:
-            former = given.get("formerly")
-            for node in (args[0] if args else given.get("name"), *getattr(former, "elts", [former] if former else [])):
-                yield _pattern(node, function)
-        elif named_by(callee, function) is None and getattr(callee, "id", None) not in local:
-            # What cannot be read, such as the method of an object, may have any steps if it gets the Job.
-            yield from ("*" for one in (*args, *given.values()) if getattr(one, "id", None) in jobs)
+class _Source:
+    """One function of a workflow, with its syntax tree."""
+
+    def __init__(self, function: FunctionType, tree: ast.AST) -> None:
+        self.path = function.__code__.co_filename
+        self._function, self._nodes = function, list(ast.walk(tree))
+        self._calls = [node for node in self._nodes if isinstance(node, ast.Call)]
+        typed = [one for one in self._nodes if isinstance(one, ast.arg) and name_of(one.annotation) in JOB_TYPES]
+        self._jobs = {"job", *(one.arg for one in typed)}
+
+    def _has_job(self, nodes: Iterable[ast.AST]) -> bool:
+        return any(name_of(one) in self._jobs for node in nodes for one in ast.walk(node))
+
+    def _global(self, node: ast.AST) -> object:
+        return named_by(node, self._function)
+
+    def step_names(self) -> Iterator[str]:
+        """The present and former names of its steps, as patterns in which `*` is what cannot be read."""
+        local = {node.name for node in self._nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)}
+        for call in self._calls:
+            callee, args, given = call.func, call.args, {one.arg: one.value for one in call.keywords}
+            if name_of(callee) == "spawn" and len(args) > 1:
+                callee, args = args[1], args[2:]
+            if name_of(callee) in _STEPS:
+                formers = getattr(given["formerly"], "elts", [given["formerly"]]) if "formerly" in given else []
+                yield from map(self._pattern, (args[0] if args else given.get("name"), *formers))
+            elif self._global(callee) is None and getattr(callee, "id", None) not in local:
+                # What cannot be read, such as the method of an object, may have any steps if it gets the Job.
+                yield from ("*" for one in (*args, *given.values()) if name_of(one) in self._jobs)
+
+    def _pattern(self, node: ast.AST | None) -> str:
+        if isinstance(node, ast.JoinedStr):
+            return "".join(map(self._pattern, node.values))
+        text = node.value if isinstance(node, ast.Constant) else node and self._global(node)
+        return escape(text) if isinstance(text, str) else "*"
+
+    def key_names(self) -> list[str]:
+        """The names that it gives to `step_key`."""
+        given = (one for call in self._calls if name_of(call.func) == "step_key" for one in call.args)
+        return [str(one.value) for one in given if isinstance(one, ast.Constant) and one.value]
+
+    def outside_of_steps(self) -> Iterator[tuple[int, str]]:
+        """What the workflow's own function does that a replay would repeat."""
+        functions = [node for node in self._nodes if isinstance(node, _FUNCTIONS)]
+        inner = {one for function in functions[1:] for one in ast.walk(function)}
+        awaited = {node.value for node in self._nodes if isinstance(node, ast.Await)}
+        for call in (one for one in self._calls if one not in inner):
+            text, called = ast.unparse(call.func), self._global(call.func)
+            is_global = text.partition(".")[0] in self._function.__globals__ and not text.startswith("asyncio.")
+            if text.endswith(_CLOCKS) or called in _RANDOM:
+                yield call.lineno, f"{text}() differs in each replay: use job.now(), job.uuid() or job.random()"
+            elif call in awaited and is_global and not self._has_job([call]) and not _mentions_job(called):
+                yield call.lineno, f'each replay would call {text} again: write `await job.step("name", {text}, ...)`'
+
+    def in_loops(self) -> Iterator[tuple[int, str]]:
+        """The waits that would get the same signal in each turn of a loop. A timeout or an item may be the reason."""
+        for loop in (node for node in self._nodes if isinstance(node, ast.For | ast.While | ast.ListComp)):
+            parts = list(ast.walk(loop))
+            changing = {one.id for one in parts if isinstance(one, ast.Name) and isinstance(one.ctx, ast.Store)}
+            for call in (one for one in self._calls if one in parts and name_of(one.func) == "wait_for"):
+                named = [one for arg in call.args for one in ast.walk(arg)]
+                varies = any(isinstance(one, ast.Call) or name_of(one) in changing for one in named)
+                if self._has_job([call.func]) and len(call.args) == 1 and not call.keywords and not varies:
+                    yield call.lineno, "only the first signal of a name counts: use a new name, or job.receive"
+
+    def in_calls(self, compensations: list[object]) -> Iterator[tuple[int, str]]:
+        """What is wrong with the functions that it gives to `step` and `spawn`."""
+        tries = [node for node in self._nodes if isinstance(node, ast.Try)]
+        on_error = {one for node in tries for part in (*node.handlers, *node.finalbody) for one in ast.walk(part)}
+        for call in self._calls:
+            function = self._global(call.args[1]) if len(call.args) > 1 and self._has_job([call.func]) else None
+            if not isinstance(function, FunctionType):
+                continue
+            name, args, parameters = function.__name__, call.args[2:], list(signature(function).parameters)
+            if name_of(call.func) == "spawn" and not self._has_job(args) and not _mentions_job(function):
+                yield call.lineno, f"each replay would call {name} again: spawn a function that calls it in job.step"
+            if name_of(call.func) != "step":
+                continue
+            if call in on_error and function in compensations:
+                yield call.lineno, f"{name} is in `compensate` too, so it could run twice: remove this step"
+            for option in sorted({str(one.arg) for one in call.keywords} & {*parameters[len(args) :]}):
+                yield call.lineno, f"`{option}=` is for the step: bind that of {name} with functools.partial"
+            used = {name_of(one) for one in self._nodes if getattr(one, "lineno", 0) > (call.end_lineno or 0)}
+            own = {one.id for one in self._nodes if isinstance(one, ast.Name) and isinstance(one.ctx, ast.Store)}
+            for arg, parameter in zip(args, parameters, strict=False):
+                if getattr(arg, "id", None) in used & own and parameter in _changed_by(function):
+                    yield call.lineno, f"a replay would miss how {name} changes {parameter!r}: return the new value"
 
 
-def _pattern(node: ast.AST | None, function: FunctionType) -> str:
-    if isinstance(node, ast.JoinedStr):
-        return "".join(_pattern(part, function) for part in node.values)
-    text = node.value if isinstance(node, ast.Constant) else node and named_by(node, function)
-    return escape(text) if isinstance(text, str) else "*"
+def _mentions_job(function: object) -> bool:
+    trees = [tree for _, tree in sources_of(function)] if callable(function) else []
+    return any(name_of(node) in ("job", *_STEPS, "wait_for", "receive") for tree in trees for node in ast.walk(tree))
+
+
+def _changed_by(function: FunctionType) -> set[str]:
+    """The variables whose attributes or items *function* assigns, or to which it appends."""
+    parts = [one for _, tree in list(sources_of(function))[:1] for one in ast.walk(tree)]
+    return {
+        getattr(one.value, "id", "")
+        for one in parts
+        if isinstance(one, ast.Attribute | ast.Subscript)
+        and (isinstance(one.ctx, ast.Store) or name_of(one) == "append")
+    }

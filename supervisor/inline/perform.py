@@ -19,7 +19,7 @@ from supervisor.client.inheriting import hidden_from_hooks, parent_headers
 from supervisor.errors import InvalidHandler, UnknownKind
 from supervisor.inline import own_loop
 from supervisor.inline.hooks import concerning, provided
-from supervisor.inline.mistakes import unknown_compensations
+from supervisor.inline.mistakes import mistakes_in
 from supervisor.model.batch import outcomes
 from supervisor.model.finders import find
 from supervisor.model.handler import Handler, registry
@@ -71,7 +71,6 @@ class Performance:
     """
 
     services: ClassVar[type[Services]] = Services
-    checks_handler = True
 
     def __init__(self, job: ClaimedJob, offers: Offers, *, cancel: bool = False, drained: bool = False) -> None:
         self.run = Run(job, 0)
@@ -136,8 +135,8 @@ class Performance:
             error = UnknownKind(job.kind)
             self._ended(judge(run, error), error)
             return None
-        if self.checks_handler and (unknown := unknown_compensations(handler)) is not None:
-            raise InvalidHandler(handler.kind, unknown)
+        if not self._offers.rehearsal and (mistakes := mistakes_in(handler)):
+            raise InvalidHandler(handler.kind, "\n".join(mistakes))
         run.handler = handler
         run.together = None if handler.batch is None else [run]
         if job.timeout_s == 0:

@@ -40,3 +40,8 @@ def named_by(node: ast.AST, function: FunctionType) -> object:
     if isinstance(node, ast.Attribute) and type(module := named_by(node.value, function)) is ModuleType:
         return vars(module).get(node.attr)
     return function.__globals__.get(node.id) if isinstance(node, ast.Name) else None
+
+
+def name_of(node: ast.AST | None) -> str:
+    """The name of a variable or an attribute. Empty for any other *node*."""
+    return node.id if isinstance(node, ast.Name) else node.attr if isinstance(node, ast.Attribute) else ""

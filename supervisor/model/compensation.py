@@ -24,6 +24,7 @@ from supervisor.model.handler import Handler, handler
 from supervisor.model.job import Job
 from supervisor.model.outcome import InDoubt
 from supervisor.model.return_values import Returned, Unstorable
+from supervisor.model.steps import inside_step
 
 _FORM: Final = (
     "Write `def undo(job: Job, result: ResultType, order_id: int)`. The first parameter after the optional `job` gets "
@@ -36,14 +37,14 @@ class Compensation:
     """The function that reverses the step *name* of *workflow*. Raises InvalidHandler if it could not be called."""
 
     def __init__(self, workflow: Handler[...], name: str, function: Callable[..., Any]) -> None:
-        self._kind, self._name, self._function = workflow.kind, name, function
+        self._kind, self._name, self.function = workflow.kind, name, function
         arguments = workflow.signature.fields
         try:
             if not inspect.isroutine(inspect.unwrap(function)) or function.__name__ == "<lambda>":
                 raise Unstorable("it must be a function, not a lambda, a partial or another object")
             read, _ = signature.read(workflow.kind, function), Returned(function)
-            self._result = next((one for one in read.positional[:1] if one != "item"), None)
-            if unknown := sorted(read.required - {self._result, "item", *arguments}):
+            self.result_name = next((one for one in read.positional[:1] if one != "item"), None)
+            if unknown := sorted(read.required - {self.result_name, "item", *arguments}):
                 raise Unstorable(f"{unknown[0]!r} is not an argument of the workflow")
         except (InvalidHandler, Unstorable) as error:
             reason = getattr(error, "reason", error)
@@ -51,7 +52,7 @@ class Compensation:
         self.signature = replace(read, read_json=partial(read.read_json, by_alias=True, by_name=True))
         wanted = {field for one, field in arguments.items() if one in read.fields}
         self._defaults = workflow.model.model_construct().model_dump(mode="json", by_alias=True, include=wanted)
-        result_type = self._result and read.model.model_fields[read.fields[self._result]].annotation
+        result_type = self.result_name and read.model.model_fields[read.fields[self.result_name]].annotation
         self.takes_none = NoneType in get_args(result_type)
         """Whether it is also called for a step that has no result."""
 
@@ -59,23 +60,23 @@ class Compensation:
         """Return the arguments for a step whose result is the plain JSON *value*. Raises InvalidStep."""
         known = {**self._defaults, **payload, **({} if item is None else {"item": item})}
         given = {name: known[name] for name in self.signature.fields if name in known}
-        if self._result is not None and value is None and self.takes_none:
-            given[self._result] = None
+        if self.result_name is not None and value is None and self.takes_none:
+            given[self.result_name] = None
         # By `release(order_id)` one user means the step's result, and another the workflow's argument.
-        if self._result is not None and given.setdefault(self._result, value) != value and value is not None:
-            reason = f"{self._result!r} could mean the step's result or the workflow's argument, and these differ"
+        if self.result_name is not None and given.setdefault(self.result_name, value) != value and value is not None:
+            reason = f"{self.result_name!r} could mean the step's result or an argument, and these differ"
         else:
             try:
                 return self.signature.bind(json.dumps(given), job)
             except PayloadInvalid as error:
                 reason = f"the recorded values do not fit: {error.reason}"
-        raise InvalidStep(self._kind, self._name, f"{self._function.__name__} cannot compensate it: {reason}. {_FORM}")
+        raise InvalidStep(self._kind, self._name, f"{self.function.__name__} cannot compensate it: {reason}. {_FORM}")
 
     def run(self, job: Job, ended: Ended, step: EndedStep, value: object, made: Mapping[str, Any]) -> Any:
         """Call the function as a step of *job*. *made* has the values of start hooks."""
         provided = {name: made[hook.name] for name, hook in self.signature.provided.items()}
-        call = inspected(self._function).bind(**self.bind(job, ended.payload, value, step.item), **provided)
-        return job.undo(step, partial(self._function, **call.kwargs) if call.kwargs else self._function, *call.args)
+        call = inspected(self.function).bind(**self.bind(job, ended.payload, value, step.item), **provided)
+        return job.undo(step, partial(self.function, **call.kwargs) if call.kwargs else self.function, *call.args)
 
 
 def declare_compensations(workflow: Handler[...], functions: Mapping[str, Callable[..., Any]]) -> None:
@@ -121,8 +122,11 @@ def _planned(by_name: Mapping[str, Compensation], ended: Ended) -> list[tuple[En
 
 
 def _ask(job: Job, ended_id: int, label: str) -> Any:
+    """Stop until an operator gives the step's result. False means that it has had no effect."""
+    if getattr(inside_step.get(), "has_not_happened", False):
+        return False
     raise InDoubt(
-        f"step {label!r} of job {ended_id} was interrupted, and may have had its effect. The finished steps are "
-        f"compensated. If it had no effect, run: supervisor jobs answer {job.id} {quote(f'result of {label}')} "
-        "--value false. Otherwise give the step's result as the value, in JSON"
+        f"step {label!r} of job {ended_id} has not recorded a result, but may have had its effect. The finished steps "
+        f"are compensated. If it had no effect, run: supervisor jobs answer {job.id} {quote(f'result of {label}')} "
+        "--again. If it had, give its result in JSON with --value instead, and it is compensated too"
     )

@@ -19,7 +19,7 @@ from typing import (
     ParamSpec,
 )
 
-from supervisor.errors import InvalidHandler, InvalidJob, InvalidSchedule
+from supervisor.errors import InvalidHandler, InvalidJob, InvalidSchedule, InvalidStep
 from supervisor.model.annotations import inspected
 from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.batch import headers_of_batch, signature_of
@@ -317,6 +317,10 @@ class Handler(BoundHandler[P]):
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
         """Call the function itself, without the queue. What start hooks make in a worker must be passed too."""
+        jobs = [one for one in (*args, *kwargs.values()) if isinstance(one, Job)] if self.compensations else []
+        if any(job.services is not None and job.kind not in (self.kind, *self.aliases) for job in jobs):
+            line = f'job.gather("name", [{self.fn.__name__}.new_job(...)])'
+            raise InvalidStep(jobs[0].kind, self.kind, f"a direct call would ignore its `compensate`: write {line}")
         if self.signature.provided:
             passed = inspected(self.fn).bind_partial(*args, **kwargs).arguments
             for name, hook in self.signature.provided.items():

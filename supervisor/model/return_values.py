@@ -62,7 +62,7 @@ class Returned:
             except PydanticUserError:  # a model has a config of its own
                 self._adapter = TypeAdapter[Any](annotation)
         except Exception as error:
-            raise Unstorable(f"its return type has no JSON form: {_first(error)}") from error
+            raise Unstorable(f"its return type has no JSON form: {_first(error).partition('. Set `')[0]}") from error
         self._read = taking_large_floats(self._adapter.validate_json)
         self._as_it_is = tuple(kind for kind in (type(None), int) if annotation is kind or annotation is Any)
 

@@ -43,7 +43,7 @@ RULES: Final = {
         "would fail before they are back where they were",
         "let the code between the steps take the values that are stored",
     ),
-    "compensate": Rule("problem", "would never call a compensation", "give it the name of its step"),
+    "workflow": Rule("problem", "would lose or repeat an effect", "change the workflow as described above"),
     "unchecked": Rule("problem", "were not checked", "mend what has ended the process, or raise --time-limit"),
     "unknown": Rule(
         "warning",

@@ -27,7 +27,7 @@ from supervisor.db.queries import preflight as preflight_sql
 from supervisor.db.queries.steps import read_step
 from supervisor.db.schema import expected_release
 from supervisor.errors import CannotDecrypt, HandlersFailed, PayloadInvalid, SupervisorError
-from supervisor.inline.mistakes import unknown_compensations
+from supervisor.inline.mistakes import mistakes_in
 from supervisor.model.finders import advisers, find
 from supervisor.model.handler import registry
 from supervisor.model.replay import use as use_replay
@@ -98,8 +98,8 @@ def _of_handlers() -> Findings:
     for handler in dict.fromkeys(registry().values()):
         for reason in why_not_strict(handler) if handler.is_strict else ():
             findings.add("handlers", handler.kind, Misfit("strict", reason), [])
-        if (unknown := unknown_compensations(handler)) is not None:
-            findings.add("handlers", handler.kind, Misfit("compensate", unknown), [])
+        for mistake in mistakes_in(handler):
+            findings.add("handlers", handler.kind, Misfit("workflow", mistake), [])
     for adviser in advisers:
         for remark in adviser():
             findings.add("settings", "", Misfit(*remark), [])

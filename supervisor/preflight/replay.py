@@ -87,8 +87,6 @@ class _StoredSteps(OneRun):
 class Replay(Performance):
     """One run of a job with stored *steps*. Ask for `found` afterwards."""
 
-    checks_handler = False  # the check does that once for each handler
-
     def __init__(self, job: ClaimedJob, steps: Sequence[StoredStep]) -> None:
         self.store = _StoredSteps(steps, self._look)
         self._steps = steps

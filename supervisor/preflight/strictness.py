@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from types import FunctionType
 from typing import Final
 
-from supervisor.inline.sources import JOB_TYPES, named_by, sources_of
+from supervisor.inline.sources import JOB_TYPES, name_of, named_by, sources_of
 from supervisor.model.handler import Handler
 
 _CALLS: Final = {
@@ -46,7 +46,7 @@ class _Steps:
 
     def __init__(self, nodes: list[ast.AST]) -> None:
         self._jobs = {"job", "_job"} | {
-            one.arg for one in nodes if isinstance(one, ast.arg) and _name(one.annotation) in JOB_TYPES
+            one.arg for one in nodes if isinstance(one, ast.arg) and name_of(one.annotation) in JOB_TYPES
         }
         self._names: set[str] = set()
         while more := {name for node in nodes for name in self._defined(node)} - self._names - {""}:
@@ -60,19 +60,19 @@ class _Steps:
             case ast.Assign([target], value) | ast.Call(ast.Attribute(target, "append"), [value]):
                 has_run = any(isinstance(one, ast.Await) for one in ast.walk(value))
                 is_value = isinstance(node, ast.Assign) and isinstance(value, ast.Call)
-                return [_name(target)] if self.are_in([value]) and not has_run and not is_value else []
+                return [name_of(target)] if self.are_in([value]) and not has_run and not is_value else []
         return []
 
     def is_of_job(self, node: ast.AST) -> bool:
-        return isinstance(node, ast.Attribute) and _name(node.value) in self._jobs
+        return isinstance(node, ast.Attribute) and name_of(node.value) in self._jobs
 
     def is_block(self, call: ast.Call) -> bool:
         has_function = len(call.args) > 1 or any(one.arg == "function" for one in call.keywords)
-        return _name(call.func) == "step_transaction" and not has_function
+        return name_of(call.func) == "step_transaction" and not has_function
 
     def are_in(self, trees: Iterable[ast.AST]) -> bool:
         nodes = (node for tree in trees for node in ast.walk(tree))
-        return any(_name(one) in (_CALLS if self.is_of_job(one) else self._names) for one in nodes)
+        return any(name_of(one) in (_CALLS if self.is_of_job(one) else self._names) for one in nodes)
 
 
 def _has_lambda(call: ast.Call) -> bool:
@@ -86,7 +86,7 @@ def _findings(tree: ast.AST, function: FunctionType, steps: _Steps, is_workflow:
     for call in ast.walk(tree):
         if not isinstance(call, ast.Call):
             continue
-        name = _name(call.func)
+        name = name_of(call.func)
         if steps.is_block(call):
             yield call.lineno, "a transaction is a block: write job.step_transaction(name, function, *args)"
         elif is_workflow and steps.is_of_job(call.func) and name.startswith("step") and _has_lambda(call):
@@ -99,7 +99,3 @@ def _findings(tree: ast.AST, function: FunctionType, steps: _Steps, is_workflow:
             yield call.lineno, f"{name} runs steps in another task or thread: write job.spawn and job.wait_all"
         elif name in _LIMITS and steps.are_in([*call.args, *bodies.get(call, ())]):
             yield call.lineno, f"{name} limits steps or waits: write job.timeout"
-
-
-def _name(node: ast.AST | None) -> str:
-    return node.id if isinstance(node, ast.Name) else node.attr if isinstance(node, ast.Attribute) else ""

@@ -1,7 +1,6 @@
 """@workflow(compensate=...): which functions run, in which order, with which values, and which mistakes are found."""
 
 import asyncio
-import json
 import re
 import shlex
 from datetime import UTC, datetime
@@ -190,15 +189,18 @@ def test_a_step_that_has_raised_is_not_compensated(stage, shop):
 
 @pytest.mark.parametrize(
     ("how", "answer", "then"),
-    [("times out", "false", []), ("is interrupted", '{"id": "found"}', ["refund found 2030"])],
+    [("times out", {"again": True}, []), ("is interrupted", {"value": {"id": "found"}}, ["refund found 2030"])],
 )
 def test_an_interrupted_step_is_asked_about_after_the_others_are_compensated(stage, shop, how, answer, then):
     function, options = unfinished(shop, how)
     assert stage.play(function, {"order_id": 7}, **shop.options, **options).effects == ["reserve", COMPENSATED[-1]]
     assert (last(stage).status, last(stage).reason) == ("dead", "in_doubt")
 
-    job, step = shlex.split(re.search(r"supervisor jobs answer (.*) --value false", last(stage).error)[1])
-    answer_step(stage.conn, int(job), step, value=json.loads(answer))
+    retry_jobs(stage.conn, last(stage).id)
+    assert last(stage.go()).reason == "in_doubt", "a retry is no answer"
+
+    job, step = shlex.split(re.search(r"supervisor jobs answer (.*) --again", last(stage).error)[1])
+    answer_step(stage.conn, int(job), step, **answer)
     assert stage.go().effects[2:] == then
     assert last(stage).status == "done"
 
@@ -249,7 +251,9 @@ def test_a_test_finds_a_former_name_without_a_compensation(stage, shop):
     def fulfil(job: SyncJob):
         job.step("pay", shop.charge, job, formerly="charge")
 
-    assert "add that name" in run(workflow("renamed", compensate={"pay": shop.refund})(fulfil)).error
+    for given, lacking in (("pay", "charge"), ("charge", "pay")):
+        error = run(workflow("renamed", compensate={given: shop.refund})(fulfil)).error
+        assert f"record it as {lacking!r}: add that name" in error
     assert run(workflow("renamed", compensate={"pay": shop.refund, "charge": shop.refund})(fulfil)).status == "done"
 
 
@@ -334,3 +338,24 @@ def test_no_name_is_refused_if_the_job_goes_to_code_that_cannot_be_read(stage):
         Booking().run(job)
 
     assert run(workflow("unread", compensate={"hidden": by_keyword})(trip), 7).status == "done"
+
+
+def test_a_test_finds_a_compensation_that_expects_the_argument_of_its_step(stage):
+    def reserve(sku: str) -> str:
+        return "reservation 1"
+
+    def release(sku: str) -> None: ...
+
+    def order(job: SyncJob):
+        job.step("reserve", reserve, "lamp")
+
+    assert "'sku' could mean" in run(workflow("mirror", compensate={"reserve": release})(order)).error
+
+
+def test_a_workflow_with_compensations_cannot_be_called_as_a_function_of_another(stage):
+    child = workflow("child", compensate={"reserve": by_keyword})(reserving)
+
+    def parent(job: SyncJob):
+        child(job, 7)
+
+    assert 'write job.gather("name", [reserving.new_job(...)])' in stage.play(parent, declare=workflow).error("step")

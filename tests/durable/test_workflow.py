@@ -137,6 +137,15 @@ def test_a_lambda_is_refused_before_it_runs_and_the_suggested_partial_keeps_the_
     assert stage.retry().result == "charge 7"
 
 
+def test_arguments_that_partial_has_bound_must_be_the_same_in_a_replay_of_a_workflow(stage):
+    def create(job: Job):
+        job.step("create", partial(dict, reference=job.token))
+        job.sleep("replay", 60)
+
+    assert "other arguments" in stage.play(create, declare=workflow).error("step")
+    stage.play(create, replay="strict").done()
+
+
 def test_the_check_finds_a_lambda_only_in_a_workflow(stage):
     def pay(job: Job):
         job.step("charge", lambda: 1)
@@ -219,6 +228,7 @@ def test_in_a_handler_an_error_that_follows_from_a_lambda_names_it_in_each_attem
 def test_a_waiting_job_goes_on_when_its_strict_handler_becomes_a_workflow(stage):
     def pay(job: Job):
         pair = job.step("charge", lambda: (stage.do("charge"), 1))
+        job.step("mail", partial(dict, to="ann"))
         job.wait_for("packed")
         job.step("ship", stage.do, "ship", pair[0])
 

@@ -32,6 +32,7 @@ class Identity(TypedDict, total=False):
     Attributes:
         key: Its `step_key`.
         compensation: Its workflow declared a compensation for it.
+        bound: As `Call.bound`.
         item, use: What it is for, and which use of its name for that item it is.
         item_path: What the database knows the item by.
         at: When the handler got its outcome, in seconds since 1970.
@@ -46,6 +47,7 @@ class Identity(TypedDict, total=False):
 
     key: str
     compensation: bool
+    bound: str
     item: int | str
     use: int
     item_path: str

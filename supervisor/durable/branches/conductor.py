@@ -57,9 +57,9 @@ T = TypeVar("T")
 _FOR_OTHERS: Final = Outcome(JobEvent.SNOOZED, None, 30.0)
 _IDLE_S: Final = (0.001, 0.05)
 _AFTER_THE_END: Final = (
-    "job.transaction() has ended the job before it, so it did not run. That transaction is committed, and the job "
-    "cannot be retried: enqueue a new one if that is safe. Move the block of job.transaction(), job_session or "
-    'job_atomic into a function, and call it as a step: job.step("name", function, job)'
+    "job.transaction() has ended the job before it, as job_session and job_atomic do too, so it did not run. Move "
+    'that block into a function, and call it as a step: job.step("name", function, job). This job cannot be retried, '
+    "because its transaction is committed: do its other steps by hand, or enqueue it again if the block only reads"
 )
 
 log = get_logger("worker")

@@ -258,7 +258,8 @@ class StepCaller:
         self.refuse(
             name,
             "it is called in a task or a thread that `job` has not started. Write "
-            f"`{'await ' * is_async}{line}`, or for a time limit `{'async ' * is_async}with job.timeout(seconds):`",
+            f"`{'await ' * is_async}{line}`, where `function` calls job.step. For a time limit, write "
+            f"`{'async ' * is_async}with job.timeout(seconds):`",
         )
 
     def _cancelled(self, call: Call) -> None:

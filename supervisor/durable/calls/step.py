@@ -34,6 +34,7 @@ from supervisor.durable.values import stored_errors
 from supervisor.durable.values.forms import ANYTHING, misuse_of
 from supervisor.durable.values.losses import PLAIN_DATA, first_loss, first_type_change
 from supervisor.errors import InvalidStep, StepTimeout
+from supervisor.model.annotations import inspected
 from supervisor.model.backoff import Backoff, BackoffFunction, evaluate
 from supervisor.model.compensation import Compensation
 from supervisor.model.outcome import InDoubt, Outcome, is_failure
@@ -94,10 +95,14 @@ class StepFunction:
         call, job, handler = self.call, self.steps.run.job, self.steps.run.handler
         assert handler is not None
         if missing := sorted({*self.steps.conductor.keys.names_of(call.name)} - {*handler.compensations}):
-            self.steps.refuse(call.label, f"older jobs know it as {missing[0]!r}: add that name to `compensate` too")
+            self.steps.refuse(call.label, f"some jobs record it as {missing[0]!r}: add that name to `compensate` too")
         payload = encryption.open_(job.payload) if job.payload.startswith(encryption.START) else job.payload
+        known, value = json.loads(payload), json.loads(call.stored.value or "null")
+        if value is not None and isinstance(self.function, FunctionType):  # it may be meant as the step's argument
+            given = zip(list(inspected(self.function).parameters)[call.kind != "step" :], self.args, strict=False)
+            known |= {name: one for name, one in given if name == compensation.result_name and type(one) in (str, int)}
         try:
-            compensation.bind(None, json.loads(payload), json.loads(call.stored.value or "null"), call.item)
+            compensation.bind(None, known, value, call.item)
         except InvalidStep as error:
             self.steps.refuse(call.label, error.reason)
 

@@ -86,7 +86,9 @@ class WorkerSteps(Branching, Chance):
         call = self.new_call(name, kind, args, function, item)
         is_followed = (handler := self.run.handler) is not None and handler.when_dead is not None
         if handler is not None and is_followed:
-            call.compensation = handler.compensations.get(name)
+            call.compensation = next(filter(None, map(handler.compensations.get, self._keys.names_of(name))), None)
+        if self.in_workflow and isinstance(function, partial):
+            call.bound = self._digest((function.args, function.keywords), function, call.key)
         call.announced = find is not None or (is_followed and kind == "step")
         if find is not None:
             call.find_after = self._checked(name, check_seconds, "find_after", find_after, MAX_DELAY_S, zero=True)

@@ -88,6 +88,10 @@ class Call:
     compensation: Compensation | None = None
     in_doubt = False
     """Whether an earlier call of its function may have had its effect."""
+    has_not_happened = False
+    """Whether an operator has said that it has had no effect."""
+    bound: str | None = None
+    """In a workflow, the digest of the arguments that `functools.partial` has bound to its function."""
     only_asks = False
     """Whether its function has no effect if it fails."""
     max_bytes = MAX_STEP_BYTES
@@ -148,6 +152,7 @@ class Call:
         step, seconds = self.stored, 0.0
         if self.has_row and not self.taken_up:
             self.in_doubt = step.state == "begun" or step.value is not None
+            self.has_not_happened = not self.in_doubt
             if step.left_s is not None:
                 seconds = read_at + step.left_s - time.monotonic()
             elif step.state == "begun":  # its process has died, or it was cancelled

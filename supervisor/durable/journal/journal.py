@@ -251,7 +251,9 @@ class Journal:
         if step.origin is None and step.state == "begun" and step.failures and step.place < self.last_place:
             raise Unsure(step, ONLY_TEXT)
         is_retried = step.state == "failed" and step.again == "next"
-        if origin.digest != call.digest and call.is_action and origin.code == self._code and not is_retried:
+        bound = call.bound and (step.identity or {}).get("bound", call.bound)
+        differs = origin.digest != call.digest or bound != call.bound
+        if differs and call.is_action and origin.code == self._code and not is_retried:
             raise Unsure(
                 step,
                 "it now gets other arguments than in an earlier run. In a loop, give it `item=`. Take the time and "
@@ -332,6 +334,8 @@ class Journal:
             identity |= {"item": call.item, "use": call.use, "item_path": path}
         if call.compensation is not None:
             identity["compensation"] = True
+        if call.bound is not None:
+            identity["bound"] = call.bound
         if call.job_digests:
             identity["jobs"] = list(call.job_digests)
         call.step = step_of(name, number, self.count, call.kind, "begun", None, 0, origin, identity=identity)
