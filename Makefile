@@ -136,7 +136,7 @@ released-quick:
 
 released:
 	@sh scripts/venv.sh dev
-	@.venv/bin/python -m tests.released -n $(JOBS) --dist loadfile $(ARGS)
+	@.venv/bin/python -m tests.released --jobs $(JOBS) $(ARGS)
 
 upgrades:
 	@sh scripts/venv.sh dev

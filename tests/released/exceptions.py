@@ -1,13 +1,15 @@
-"""The tests of earlier releases that are left out: a file, or the beginning of a test's id, with the reason.
+"""The tests of earlier releases that must fail, that are not run, or that need an edit, each with its reason.
 
-Each key begins with the releases to which it applies: "12" stands for 0.1.0 and 0.2.0.
+Each key begins with the releases to which it applies: "12" stands for 0.1.0 and 0.2.0. The beginning of a test's id
+follows, in which `pg18` stands for all versions of PostgreSQL.
+
+The tests in CORRECTED, ADDED, WORDING and INTERNAL are run. If all tests of an entry pass, `make released` fails.
 """
 
 CORRECTED = {
     "2 db/test_turns.py::test_the_key_is_made_of_arguments": "braces that name no argument were dropped from a key",
     "1 db/test_gate_races.py::test_nobody_waits_for_a_parents_end_that_is_not_committed"
     "[pg18-swept": "a lost machine made a job dead that need not have run",
-    "1 dashboard/test_browser.py::test_every_page_fits": "a job with a newer handler's argument was dead",
     "1 outbox/test_relay.py::test_what_the_broker_refuses_is_that": "events were sent to subjects that NATS reserves",
     "1 process/test_cron.py::test_keys_and_limits_of_a_handler": "a tick that added no job counted as fired",
     "2 testing/test_pydantic_ai.py::TestAgents": "runs side by side shared their steps, so each now stores one more",
@@ -69,26 +71,29 @@ WORDING = {
 """These expect the words of a text for people."""
 
 INTERNAL = {
-    "1234 unit/test_bench_ports.py": "it tests the benchmarks",
-    "1234 unit/test_bench_stats.py": "it tests the benchmarks",
-    "1234 e2e/test_bench.py": "it tests the benchmarks",
-    "1234 unit/test_circles.py": "it judges the source",
-    "1234 unit/test_names.py": "it judges the source",
-    "4 unit/test_quick.py": "it judges the source",
-    "1234 unit/test_typing.py": "it lists all public names, and the internal modules of their types",
-    "1234 unit/test_metrics.py": "it tests an internal module",
-    "1234 unit/test_rest.py": "it tests an internal module",
-    "1234 durable/test_programs.py": "its generator drives the engine from inside",
-    "34 django/test_releases.py": "it runs all tests of a folder, also those of internals",
-    "12 db/test_gate_races.py::test_an_ack_while_the_gatekeeper_has_looked_and_not_committed"
-    "[pg18-order": "it asks which internal statement admits a job",
-    "1 dashboard/test_schedules.py": "its fixtures build an internal class",
-    "1 e2e/test_cli_schedules.py": "its fixtures build an internal class",
-    "1 e2e/test_cli.py::test_without_an_address_commands": "it tidies up through an internal class",
-    "1 unit/test_settings.py": "it imports internal names of a public module",
-    "2 process/test_refused.py::test_others_go_on_beside_it[pg18-t.fail": "it has a trigger on an internal table",
+    "12 db/test_gate_races.py::test_an_ack_while_the_gatekeeper_has_looked_and_not_committed[pg18-order": ".looked == 1",
+    "2 process/test_refused.py::test_others_go_on_beside_it[pg18-t.fail": "create trigger",
 }
-"""These import only public names, and yet test something that users were not offered."""
+"""These depend on internals in a way that usage.py cannot see. The value is the text in the test's file that does."""
+
+NOT_RUN = {
+    **dict.fromkeys(
+        ("1234 bench/", "234 unit/test_bench_ports.py", "1234 unit/test_bench_stats.py", "1234 e2e/test_bench.py"),
+        ("it tests the release's benchmarks", "bench"),
+    ),
+    "1234 deploy/": ("it tests the release's deployment files", "deploy"),
+    "34 manual/": ("it tests the release's manual", "docs"),
+    "34 pictures/": ("it tests the pictures of the release's manual", "pictures"),
+    "1234 chaos/": ("it tests the release's chaos run", "tests.chaos"),
+    "34 mixer/": ("it tests the release's mixer", "tests.mixer"),
+    "234 debezium/": ("it needs a download of Debezium", "debezium"),
+    "34 unit/test_circles.py": ("it checks the source", "grimp"),
+    "234 unit/test_names.py": ("it checks the source", 'rglob("*.py")'),
+    "4 unit/test_quick.py": ("it checks the test suite", "quick.txt"),
+    "1234 unit/test_typing.py": ("it lists all public names, and the internal modules of their types", "reveal_type"),
+    "34 django/test_releases.py": ("it runs all tests of a folder, also those of internals", "pytest"),
+}
+"""Folders and files that are not run: the reason, and a text in their source that confirms it."""
 
 _COUNTS = '    assert len(db.server_sessions("pg-supervisor dashboard")) <= 4'
 _ROWS = 'bank.count, sync.execute("select id from business'
@@ -166,7 +171,11 @@ def of_release(release, table):
     return {f"tests/{name}": value for releases, name, value in rows if release.split(".")[1] in releases}
 
 
-def left_out(release: str) -> list[str]:
-    """An id with `pg18` stands for all versions of PostgreSQL."""
-    ids = of_release(release, CORRECTED | ADDED | WORDING | INTERNAL)
-    return sorted({one.replace("pg18", f"pg{version}") for one in ids for version in (15, 16, 18)})
+def expected_failures(release: str) -> dict[str, str]:
+    """The reason for each entry that applies to *release*."""
+    internal = {key: f"it depends on the internal `{text}`" for key, text in INTERNAL.items()}
+    return of_release(release, CORRECTED | ADDED | WORDING | internal)
+
+
+def matches(entry: str, test_id: str) -> bool:
+    return test_id.replace("pg15", "pg18").replace("pg16", "pg18").startswith(entry)

@@ -1,26 +1,15 @@
 """The files of a release around this package."""
 
 import ast
-import functools
 import re
 import shutil
 import subprocess
 from pathlib import Path
 
-from tests.support.service import ROOT
+from tests.released.exceptions import EDITS, of_release
+from tests.released.names import ROOT, place
 
 PACKAGES = ("supervisor", "pg_supervisor")
-PUBLIC = {"supervisor", *(f"supervisor.{file.stem}" for file in (ROOT / "pg_supervisor").glob("*.py"))}
-FOLDERS = ("adapters", "dashboard", "db", "django", "durable", "e2e", "faults", "outbox", "process", "testing", "unit")
-"""The others test the release's own benchmarks, deployment files, manual and tools."""
-MOVED = {
-    "supervisor.db.migrate:migrate": "supervisor.db.schema.migrate:migrate",
-    "supervisor.db.roles:names": "supervisor.db.schema.roles:names",
-    "supervisor.db:queues": "supervisor.db.queries:queues",
-    "supervisor:exit_codes": "supervisor.runtime:exit_codes",
-    "supervisor:exits": "supervisor.runtime:exit_codes",
-}
-"""Internal names that the fixtures import, and that cannot be found by their names alone."""
 OF_TODAY = (
     "pyproject.toml",
     "CHANGELOG.md",
@@ -31,73 +20,58 @@ OF_TODAY = (
 )
 """What the wheel is built from, and fixtures that send the internal statements of a service."""
 
+_MIGRATE = "migrate(server.conninfo(making), schema=SCHEMA)"
+_PREPARE = '__import__("released_plugin").prepare(server.conninfo(making))'
+_IMPORT = re.compile(r"^( *)from (supervisor(?:\.\w+)*) import (?:\([^)]*\)|[\w, ]*\w(?=$| +#))", re.MULTILINE)
+_DROPS_SETTINGS = re.compile(r'if (not (\w+)\.startswith\(\(?"SUPERVISOR_")')
 
-def unpack(commit: str, root: Path) -> list[str]:
-    """Fill *root*, and return the test files that import only public names."""
-    archive = subprocess.run(["git", "archive", commit], cwd=ROOT, stdout=subprocess.PIPE, check=True).stdout
-    subprocess.run(["tar", "x", "-C", root], input=archive, check=True)
+
+def unpack(release: str, commit: str, root: Path, old_package: Path) -> None:
+    """Fill *root* with the release's files, except for its package, which goes into *old_package*."""
+    root.mkdir()
+    old_package.mkdir()
+    subprocess.run(["tar", "x", "-C", root], input=_git("archive", commit), check=True)
     for name in (*PACKAGES, ".venv"):
-        shutil.rmtree(root / name, ignore_errors=True)
+        if (root / name).exists():
+            (root / name).rename(old_package / name)
         (root / name).symlink_to(ROOT / name)
     for name in OF_TODAY:
         shutil.copy(ROOT / name, root / name)
-    tests = sorted(file for folder in FOLDERS for file in (root / "tests" / folder).glob("test_*.py"))
-    public = [str(file.relative_to(root)) for file in tests if all(map(_is_public, _imports(file)))]
+    shutil.copy(Path(__file__).with_name("plugin.py"), root / "released_plugin.py")
+    _share_history(root)
+    edits = {"tests/support/database.py": (_MIGRATE, f"{_PREPARE}; {_MIGRATE}")} | of_release(release, EDITS)
     for file in (root / "tests").rglob("*.py"):
-        _follow_moves(file)
-    return public
+        text, pairs = file.read_text(), edits.get(str(file.relative_to(root)), ())
+        for old, new in zip(pairs[::2], pairs[1::2], strict=True):
+            before, after = text.split(old)
+            text = before + new + after
+        text = _DROPS_SETTINGS.sub(r'if \2 == "SUPERVISOR_AS_RELEASE" or \1', text)
+        file.write_text(follow_moves(text))
 
 
-def patching(root: Path, file: str) -> list[str]:
-    """The ids of the tests in *file* that replace something inside of the package."""
-    tests = re.findall(r"^(?:async )?def (test_\w+)(.*?)(?=^[\w@]|\Z)", (root / file).read_text(), re.M | re.S)
-    return [f"{file}::{name}" for name, body in tests if 'setattr("supervisor.' in body]
+def follow_moves(source: str) -> str:
+    """Let *source* import internal names from where they are now. A name that is gone becomes None."""
+    return _IMPORT.sub(_moved_import, source)
 
 
-@functools.cache
-def _imports(file: Path) -> list[ast.ImportFrom]:
-    found = (node for node in ast.walk(ast.parse(file.read_text())) if isinstance(node, ast.ImportFrom))
-    return [node for node in found if (node.module or "").split(".")[0] == "supervisor"]
+def _moved_import(match: re.Match[str]) -> str:
+    indent, module, aliases = match[1], match[2], ast.parse(match[0].lstrip()).body[0].names
+    places = [place(module, one.name) for one in aliases]
+    if places == [f"{module}:{one.name}" for one in aliases]:
+        return match[0]
+    statements = [
+        f"from {found.replace(':', ' import ')} as {name}" if found else f"{name} = None"
+        for found, name in zip(places, (one.asname or one.name for one in aliases), strict=True)
+    ]
+    return indent + "; ".join(statements) + "\n" * match[0].count("\n")  # the line numbers stay
 
 
-def _is_public(node: ast.ImportFrom) -> bool:
-    """The exit codes are documented, although their names are not."""
-    return node.module in PUBLIC or [one.name for one in node.names] == ["exit_codes"]
+def _share_history(root: Path) -> None:
+    """Tests of upgrades read the commits of still earlier releases."""
+    _git("init", "--quiet", str(root))
+    objects = _git("rev-parse", "--path-format=absolute", "--git-path", "objects")
+    (root / ".git/objects/info/alternates").write_bytes(objects)
 
 
-def _follow_moves(file: Path) -> None:
-    """Let *file* import internal names from where they are now. A public name has to be where it was."""
-    lines = file.read_text().split("\n")
-    for node in _imports(file):
-        places = [_place(node.module or "", one.name) for one in node.names]
-        if places != [f"{node.module}:{one.name}" for one in node.names]:
-            statements = [
-                f"from {place.replace(':', ' import ')} as {name}" if place else f"{name} = None"
-                for place, name in zip(places, (one.asname or one.name for one in node.names), strict=True)
-            ]
-            end = node.end_lineno or node.lineno
-            lines[node.lineno - 1 : end] = [" " * node.col_offset + "; ".join(statements), *[""] * (end - node.lineno)]
-    file.write_text("\n".join(lines))
-
-
-def _place(module: str, name: str) -> str | None:
-    """Where *name* of *module* is now. None if it is gone: then only the tests that use it fail."""
-    old, sources = f"{module}:{name}", _sources()
-    if old in MOVED or module in PUBLIC or f"{module}.{name}" in sources or name in sources.get(module, {}):
-        return MOVED.get(old, old)
-    defining = [one for one, names in sources.items() if names.get(name)]
-    nearest = max(defining, key=lambda one: len({*one.split(".")} & {*module.split(".")}), default=None)
-    return nearest and f"{nearest}:{name}"
-
-
-@functools.cache
-def _sources() -> dict[str, dict[str, bool]]:
-    """The names in each module, and whether the module defines them itself."""
-    found = {}
-    for file in sorted((ROOT / "supervisor").rglob("*.py")):
-        text = file.read_text()
-        imported = [one for node in ast.parse(text).body if isinstance(node, ast.ImportFrom) for one in node.names]
-        defined = re.findall(r"^(?:class |def |async def )?(\w+)(?:\(|:| =)", text, re.MULTILINE)
-        module = ".".join(file.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
-        found[module] = {one.asname or one.name: False for one in imported} | dict.fromkeys(defined, True)
-    return found
+def _git(*words: str) -> bytes:
+    return subprocess.run(["git", *words], cwd=ROOT, stdout=subprocess.PIPE, check=True).stdout

@@ -1,0 +1,55 @@
+"""Which names of the package are public, and where the internal names of earlier releases are now."""
+
+import functools
+import re
+from pathlib import Path
+
+ROOT = Path(__file__).parents[2]
+PUBLIC = {"supervisor", *(f"supervisor.{file.stem}" for file in (ROOT / "pg_supervisor").glob("*.py"))}
+MOVED = {
+    "supervisor.db.migrate:migrate": "supervisor.db.schema.migrate:migrate",
+    "supervisor.db.roles:names": "supervisor.db.schema.roles:names",
+    "supervisor.db:queues": "supervisor.db.queries:queues",
+    "supervisor:exit_codes": "supervisor.runtime:exit_codes",
+    "supervisor:exits": "supervisor.runtime:exit_codes",
+}
+"""Internal names that cannot be found by their names alone."""
+
+
+def is_public(module: str, name: str) -> bool:
+    """Whether users may import *name*, although perhaps not from *module*."""
+    if module in PUBLIC:
+        return not name.startswith("_") and f"{module}:{name}" not in MOVED
+    return name in _sources()["supervisor"]
+
+
+@functools.cache
+def place(module: str, name: str) -> str | None:
+    """Where *name* of *module* is now, as `module:name`. None if it is gone. A public name has to be where it was."""
+    old, sources = f"{module}:{name}", _sources()
+    if old in MOVED or module in PUBLIC or f"{module}.{name}" in sources or name in sources.get(module, {}):
+        return MOVED.get(old, old)
+    candidates = [one for one, names in sources.items() if names.get(name)]
+    candidates += [one.rpartition(".")[0] for one in sources if one.endswith(f".{name}")]
+    nearest = max(candidates, key=lambda one: len({*one.split(".")} & {*module.split(".")}), default=None)
+    return nearest and f"{nearest}:{name}"
+
+
+def exists(module: str, name: str, attribute: str = "") -> bool:
+    """Whether *name* of *module* still exists. If it is a module, it must have *attribute* too."""
+    found = place(module, name)
+    names = _sources().get((found or "").replace(":", "."))
+    return bool(found) and (names is None or not attribute or attribute in names or attribute.startswith("__"))
+
+
+@functools.cache
+def _sources() -> dict[str, dict[str, bool]]:
+    """The names in each module, and whether the module defines them itself."""
+    found = {}
+    for file in sorted((ROOT / "supervisor").rglob("*.py")):
+        text = file.read_text()
+        imports = re.findall(r"^ *(?:from [\w.]+ )?import (\([^)]*\)|.*)", text, re.MULTILINE)
+        defined = re.findall(r"^(?:class |def |async def )?(\w+)(?:\(|\[|:| =)", text, re.MULTILINE)
+        module = ".".join(file.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
+        found[module] = dict.fromkeys(re.findall(r"\w+", " ".join(imports)), False) | dict.fromkeys(defined, True)
+    return found

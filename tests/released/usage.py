@@ -1,0 +1,195 @@
+"""Finds the internal code that each test function of a release uses, by reading its source.
+
+A test uses what its own body names, and what its fixtures and helper functions use in turn. A class of tests
+counts as one test function.
+"""
+
+import ast
+import re
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from tests.released import names
+
+HARNESS = {
+    "tests.conftest",
+    *(f"tests.support.{name}" for name in ("database", "gates", "logins", "queue", "roles", "servers", "service")),
+    "tests.support.warm",
+}
+"""These modules start servers and processes, or send what a worker sends. A test that uses them is not internal."""
+HELPERS = {
+    *("migrate", "known_version", "names", "script", "install", "find_programs", "server_account"),  # the database
+    *("_registry", "registry", "hooks", "Keyring", "encryption.use", "Address"),  # the state of a process
+    *("enqueue", "enqueue_many", "NewJob", "CronEntry", "schedules.declare", "Lane", "Wait", "Excerpt"),  # rows
+    *("StepNote", "StoredStep", "store_steps_sync", "await_steps", "write_streams"),  # rows of workflows
+    *("queues.settings", "Counting", "HEADERS", "RANGES"),  # what a test compares with
+    *("examine", "asking", "commands", "Thresholds", "runner"),  # `supervisor doctor`, without a process of its own
+}
+"""Internal functions, classes and modules that tests call to prepare or observe something else."""
+
+_FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
+_SKIPPED_FIELDS = {"annotation", "returns", "ctx", "lineno", "end_lineno", "col_offset", "end_col_offset"}
+_SCRIPT_IMPORT = re.compile(r"^\s*from (supervisor\.[\w.]+) import (\w+)", re.MULTILINE)
+
+
+class Use(NamedTuple):
+    """A dotted name in the source. *how* is "calls", "patches" or "reads"."""
+
+    how: str
+    path: tuple[str, ...]
+
+
+class Module:
+    """The definitions and imports of one file."""
+
+    def __init__(self, source: str) -> None:
+        self.definitions: dict[str, list[ast.AST]] = defaultdict(list)
+        self.imports: dict[str, tuple[str, str]] = {}
+        self.tests: dict[str, ast.AST] = {}
+        for node in ast.parse(source).body:
+            self.imports |= _imported(node)
+            if isinstance(node, (*_FUNCTIONS, ast.ClassDef)):
+                self.definitions[node.name].append(node)
+                if node.name.startswith(("test_", "Test")):
+                    self.tests[node.name] = node
+            elif isinstance(node, ast.Assign | ast.AnnAssign):
+                for name in _nodes(node):
+                    if isinstance(name, ast.Name) and isinstance(name.ctx, ast.Store):
+                        self.definitions[name.id].append(node)
+
+
+class Suite:
+    """The tests of a release. *sources* has the text of each Python file by its path."""
+
+    def __init__(self, sources: Mapping[str, str]) -> None:
+        self._modules = {_module_name(path): Module(text) for path, text in sources.items()}
+        self._files = [path for path in sources if path.rpartition("/")[2].startswith("test_")]
+        self._direct: dict[ast.AST, tuple[set[str], list[tuple[str, ast.AST]]]] = {}
+
+    def internal_uses(self) -> dict[str, list[str]]:
+        """For each test function by its id, the uses that tie it to internal code, such as "calls supervisor.x.y"."""
+        found = {}
+        for path in self._files:
+            module = _module_name(path)
+            for name, node in self._modules[module].tests.items():
+                found[f"{path}::{name}"] = sorted(self._reachable([(module, node)]))
+        return found
+
+    def _reachable(self, pending: list[tuple[str, ast.AST]]) -> set[str]:
+        found, seen = set(), set()
+        while pending:
+            module, node = pending.pop()
+            if node not in seen and module not in HARNESS:
+                seen.add(node)
+                if node not in self._direct:
+                    self._direct[node] = self._read(module, node)
+                found |= self._direct[node][0]
+                pending += self._direct[node][1]
+        return found
+
+    def _read(self, module: str, node: ast.AST) -> tuple[set[str], list[tuple[str, ast.AST]]]:
+        """The internal uses in *node* itself, and the definitions of the suite that it refers to."""
+        uses, imports, internal = _uses(node)
+        definitions = []
+        for how, path in uses:
+            where, name, *rest = self._resolve(*imports.get(path[0], (module, path[0])), *path[1:])
+            if where.partition(".")[0] == "supervisor":
+                internal.update(_judge(how, where, name, *rest[:1]))
+            elif where in self._modules:
+                definitions += [(where, one) for one in self._modules[where].definitions.get(name, [])]
+        for fixture in _fixtures(node):
+            definitions += self._fixture(module, fixture)
+        return internal, definitions
+
+    def _resolve(self, module: str, name: str, *rest: str) -> tuple[str, ...]:
+        """Follow a dotted name through the suite's imports."""
+        if rest and f"{module}.{name}" in self._modules:
+            return self._resolve(f"{module}.{name}", *rest)
+        origin = self._modules[module].imports.get(name) if module in self._modules else None
+        return self._resolve(*origin, *rest) if origin and origin != (module, name) else (module, name, *rest)
+
+    def _fixture(self, module: str, name: str) -> list[tuple[str, ast.AST]]:
+        for place in (module, f"{module.rpartition('.')[0]}.conftest"):
+            where, own_name = self._resolve(place, name)
+            nodes = self._modules[where].definitions.get(own_name, []) if where in self._modules else []
+            if fixtures := [(where, node) for node in nodes if _is_fixture(node)]:
+                return fixtures
+        return []
+
+
+def _judge(how: str, module: str, name: str, attribute: str = "") -> Iterator[str]:
+    """Yield the use if it ties a test to internal code. Reading an internal name that still exists does not."""
+    if names.is_public(module, name):
+        return
+    dotted = ".".join(filter(None, (module, name, attribute)))
+    if not names.exists(module, name, attribute):
+        yield f"needs {dotted}, which is gone"
+    elif how != "reads" and not HELPERS & {name, ".".join(dotted.split(".")[-2:])}:
+        yield f"{how} {dotted}"
+
+
+def _uses(root: ast.AST) -> tuple[set[Use], dict[str, tuple[str, str]], set[str]]:
+    """The global names in *root*, its own imports, and the internal uses in its strings."""
+    uses, local, imports, in_strings = set(), set(), {}, set()
+    for node in _nodes(root):
+        if isinstance(node, ast.arg):
+            local.add(node.arg)
+        elif isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store):
+            local.add(node.id)
+        elif isinstance(node, (ast.Name, ast.Attribute)):
+            uses.add(Use("reads", _path(node)))
+        elif isinstance(node, ast.Call):
+            uses.add(Use("calls", called := _path(node.func)))
+            if called[-1] in ("setattr", "setitem", "patch", "object") and node.args:
+                uses.add(Use("patches", _path(target := node.args[0])))
+                if isinstance(target, ast.Constant) and str(target.value).startswith("supervisor."):
+                    module, _, name = str(target.value).rpartition(".")
+                    is_constant = name.isupper() and names.place(module, name) == f"{module}:{name}"
+                    in_strings.update([] if is_constant else [f"patches {module}.{name}"])
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str):
+            for module, name in _SCRIPT_IMPORT.findall(node.value):
+                in_strings.update(_judge("reads", module, name))
+        elif isinstance(node, ast.ImportFrom):
+            imports |= _imported(node)
+    return {use for use in uses if use.path[0] not in local}, imports, in_strings
+
+
+def _nodes(root: ast.AST) -> list[ast.AST]:
+    """Like `ast.walk`, but without annotations, and faster."""
+    found = [root]
+    for node in found:
+        for field, value in vars(node).items():
+            if field not in _SKIPPED_FIELDS:
+                if type(value) is list:
+                    found += [one for one in value if isinstance(one, ast.AST)]
+                elif isinstance(value, ast.AST):
+                    found.append(value)
+    return found
+
+
+def _path(node: ast.AST) -> tuple[str, ...]:
+    if isinstance(node, ast.Attribute):
+        return (*_path(node.value), node.attr)
+    return (node.id if isinstance(node, ast.Name) else "",)
+
+
+def _imported(node: ast.AST) -> dict[str, tuple[str, str]]:
+    """The module and the name behind each name that *node* imports."""
+    if not isinstance(node, ast.ImportFrom):
+        return {}
+    return {one.asname or one.name: (node.module or "", one.name) for one in node.names}
+
+
+def _fixtures(node: ast.AST) -> list[str]:
+    if isinstance(node, _FUNCTIONS) and (node.name.startswith("test_") or _is_fixture(node)):
+        return [one.arg for one in node.args.args]
+    return []
+
+
+def _is_fixture(node: ast.AST) -> bool:
+    return isinstance(node, _FUNCTIONS) and any("fixture" in ast.unparse(one) for one in node.decorator_list)
+
+
+def _module_name(path: str) -> str:
+    return path.removesuffix(".py").removesuffix("/__init__").replace("/", ".")

@@ -1,0 +1,92 @@
+"""`make released` selects the right tests of earlier releases, and judges their results. No such test runs here."""
+
+import json
+
+import pytest
+
+from tests.released.results import Results
+from tests.released.selection import Selection
+from tests.released.tree import follow_moves
+from tests.released.usage import Suite
+
+FILE = """
+import pytest
+from supervisor import enqueue
+from supervisor.db.migrate import migrate
+from supervisor.db.schema.constants import ENCRYPTED
+from supervisor.model.backoff import Backoff, Removed
+from tests.old.helpers import delay
+
+@pytest.fixture
+def backoff():
+    return Backoff()
+
+def test_public(): enqueue()
+def test_constant(): assert ENCRYPTED
+def test_helper(): migrate()
+def test_local_name(Backoff): Backoff()
+def test_call(): Backoff()
+def test_fixture(backoff): pass
+def test_shared_fixture(shared): pass
+def test_other_module(): delay()
+def test_removed(): assert Removed
+def test_patch(monkeypatch): monkeypatch.setattr("supervisor.model.backoff.Backoff", None)
+"""
+HELPERS = "from supervisor.model import backoff\ndef delay(): backoff.Backoff()"
+CONFTEST = "import pytest\nfrom tests.old.helpers import delay\n@pytest.fixture\ndef shared(): delay()"
+
+
+def test_each_function_is_judged_by_what_it_uses():
+    suite = Suite({"tests/old/test_it.py": FILE, "tests/old/helpers.py": HELPERS, "tests/old/conftest.py": CONFTEST})
+    calls = ["calls supervisor.model.backoff.Backoff"]
+    assert {test.partition("::test_")[2]: uses for test, uses in suite.internal_uses().items()} == {
+        **{name: [] for name in ("public", "constant", "helper", "local_name")},
+        **dict.fromkeys(("call", "fixture", "shared_fixture", "other_module"), calls),
+        "removed": ["needs supervisor.model.backoff.Removed, which is gone"],
+        "patch": ["patches supervisor.model.backoff.Backoff"],
+    }
+
+
+def test_internal_imports_follow_their_names_and_public_ones_do_not():
+    source = "from supervisor.backoff import (\n    Backoff, Removed,\n)\nfrom supervisor.testing import Backoff"
+    assert follow_moves(source).split("\n") == [
+        "from supervisor.model.backoff import Backoff as Backoff; Removed = None",
+        "",
+        "",
+        "from supervisor.testing import Backoff",
+    ]
+
+
+def test_entries_that_the_source_does_not_confirm_are_reported():
+    wrong = Selection("0.3.0", sources={}, to_run=[], internal={}, not_run={}).wrong_entries()
+    assert "tests/e2e/test_cli.py::test_version_completion matches no test that is run" in wrong
+    assert "tests/unit/test_circles.py does not contain 'grimp'" in wrong
+    assert any(line.startswith("tests/process/test_logs.py does not contain") for line in wrong)
+
+
+LISTED, UNLISTED = "tests/e2e/test_cli.py::test_version_completion", "tests/e2e/test_cli.py::test_other[pg18]"
+
+
+def results_of(directory, case, **outcomes):
+    results = Results("0.3.0", directory)
+    for mode, history in outcomes.items():
+        results.file(mode).write_text("".join(json.dumps({"id": case, "outcome": one}) + "\n" for one in history))
+    return results
+
+
+@pytest.mark.parametrize(("outcome", "needless"), [("passed", [LISTED]), ("failed", []), ("skipped", [])])
+def test_an_entry_whose_test_passes_is_reported(tmp_path, outcome, needless):
+    results = results_of(tmp_path, LISTED, upgraded=["passed"], new=[outcome])
+    assert results.needless_entries([LISTED]) == needless
+    assert not results.open_failures("new")
+
+
+def test_the_setting_explains_a_failure_only_on_a_new_database(tmp_path):
+    results = results_of(tmp_path, UNLISTED, upgraded=["failed"], new=["failed"], setting=["passed"])
+    assert (results.open_failures("upgraded"), results.settled("upgraded")) == ({UNLISTED}, set())
+    assert (results.open_failures("new"), results.settled("new")) == (set(), {UNLISTED})
+
+
+def test_a_case_that_passes_only_when_repeated_is_named(tmp_path):
+    results = results_of(tmp_path, UNLISTED, new=["failed", "passed"])
+    assert (results.open_failures("new"), results.unsteady("new")) == (set(), {UNLISTED})

@@ -1,0 +1,18 @@
+"""`make released` selects enough of each release's tests, and its exceptions are current. No such test runs here."""
+
+import pytest
+
+from tests.released.selection import LEAST_SHARE, select
+from tests.support.tools import require
+from tests.upgrade.releases import COMMITS, PUBLISHED
+
+
+@pytest.mark.parametrize(
+    "release", [PUBLISHED, *(pytest.param(one, marks=pytest.mark.release) for one in [*COMMITS][:-1])]
+)
+def test_the_selection_is_large_and_its_exceptions_match_the_source(release):
+    require("git", "git")
+    selection = select(release, COMMITS[release])
+    assert selection.wrong_entries() == []
+    assert len(selection.to_run) >= LEAST_SHARE * selection.public_count
+    assert selection.public_count > len(selection.internal), "most tests count as internal"
