@@ -163,7 +163,7 @@ def as_text(events: list[StreamEvent], event_id: Callable[[StreamEvent], object]
 
 def missing_text(reader: StreamReader, error: Exception, event_id: object) -> str:
     """The server-sent event which says that the job or its stream is not there."""
-    status = "unknown" if isinstance(error, JobUnknown) else "gone"
+    status = "gone" if isinstance(error, StreamGone | InvalidJob) else "unknown"
     return _event(event_id, "end", {"offset": reader.after, "status": status})
 
 
