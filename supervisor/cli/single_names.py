@@ -9,7 +9,7 @@ from typing import Any, Final
 from supervisor.cli.error_report import say
 
 _NAMES: Final = ("queue", "kind", "ignore_kind", "need", "remove")
-_LIST: Final = re.compile(r"[\w.:-]+(?:(?:\s*[,;|]\s*|\s+)[\w.:-]+)+")
+_LIST: Final = re.compile(r"[\w.:-]+(?:(?: *[,;|] *| +)[\w.:-]+)+")
 
 
 def warn_of_lists(ctx: Any) -> None:
