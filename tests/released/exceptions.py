@@ -71,7 +71,8 @@ WORDING = {
 """These expect the words of a text for people."""
 
 INTERNAL = {
-    "12 db/test_gate_races.py::test_an_ack_while_the_gatekeeper_has_looked_and_not_committed[pg18-order": ".looked == 1",
+    "12 db/test_gate_races.py::test_an_ack_while_the_gatekeeper_has_looked_and_not_committed"
+    "[pg18-order": ".looked == 1",
     "2 process/test_refused.py::test_others_go_on_beside_it[pg18-t.fail": "create trigger",
 }
 """These depend on internals in a way that usage.py cannot see. The value is the text in the test's file that does."""
