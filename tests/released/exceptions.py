@@ -20,6 +20,7 @@ CORRECTED = {
     "[pg18-consume": "a missing topic was reported as a broker that cannot be reached",
     "4 process/test_guest.py::test_a_program_in_a_session_of_its_own_outlives_the_worker"
     "[pg18-0.3": "as release 0.3, a subprocess outlived its worker, which it did not under 0.3.0",
+    "34 dashboard/test_journal.py::test_the_page_of_a_job_that_waits": "'Run now' was offered where it has no effect",
 }
 """These expect a wrong result."""
 
@@ -74,6 +75,7 @@ INTERNAL = {
     "12 db/test_gate_races.py::test_an_ack_while_the_gatekeeper_has_looked_and_not_committed"
     "[pg18-order": ".looked == 1",
     "2 process/test_refused.py::test_others_go_on_beside_it[pg18-t.fail": "create trigger",
+    "34 e2e/test_install.py::test_an_installation_is_whole_and_gets_extras_without_its_source[pg18-uv-git": '"git"',
 }
 """These depend on internals in a way that usage.py cannot see. The value is the text in the test's file that does."""
 
@@ -93,8 +95,10 @@ NOT_RUN = {
     "4 unit/test_quick.py": ("it checks the test suite", "quick.txt"),
     "1234 unit/test_typing.py": ("it lists all public names, and the internal modules of their types", "reveal_type"),
     "34 django/test_releases.py": ("it runs all tests of a folder, also those of internals", "pytest"),
+    "34 e2e/test_install.py::test_the_wheel_has_every": ("it checks the files that git tracks", '"git", "ls-files"'),
+    "34 e2e/test_install.py::test_no_text_sends_users": ("it checks the files that git tracks", '"git", "grep"'),
 }
-"""Folders and files that are not run: the reason, and a text in their source that confirms it."""
+"""Folders, files and tests that are not run: the reason, and a text in their source that confirms it."""
 
 _COUNTS = '    assert len(db.server_sessions("pg-supervisor dashboard")) <= 4'
 _ROWS = 'bank.count, sync.execute("select id from business'
@@ -112,6 +116,8 @@ _NO_SWEEPS = (
 EDITS = {
     # `find` was asked while a lost call could be under way. It now waits for 30 s, and the tests do not.
     "2 support/durable_handlers.py": ("find=find_payment", "find=find_payment, find_after=0"),
+    # Type checkers print the name of a subclass of Handler.
+    "34 e2e/test_namesake.py": (r"Handler\[.*to: int", r"HandlerWithResult\[.*to: int"),
     # The wording of an error.
     "1 outbox/test_brokers.py": ("is no Kafka topic", "is not a valid Kafka topic"),
     "1 process/test_drain.py": (
