@@ -216,7 +216,11 @@ def test_the_second_name_has_the_same_modules_fixtures_and_types(db: Database, t
         (user.directory / f"with_{name}.py").write_text(TYPED.format(name=name))
     for checker in ["pyright --pythonpath $UV_PYTHON", *["mypy --python-executable $UV_PYTHON"] * FULL]:
         said = user.types(f"{TOOLS}/{checker} with_*.py").stdout
-        assert len(re.findall(r"Handler\[.*to: int", said)) == len(re.findall(r'SupervisorError"$', said, re.M)) == 2
+        assert (
+            len(re.findall(r"HandlerWithResult\[.*to: int", said))
+            == len(re.findall(r'SupervisorError"$', said, re.M))
+            == 2
+        )
 
 
 def test_type_checkers_find_each_module_of_the_manual_under_the_second_name() -> None:

@@ -75,7 +75,7 @@ INTERNAL = {
     "12 db/test_gate_races.py::test_an_ack_while_the_gatekeeper_has_looked_and_not_committed"
     "[pg18-order": ".looked == 1",
     "2 process/test_refused.py::test_others_go_on_beside_it[pg18-t.fail": "create trigger",
-    "34 e2e/test_install.py::test_an_installation_is_whole_and_gets_extras_without_its_source[pg18-uv-git": '"git"',
+    "234 e2e/test_install.py::test_an_installation_is_whole_and_gets_extras_without_its_source[pg18-uv-git": '"git"',
 }
 """These depend on internals in a way that usage.py cannot see. The value is the text in the test's file that does."""
 
@@ -95,8 +95,8 @@ NOT_RUN = {
     "4 unit/test_quick.py": ("it checks the test suite", "quick.txt"),
     "1234 unit/test_typing.py": ("it lists all public names, and the internal modules of their types", "reveal_type"),
     "34 django/test_releases.py": ("it runs all tests of a folder, also those of internals", "pytest"),
-    "34 e2e/test_install.py::test_the_wheel_has_every": ("it checks the files that git tracks", '"git", "ls-files"'),
-    "34 e2e/test_install.py::test_no_text_sends_users": ("it checks the files that git tracks", '"git", "grep"'),
+    "234 e2e/test_install.py::test_the_wheel_has_every": ("it checks the files that git tracks", '"git", "ls-files"'),
+    "234 e2e/test_install.py::test_no_text_sends_users": ("it checks the files that git tracks", '"git", "grep"'),
 }
 """Folders, files and tests that are not run: the reason, and a text in their source that confirms it."""
 
