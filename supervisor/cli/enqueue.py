@@ -9,6 +9,7 @@ from typing import Annotated, Any, Final, Literal, cast
 
 import typer
 
+from supervisor.cli.error_report import read_option
 from supervisor.cli.options import DatabaseUrl, Json, Schema
 from supervisor.model.options import KEYS, OPTIONS, Option, Where
 from supervisor.runtime.durations import seconds
@@ -171,13 +172,3 @@ def no_handler(kind: str, running: Collection[str]) -> str:
     meant = difflib.get_close_matches(kind, running, n=1)
     hint = f" Did you mean {meant[0]}?" if meant else ""
     return f"no running service has a handler for {kind}.{hint} The job waits until one has."
-
-
-def read_option(name: str, text: str, read: Any) -> Any:
-    """The value that *read* makes of *text*. A ValueError becomes an error of the option *name*."""
-    from supervisor.cli.error_report import wrong_use
-
-    try:
-        return read(text)
-    except (ValueError, OverflowError) as error:
-        raise wrong_use(name, str(error)) from None

@@ -8,6 +8,7 @@ Always true: no line contains a password or a control character.
 
 import sys
 import traceback
+from typing import Any
 
 from supervisor.errors import (
     BrokerRefused,
@@ -97,3 +98,11 @@ def say(line: str) -> None:
     """Print a line on stderr that starts with the program's name."""
     sys.stderr.write(f"supervisor: {clean(line)}\n")
     sys.stderr.flush()
+
+
+def read_option(name: str, text: str, read: Any) -> Any:
+    """The value that *read* makes of *text*. A ValueError becomes an error of the option *name*."""
+    try:
+        return read(text)
+    except (ValueError, OverflowError) as error:
+        raise wrong_use(name, str(error)) from None

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from supervisor.cli import trial
-from supervisor.cli.error_report import say, wrong_use
+from supervisor.cli.error_report import read_option, say, wrong_use
 from supervisor.cli.selection import read_length
 from supervisor.cli.trial import MOST_REHEARSED, read_share
 from supervisor.control import retry_preview
@@ -205,7 +205,7 @@ class _RescheduleForm(CommandForm):
             str | None, typer.Option(metavar="TIME", help="A point in time: 2030-01-31T09:00:00+01:00.")
         ] = None,
     ) -> None:
-        from supervisor.cli.enqueue import point, read_option
+        from supervisor.cli.enqueue import point
         from supervisor.runtime.durations import seconds
 
         if in_ is not None and at is not None:

@@ -350,7 +350,7 @@ def _time(tick: datetime) -> str:
 
 
 def _seconds(option: str, text: str | None) -> float | None:
-    from supervisor.cli.enqueue import read_option
+    from supervisor.cli.error_report import read_option
     from supervisor.runtime.durations import seconds
 
     return None if text is None else read_option(option, text, seconds)

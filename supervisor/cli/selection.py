@@ -14,7 +14,7 @@ from typing import Annotated, Any
 
 import typer
 
-from supervisor.cli.error_report import say, wrong_use
+from supervisor.cli.error_report import read_option, say, wrong_use
 from supervisor.control.selection import CONDITIONS, STATUSES, Selection, from_texts, status_words
 from supervisor.errors import InvalidJob
 from supervisor.model.options import OPTIONS
@@ -81,7 +81,6 @@ def as_wrong_use() -> Iterator[None]:
 
 def read_length(name: str, text: str, most_s: float) -> float:
     """The length of time *text* in seconds, as given to the option *name*."""
-    from supervisor.cli.enqueue import read_option
     from supervisor.runtime.durations import seconds
 
     value: float = read_option(name, text, seconds)

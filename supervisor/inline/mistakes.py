@@ -6,7 +6,7 @@ Always true: a worker never asks. A name is reported as unknown only if all code
 import ast
 import random
 import uuid
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from fnmatch import fnmatchcase
 from functools import cache
 from glob import escape
@@ -109,7 +109,7 @@ class _Source:
                 if self._has_job([call.func]) and len(call.args) == 1 and not call.keywords and not varies:
                     yield call.lineno, "only the first signal of a name counts: use a new name, or job.receive"
 
-    def in_calls(self, compensations: list[object]) -> Iterator[tuple[int, str]]:
+    def in_calls(self, compensations: Sequence[object]) -> Iterator[tuple[int, str]]:
         """What is wrong with the functions that it gives to `step` and `spawn`."""
         tries = [node for node in self._nodes if isinstance(node, ast.Try)]
         on_error = {one for node in tries for part in (*node.handlers, *node.finalbody) for one in ast.walk(part)}

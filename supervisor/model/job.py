@@ -112,7 +112,7 @@ class Job:
         role before the block ends: its last statement needs the worker's rights, and READ COMMITTED.
 
         Each block gets the connection as it was opened, also behind a pooler: settings, temporary tables, cursors,
-        advisory locks and LISTEN end with the block. Only a statement that you have made by PREPARE stays. Without a
+        advisory locks, prepared statements and LISTEN end with the block. Without a
         pooler, `statement_timeout` and `lock_timeout` are 0, because the job's `timeout` limits the block. A custom
         setting that all blocks need, such as `app.tenant`, belongs in the `options` of the address. Behind a pooler,
         use `SET LOCAL` for a custom setting whose name is computed in SQL: nothing else can end it.

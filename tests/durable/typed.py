@@ -142,6 +142,8 @@ def enqueue(conn: Connection[Any]) -> list[NewJob]:
     workflow("typed.unknown", retries=3)  # type: ignore
 
     handlers: list[Handler[...]] = [label, weigh, notify, fulfil, anything]
+    exact: Handler[[str]] = notify
+    exact.enqueue(conn, "a")
     jobs = [label.new_job("a")]
     jobs.append(notify.new_job("a"))
     jobs.append(handlers[0].new_job("a"))

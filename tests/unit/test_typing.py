@@ -52,9 +52,9 @@ def other() -> None: ...
 """
 
 REVEALED = [
-    "Handler[[user_id: int, lang: str =]]",
-    "Handler[[report_id: int]]",
-    "Handler[[uses_handlers.Item]]",
+    "HandlerWithResult[[user_id: int, lang: str =], typing.Coroutine[Any, Any, None]]",
+    "HandlerWithResult[[report_id: int], None]",
+    "HandlerWithResult[[uses_handlers.Item], Any]",
     "Enqueued",
     "Enqueued",
     "Enqueued",
@@ -85,7 +85,7 @@ def test_mypy_knows_each_handlers_parameters(tmp_path: Path) -> None:
             errors.add(int(number))
     for long, short in (
         ("tuple[int, bool, fallback=supervisor.model.job_options.Enqueued]", "Enqueued"),
-        ("supervisor.model.declared_handler.", ""),
+        ("supervisor.model.job_views.", ""),
         ("supervisor.model.bound_handler.", ""),
     ):
         notes = [note.replace(long, short) for note in notes]
@@ -96,5 +96,5 @@ def test_mypy_knows_each_handlers_parameters(tmp_path: Path) -> None:
 
 def test_what_pyright_reads_uses_every_public_name() -> None:
     """`make check` runs pyright. It reports what it does not know, but only of names that are used."""
-    used = (ROOT / "tests" / "support" / "typed_application.py").read_text()
+    used = "".join((ROOT / "tests" / path).read_text() for path in ("support/typed_application.py", "durable/typed.py"))
     assert [name for name in supervisor.__all__ if not re.search(rf"\b{name}\b", used)] == ["__version__"]
