@@ -141,6 +141,15 @@ def test_a_transaction_in_the_last_step_ends_a_job_of_0_3(stage, as_0_3, fails):
     assert not as_0_3 or stage.effects == ["stored", *["told"] * (fails == "after another step")]
 
 
+def test_a_value_that_cannot_be_stored_makes_the_job_dead_in_every_database(stage, as_0_3):
+    def order(job: Job):
+        job.step("load", lambda: object())
+        job.step("tell", stage.do, "told")
+
+    assert "cannot be stored" in stage.play(order).error("step")
+    assert "could not be stored" in stage.retry().error("step")
+
+
 @pytest.mark.parametrize(("variable", "options", "warnings"), [("", {}, 1), ("0.5", {}, 0), ("", {"version": 1}, 0)])
 def test_a_new_database_warns_that_a_transaction_in_a_step_commits_later(
     stage, monkeypatch, variable, options, warnings

@@ -29,7 +29,7 @@ from supervisor.durable.branches.tree import follow, here
 from supervisor.durable.calls.caller import StepCaller, UserCall
 from supervisor.durable.calls.one_try import Try
 from supervisor.durable.calls.stream import trying
-from supervisor.durable.journal.call import Call, Procedure, Unsure
+from supervisor.durable.journal.call import UNSTORABLE, Call, Procedure, Unsure
 from supervisor.durable.values import stored_errors
 from supervisor.durable.values.forms import ANYTHING, misuse_of
 from supervisor.durable.values.losses import PLAIN_DATA, first_loss, first_type_change
@@ -178,7 +178,7 @@ class StepFunction:
         try:
             text, value = self._encoded(value)
         except Unstorable as error:
-            reason = f"the function ran, but what it returned cannot be stored: {error}"
+            reason = f"{UNSTORABLE}: {error}"
             call.ends("begun", None, ran_s, reason)
             call.step = call.stored._replace(again="answer")
             raise call.unanswered(self.steps.run.job, reason) from error

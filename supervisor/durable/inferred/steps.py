@@ -26,7 +26,7 @@ from supervisor.durable.inferred.series import WorkerSeries, asking, failed_in_a
 from supervisor.durable.inferred.transaction_block import TransactionBlock
 from supervisor.durable.inferred.tree import WatchedTree
 from supervisor.durable.inferred.watch import watch
-from supervisor.durable.journal.call import Call, Procedure
+from supervisor.durable.journal.call import UNSTORABLE, Call, Procedure
 from supervisor.durable.values import stored_errors
 from supervisor.durable.values.stored_classes import callers_variables
 from supervisor.errors import InvalidStep
@@ -182,7 +182,11 @@ class InferredSteps(WorkerSteps):
 
 
 def _has_only_committed(call: Call) -> bool:
-    """Whether a block in the step *call* has committed, and its run ended before the function did."""
+    """Whether a block in the step *call* has committed, and an earlier run ended before the function did.
+
+    A step whose value could not be stored has the same mark. This run has called its function, or its error tells.
+    """
     step = call.step
-    is_marked = step is not None and (step.state, step.again, step.last_error) == ("begun", "answer", None)
-    return is_marked and call.error_text is None
+    if step is None or (step.state, step.again) != ("begun", "answer"):
+        return False
+    return not call.taken_up and not (step.last_error or "").startswith(UNSTORABLE)

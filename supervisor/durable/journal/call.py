@@ -30,6 +30,8 @@ TIMER: Final = TIMER_STEP
 BRANCH_END: Final = BRANCH_END_STEP
 CANCELLED: Final = 0
 """The `seen` of a step that the handler has cancelled."""
+UNSTORABLE: Final = "the function ran, but what it returned cannot be stored"
+"""How the stored error of such a step begins, since release 0.3.0."""
 
 TIMERS_PER_CALL: Final = 1000
 
