@@ -35,7 +35,7 @@ def main() -> int:
     words.add_argument("--quick", action="store_true", help="a part of about a minute")
     words.add_argument("--one-version", action="store_true", help="only on PostgreSQL 18")
     words.add_argument("--resume", action="store_true", help="keep the earlier results, and run only what is open")
-    words.add_argument("--jobs", type=int, default=1, help="how many test files run side by side")
+    words.add_argument("--jobs", type=int, default=1, help="how many tests run side by side")
     asked, rest = words.parse_known_args()
     if asked.quick:
         asked.files, asked.mode, asked.one_version = QUICK, asked.mode or "upgraded", True
@@ -137,7 +137,7 @@ class Run:
         files = sorted({one.partition("::")[0] for one in functions})
         jobs = min(self._asked.jobs, len(files))
         command = [sys.executable, "-m", "pytest", "-p", "released_plugin", "-q", "--tb=short", "--show-capture=no"]
-        command += ["-n", str(jobs), "--dist", "loadfile"] if jobs > 1 else []
+        command += ["-n", str(jobs), "--dist", "worksteal"] if jobs > 1 else []
         print(f"release {self._release}, {mode}: {len(functions)} test functions in {len(files)} files", flush=True)
         done_run = subprocess.run([*command, *self._pytest_words, *files], cwd=place / "tree", env=env)
         if done_run.returncode not in _COMPLETE:

@@ -76,6 +76,8 @@ INTERNAL = {
     "[pg18-order": ".looked == 1",
     "2 process/test_refused.py::test_others_go_on_beside_it[pg18-t.fail": "create trigger",
     "234 e2e/test_install.py::test_an_installation_is_whole_and_gets_extras_without_its_source[pg18-uv-git": '"git"',
+    "3 db/test_claim.py::test_no_index_knows_what_a_claim_writes": "len(definitions) == 5",
+    "123 db/test_roles.py::test_functions_of_producers_and_operators_run": "FUNCTIONS[name]",
 }
 """These depend on internals in a way that usage.py cannot see. The value is the text in the test's file that does."""
 
@@ -137,10 +139,15 @@ EDITS = {
     "1 process/test_gates.py": (f"**QUICK{_PRODUCING}", f'**QUICK | {{"lease_s": 30.0}}{_PRODUCING}'),
     # A race, which `keep_sweeps_out` explains.
     "123 process/test_article.py": ("before = {row", f"db.execute({_NO_SWEEPS!r}); before = {{row"),
+    "23 process/test_drain.py": (_DUE, f"{_DUE}; db.execute({_NO_SWEEPS!r})"),
     # It ends a batch by jobs of another kind, which an index now passes over. So they get another queue instead.
     "23 dashboard/test_all_that_match.py": (
         *('others = enqueue(db, "other", count=1000)', 'others = enqueue(db, "k", queue="other", count=1000)'),
         *(_HALF, f"{_HALF}&queue=default"),
+    ),
+    "123 db/test_results.py": (  # the same
+        *('1, kind="rare")', '1, kind="a", queue="rare")'),
+        *("cancel_jobs(kind => 'rare'", "cancel_jobs(kind => 'a', queue => 'rare'"),
     ),
     # Its worker gives the third job back after half a second, perhaps before a renewal has reported that job.
     "1 dashboard/test_looking.py": (
