@@ -45,6 +45,7 @@ ADDED = {
     "34 durable/test_deadlines.py::test_a_bad_timeout_is_refused_before_the_function_is_called[pg18-0": "it times out",
     "34 durable/test_deadlines.py::test_a_bad_timeout_is_refused_before_the_function_is_called[pg18--1": "it times out",
     "4 upgrade/test_compatibility.py::test_a_handler_may_catch_a_refusal_of_a_step[pg18-time": "it ends at once",
+    "2 db/test_added_schedules.py::test_a_schedule_for_each_customer": "a run by hand has the header `tick` too",
 }
 """These expect that something is missing or refused."""
 
@@ -76,8 +77,10 @@ INTERNAL = {
     "[pg18-order": ".looked == 1",
     "2 process/test_refused.py::test_others_go_on_beside_it[pg18-t.fail": "create trigger",
     "234 e2e/test_install.py::test_an_installation_is_whole_and_gets_extras_without_its_source[pg18-uv-git": '"git"',
-    "3 db/test_claim.py::test_no_index_knows_what_a_claim_writes": "len(definitions) == 5",
+    "123 db/test_claim.py::test_no_index_knows_what_a_claim_writes": "len(definitions) ==",
     "123 db/test_roles.py::test_functions_of_producers_and_operators_run": "FUNCTIONS[name]",
+    "2 dashboard/test_failures.py::test_failures_are_searched_by_text": "supervisor.note_failure(",
+    "2 dashboard/test_failures.py::test_odd_commands_are_refused": 'listed["looked"]',  # how many rows a query read
 }
 """These depend on internals in a way that usage.py cannot see. The value is the text in the test's file that does."""
 
@@ -174,6 +177,29 @@ EDITS = {
     "12 dashboard/test_troubles.py": (
         _COUNTS,
         f'    page.wait_json("/health", lambda data: data["doctor"], 30)\n{_COUNTS}',
+    ),
+    # Internal names and signatures that their set-up uses.
+    "12 db/test_reschedule.py": ("drop constraint job_times_check", "drop constraint job_values_check"),
+    "2 dashboard/test_gates.py": (
+        '"jobs", jobs=tuple(later)))',
+        '"jobs"), later)',
+        '"sleep": 1,',
+        '"sleep": 1, "message": 0,',
+    ),
+    "2 db/test_gate_counts.py": ('"jobs", jobs=tuple(child)))', '"jobs"), child)'),
+    "2 doctor/test_gates.py": (
+        *('"jobs", jobs=(later, dead)),', '"jobs"),'),
+        *("wait(jobs[job_id], wait)", 'wait(jobs[job_id], wait, (later, dead) if wait.kind == "jobs" else None)'),
+    ),
+    # It compares rights in the order of their grants.
+    "12 db/test_roles.py": (
+        '"select relname::text, relacl::text',
+        '"select relname::text, array(select unnest(relacl)::text order by 1)::text',
+    ),
+    # There is a newer kind of step.
+    "2 observe/test_numbers.py": (
+        *('"signal", "jobs")', '"signal", "jobs", "message")'),
+        *('("sleep", "failed"): 0,', '("sleep", "failed"): 0, ("message", "done"): 0, ("message", "failed"): 0,'),
     ),
 }
 """What is replaced in a file, so that its tests can run: pairs of the old text and the new one."""

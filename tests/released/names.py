@@ -10,6 +10,7 @@ MOVED = {
     "supervisor.db.migrate:migrate": "supervisor.db.schema.migrate:migrate",
     "supervisor.db.roles:names": "supervisor.db.schema.roles:names",
     "supervisor.db:queues": "supervisor.db.queries:queues",
+    "supervisor.worker.durable.patience:Patience": "supervisor.durable.inferred.busy_branches:InferredRest",
     "supervisor:exit_codes": "supervisor.runtime:exit_codes",
     "supervisor:exits": "supervisor.runtime:exit_codes",
 }
@@ -31,6 +32,8 @@ def place(module: str, name: str) -> str | None:
         return MOVED.get(old, old)
     candidates = [one for one, names in sources.items() if names.get(name)]
     candidates += [one.rpartition(".")[0] for one in sources if one.endswith(f".{name}")]
+    if "django" not in module:  # its modules cannot be imported without settings
+        candidates = [one for one in candidates if "django" not in one]
     nearest = max(candidates, key=lambda one: len({*one.split(".")} & {*module.split(".")}), default=None)
     return nearest and f"{nearest}:{name}"
 

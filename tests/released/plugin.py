@@ -72,6 +72,7 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
     phases = _reports.pop(report.nodeid)
     worst = max(phases, key=lambda one: (one.failed, one.skipped))
     details = "\n".join([worst.longreprtext, *(text[-4000:] for _, text in worst.sections)])
-    result = {"id": report.nodeid, "outcome": worst.outcome, "seconds": round(sum(one.duration for one in phases), 1)}
+    outcome = "error" if worst.failed and worst.when == "setup" else worst.outcome
+    result = {"id": report.nodeid, "outcome": outcome, "seconds": round(sum(one.duration for one in phases), 1)}
     with Path(_plan()["results"]).open("a") as file:
         print(json.dumps(result | {"details": "" if worst.passed else details}), file=file)

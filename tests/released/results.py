@@ -31,8 +31,9 @@ class Results:
         return {case for case, outcome in last.items() if outcome in outcomes}
 
     def unexpected(self, mode: str) -> set[str]:
-        """The cases that have failed in *mode*, and that exceptions.py does not list."""
-        return {case for case in self.cases(mode, "failed") if not any(matches(one, case) for one in self._expected)}
+        """The cases that have failed in *mode* although exceptions.py does not list them, or whose fixtures have."""
+        failed = {case for case in self.cases(mode, "failed") if not any(matches(one, case) for one in self._expected)}
+        return failed | self.cases(mode, "error")
 
     def open_failures(self, mode: str) -> set[str]:
         """Those of the unexpected failures that the setting does not explain."""
@@ -44,7 +45,9 @@ class Results:
 
     def unsteady(self, mode: str) -> set[str]:
         """The cases that have passed in *mode* after they had failed."""
-        return {case for case, outcome in self._history(mode) if outcome == "failed"} & self.cases(mode, "passed")
+        return {case for case, outcome in self._history(mode) if outcome in ("failed", "error")} & self.cases(
+            mode, "passed"
+        )
 
     def functions_run(self) -> set[str]:
         """The test functions of which at least one case was not skipped."""
@@ -52,7 +55,7 @@ class Results:
 
     def needless_entries(self, functions: Collection[str]) -> list[str]:
         """The entries for *functions* under which no case has failed or was skipped."""
-        not_passed = {case for mode in MODES for case in self.cases(mode, "failed", "skipped")}
+        not_passed = {case for mode in MODES for case in self.cases(mode, "failed", "error", "skipped")}
         return [
             entry
             for entry in self._expected

@@ -81,6 +81,10 @@ def test_an_entry_whose_test_passes_is_reported(tmp_path, outcome, needless):
     assert not results.open_failures("new")
 
 
+def test_an_entry_does_not_excuse_an_error_of_a_fixture(tmp_path):
+    assert results_of(tmp_path, LISTED, new=["error"]).open_failures("new") == {LISTED}
+
+
 def test_the_setting_explains_a_failure_only_on_a_new_database(tmp_path):
     results = results_of(tmp_path, UNLISTED, upgraded=["failed"], new=["failed"], setting=["passed"])
     assert (results.open_failures("upgraded"), results.settled("upgraded")) == ({UNLISTED}, set())
