@@ -82,9 +82,8 @@ POINTS: Final[Mapping[str, Point]] = {
     ),
     "transaction_in_step": Point(
         "a step of a handler that is not strict uses `job.transaction()`, `job_session` or `job_atomic`",
-        "the block commits at its end. If the job fails before it begins another step, it is done (in a database "
-        "that 0.4.0 has migrated, a failure within the step needs `jobs answer`)",
-        "it commits with the step",
+        "the transaction commits when its `with` block ends",
+        "the transaction commits when the step returns",
         since="0.4",
     ),
     "follow_ups": Point(
@@ -103,8 +102,8 @@ POINTS: Final[Mapping[str, Point]] = {
     ),
     "worker_process": Point(
         "your code sets the root log level, seeds numpy or torch at import, or leaves a subprocess in a new session",
-        "the worker lowers the level to `SUPERVISOR_LOG_LEVEL`. For 0.3, it renews the seed and ends the subprocess",
-        "the worker leaves them alone",
+        "the worker may override the level, renew the seed and end the subprocess",
+        "the worker leaves all three alone",
         since="0.4",
         forced_by_0_4=True,
     ),

@@ -7,7 +7,6 @@ A command that only the worker's own process could answer, such as `conf`, gets 
 from __future__ import annotations
 
 import json
-import warnings
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
@@ -24,6 +23,7 @@ from supervisor.celery import internals, store
 from supervisor.celery.message import TaskMessage, label_of
 from supervisor.db.sending import array
 from supervisor.errors import CannotDecrypt
+from supervisor.runtime.advice import warn
 from supervisor.runtime.encryption import open_
 
 MOST_TASKS: Final = 10_000
@@ -169,7 +169,7 @@ def _requests(question: Question, which: str, ids: Sequence[str] = ()) -> dict[s
     """The tasks of each node. No supervisor holds a scheduled task, so the first node that could run it lists it."""
     rows = store.ask("celery_requests", which=which, keys=array(map(label_of, ids)), most=MOST_TASKS)
     if len(rows) == MOST_TASKS:
-        warnings.warn(f"inspect lists only {MOST_TASKS} tasks: use `supervisor jobs`", RuntimeWarning, stacklevel=1)
+        warn(f"inspect lists only {MOST_TASKS} tasks: use `supervisor jobs`")
     found: dict[str, list[_Request]] = defaultdict(list)
     held: Counter[int] = Counter()
     for row in sorted((json.loads(text) for [text] in rows), key=lambda row: not _is_reported(row)):

@@ -11,13 +11,13 @@ from __future__ import annotations
 
 import os
 import sys
-import warnings
 from typing import Any, Final
 
 from supervisor import compatibility
 from supervisor.celery import database, internals, send_errors, store
 from supervisor.errors import SchemaMissing
 from supervisor.runtime import this_worker
+from supervisor.runtime.advice import warn
 
 POINT: Final = "memory_broker"
 _URLS: Final = ("memory:", "memory://localhost")
@@ -71,4 +71,4 @@ def _expected_release() -> str:
 
 def _warn(effect: str) -> None:
     text = f'broker_url is memory://, so {effect}. Outside of tests, set broker_url = "supervisor://"'
-    warnings.warn(text, RuntimeWarning, stacklevel=1)
+    warn(text)

@@ -7,7 +7,6 @@ for the process, under the name of the thread's reply queue.
 from __future__ import annotations
 
 import time
-import warnings
 from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
@@ -18,6 +17,7 @@ from kombu.exceptions import OperationalError
 from supervisor.celery import control, database, inspection
 from supervisor.celery.old_broker import OldBroker
 from supervisor.errors import InvalidJob
+from supervisor.runtime.advice import warn
 
 reply_queues: Final[dict[str, dict[str, Any]]] = {}
 """How each reply queue was declared."""
@@ -76,7 +76,7 @@ def carry_out(transport: Any, message: dict[str, Any], exchange: str) -> None:
         except (OperationalError, InvalidJob) as error:
             if not reads:
                 raise
-            warnings.warn(f"the workers of the old broker were not asked: {error}", RuntimeWarning, stacklevel=1)
+            warn(f"the workers of the old broker were not asked: {error}")
     pending[name] = Replies(ticket, own, old)
 
 

@@ -14,8 +14,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from supervisor.cli import output
-from supervisor.cli.error_report import CommandFailed, wrong_use
+from supervisor.cli.error_report import CommandFailed, say, wrong_use
 from supervisor.errors import InvalidJob
+from supervisor.model.keys import unfilled
 from supervisor.model.new_job import NewJob
 from supervisor.model.payload import json_text
 
@@ -42,12 +43,22 @@ def read_jobs(path: str, kind: str, options: Mapping[str, Any]) -> dict[int, New
 
 
 def check_keys(jobs: Mapping[int, NewJob], declared: Mapping[str, Any]) -> None:
-    """Check that each payload can fill the keys. The database checks that too, but it does not know the lines."""
+    """Check that each payload can fill the keys. The database checks that too, but it does not know the lines.
+
+    A key keeps braces that name no argument, so the jobs of such lines share it. That gets a warning.
+    """
+    lacking: dict[tuple[str, str], list[int]] = {}
     for number, job in jobs.items():
         try:
             job.filled(declared)
         except InvalidJob as error:
             raise _refusal(number, error) from None
+        for found in set(unfilled(job.keys, job.payload_json, declared.get("arguments", {}))):
+            lacking.setdefault(found, []).append(number)
+    for (option, name), (first, *others) in lacking.items():
+        more = f" (and {output.count(len(others))} more)" if others else ""
+        effect = "count as duplicates of each other" if option == "unique_key" else "share that key"
+        say(f"line {first}{more}: {name!r} is missing, so {option} keeps the text {{{name}}}. Such jobs {effect}")
 
 
 def _refusal(number: int, error: InvalidJob) -> CommandFailed:

@@ -16,7 +16,7 @@ import re
 import sys
 import time
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import cache
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -25,14 +25,17 @@ import typer
 from typer.core import TyperCommand, TyperGroup
 
 from supervisor.cli import help_page
+from supervisor.cli.error_report import say
 from supervisor.cli.single_names import warn_of_lists
 from supervisor.errors import SettingsInvalid
+from supervisor.runtime.advice import redirected
 
 OPTION: Final = "--env-file"
 _DATABASE: Final = "--database"
 _DATABASE_NAME: Final = "SUPERVISOR_DATABASE_NAME"
 _USUAL: Final = Path(".env")
 _NAMED: Final = 3
+_SERVICES: Final = ("run", "dashboard", "relay", "consume")
 
 _overruled: list[str] | None = None  # what the environment sets otherwise than the files; None: no file was named
 
@@ -46,7 +49,7 @@ class CommandWithEnvFile(TyperCommand):
 
     def invoke(self, ctx: Any) -> Any:
         """Read the files, then run the command."""
-        with _chosen(ctx.meta.get(_DATABASE)):
+        with _chosen(ctx.meta.get(_DATABASE)), nullcontext() if _is_service(ctx) else redirected(say):
             _take(ctx.meta.get(OPTION, ()))
             warn_of_lists(ctx)
             return super().invoke(ctx)
@@ -69,6 +72,11 @@ class GroupWithEnvFile(TyperGroup):
         """Print the help."""
         help_page.arrange(ctx, self.get_params(ctx))
         super().format_help(ctx, formatter)
+
+
+def _is_service(ctx: Any) -> bool:
+    """Whether the command writes a log. The others print their warnings as plain lines."""
+    return ctx.parent is ctx.find_root() and ctx.info_name in _SERVICES
 
 
 def _note(ctx: typer.Context, paths: list[str] | None) -> None:

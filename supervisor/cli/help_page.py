@@ -69,6 +69,25 @@ def arrange(ctx: Any, parameters: Sequence[Any]) -> None:
         one.rich_help_panel = titles.get(one.opts[0])
         if one.is_flag:
             one.metavar = ""  # typer would show <bool>, although a flag takes no value
+        elif one.metavar is None and _range(one):
+            one.metavar = "NUMBER"
+        elif one.metavar is None and one.multiple:
+            one.metavar = "TEXT"
+    for one in parameters:
+        if allowed := _range(one):  # in words, and not as [1<=x<=10]. The parser has its own copy of the limits
+            one.help, one.min, one.max = f"{one.help or ''} {allowed}".strip(), None, None
+        if one.param_type_name == "argument":
+            one.display_type_rich = lambda ctx: None  # its name and help say more than <list[int]>
+            if one.get_usage_pieces(ctx)[0].startswith("[["):  # only newer releases of typer add the brackets
+                one.metavar = one.metavar.strip("[].")
+
+
+def _range(parameter: Any) -> str:
+    """The numbers that *parameter* allows, as a sentence. Empty if it has no limits."""
+    least, most = getattr(parameter, "min", None), getattr(parameter, "max", None)
+    if most is None:
+        return "" if least is None else f"At least {least:,}."
+    return f"At most {most:,}." if least is None else f"From {least:,} to {most:,}."
 
 
 def print_examples(ctx: Any) -> None:

@@ -104,6 +104,7 @@ class _RetryForm(CommandForm):
         super().__init__(RetryJobs(from_, from_start, new_keys=new_keys))
         self._preview = partial(retry_preview.preview, from_step=from_, from_start=from_start, new_keys=new_keys)
         self._steps: dict[int, list[retry_preview.RepeatedStep]] = {}
+        self._compensating = False
         self._repeats, self._new_keys = from_ is not None or from_start, new_keys
         if new_keys and not self._repeats:
             raise wrong_use("--new-keys", "needs --from or --from-start, which say what is repeated")
@@ -126,6 +127,7 @@ class _RetryForm(CommandForm):
                     run, few = PsycopgAdapter(conn).run, jobs if len(jobs) <= _MOST_LISTED else []
                     self.refused = run(retry_preview.committed(settings.schema_, jobs))
                     self._steps = {one: run(self._preview(settings.schema_, one)) for one in few}
+                    self._compensating = any(retry_preview.is_compensating(conn, settings.schema_, one) for one in few)
                 except Exception as error:
                     if sqlstate(error) != _NOT_PERMITTED:  # the retry itself needs no right on a table
                         raise
@@ -165,8 +167,8 @@ class _RetryForm(CommandForm):
                 "steps that were not compensated keep their keys, so providers may skip them; --new-keys gives them "
                 "new ones. Transactions write again, and a repeated gather adds new jobs, which have new keys"
             )
-        if answer.done and not self._new_keys and (self._repeats or self._repeated(answer)):
-            say(retry_preview.RENAMED)
+        if answer.done and (self._repeats or self._repeated(answer)):
+            say(retry_preview.REACHED if self._new_keys else retry_preview.caveat(compensating=self._compensating))
 
 
 class _CancelForm(CommandForm):

@@ -14,7 +14,8 @@ import typer
 from supervisor.cli.error_report import say, wrong_use
 from supervisor.cli.options import DatabaseUrl, DryRun, Json, Schema
 from supervisor.model.cron import read_timing
-from supervisor.model.cron_pitfalls import pitfalls
+from supervisor.model.cron_pitfalls import warn_of_schedule
+from supervisor.runtime.advice import redirected
 from supervisor.runtime.formatting import length
 
 if TYPE_CHECKING:
@@ -120,7 +121,7 @@ def add(
     if cron is None and every is None:
         raise wrong_use("--cron", "or --every must be given")
     every_s, jitter_s = _seconds("--every", every), _seconds("--jitter", jitter)
-    with warnings.catch_warnings(action="ignore"):  # add_schedule gives the same warnings
+    with warnings.catch_warnings(action="ignore"), redirected(lambda _: None):  # add_schedule gives the same warnings
         ticks = next_ticks(cron, every=every_s, tz=tz, count=_TICKS_SHOWN)
     arguments = check_json(payload)
     most = read_missed(missed)
@@ -299,10 +300,10 @@ def _send(
         with warnings.catch_warnings(record=True, action="always", category=RuntimeWarning) as caught:
             changed = command(conn, settings.schema_) is not False
         now = _read(conn, settings.schema_, name)
-    # The command may have set only the interval or only the time zone, so the stored entry is checked too.
-    of_entry = pitfalls(None, now.cron, now.tz) if now and now.problem is None else ()
-    for warning in dict.fromkeys([*(str(one.message) for one in caught), *of_entry]):
+    for warning in dict.fromkeys(str(one.message) for one in caught):
         say(warning)
+    if now and now.problem is None:  # the command may have set only the interval or only the time zone
+        warn_of_schedule(name, None, now.cron, now.tz)
     if now:
         ticks = next_runs(now, len(ticks) or 1)
     if as_json:

@@ -125,18 +125,19 @@ def _show_sum(each: EachDatabase[DatabaseStatus]) -> None:
     numbers = (*_SUMMED, "oldest", "services")
     table = output.table("Databases", ("database", "state", *numbers), right=numbers)
 
-    def add(name: str, state: Text, total: dict[str, Any]) -> None:
-        counts = (output.count(total[key], key in total["at_least"]) for key in _SUMMED)
+    def add(name: str, state: Text, databases: Collection[DatabaseStatus]) -> None:
+        total, due = _sum(databases), _due([queue for one in databases for queue in one.queues])
+        counts = (due if key == "due" else output.count(total[key], key in total["at_least"]) for key in _SUMMED)
         oldest = output.length(total["oldest_due_s"])
         table.add_row(output.cell(name, "bold"), state, *counts, oldest, str(total["supervisors"]))
 
     for name in each.names:
         if name in each.results:
-            add(name, output.cell("up", "green"), _sum([each.results[name]]))
+            add(name, output.cell("up", "green"), [each.results[name]])
         else:
             state = "down" if is_outage(each.failures[name]) else "refused"
             table.add_row(output.cell(name, "bold"), output.cell(state, "bold red"), *("-" for _ in numbers))
-    add("sum", output.cell(f"{len(each.results)} of {len(each.names)}"), _sum(each.results.values()))
+    add("sum", output.cell(f"{len(each.results)} of {len(each.names)}"), each.results.values())
     output.console().print(table)
 
 
@@ -178,7 +179,7 @@ def _show_queues(out: Console, queues: list[QueueDepth], ended: EndedCounts) -> 
         capped = queue.at_least
         table.add_row(
             output.cell(queue.queue, "bold"),
-            output.count(queue.due, "due" in capped),
+            _due([queue]),
             output.length(queue.oldest_due_s),
             output.count(queue.scheduled, "scheduled" in capped),
             *((_waiting(queue),) if gated else ()),
@@ -200,6 +201,17 @@ def _show_queues(out: Console, queues: list[QueueDepth], ended: EndedCounts) -> 
         output.count(getattr(ended, name), name in ended.at_least) for name in ("done", "dead", "cancelled")
     )
     out.print(f"done {done} (in the history) · dead {dead} · cancelled {cancelled}\n")
+
+
+def _due(queues: Collection[QueueDepth]) -> str:
+    """The due jobs of *queues*. Only a terminal gets an estimate, because a script may read the table as numbers."""
+    from supervisor.cli import output
+    from supervisor.db.queries.backlog import BacklogSize
+
+    capped, size = any("due" in queue.at_least for queue in queues), BacklogSize.of(*queues)
+    if capped and not size.at_least and sys.stdout.isatty():
+        return f"about {output.count(int(float(f'{size.jobs:.3g}')))}"
+    return output.count(sum(queue.due for queue in queues), capped)
 
 
 def _waiting(queue: QueueDepth) -> Text:

@@ -196,7 +196,10 @@ class Correction:
         if isinstance(remove, str):
             raise InvalidJob("remove", 'must be several names, as in ["to"], not one text')
         if not (arguments or remove) and queue is None and priority is None:
-            raise InvalidJob("arguments", "or a queue or a priority must be given: there is nothing to correct")
+            instead = ". To run the job again unchanged, use a plain retry" if retry else ""
+            raise InvalidJob(
+                "arguments", f"there is nothing to correct. Change an argument, the queue or the priority{instead}"
+            )
         self._arguments = dict(arguments or {})
         self._remove = [check_key("remove", name) for name in remove]
         self._edits_payload = bool(arguments or remove)

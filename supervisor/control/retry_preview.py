@@ -10,13 +10,21 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from supervisor.db.queries import job_commands as commands
+from supervisor.db.queries import operator as operator_sql
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
+    from supervisor.model.connections import SyncConn
 
+NO_PLAIN_RETRY: Final = ("handled", "committed")
+"""The reasons of dead jobs that a plain retry cannot help."""
+
+REACHED: Final = "A step runs again only if the code reaches it."
 RENAMED: Final = (
-    "a step gets a new idempotency key after all, and repeats its effect, if its name or item has changed in the code, "
-    "or if a compensation job that is still to finish reverses it"
+    "If you have changed a step's name or item in the code, it gets a new idempotency key and repeats its effect."
+)
+COMPENSATING: Final = (
+    "The job's failure handler has not finished, and each step that it reverses gets a new idempotency key too."
 )
 
 
@@ -41,6 +49,19 @@ class RepeatedStep(NamedTuple):
 def committed(schema: str, ids: list[int]) -> Operation[list[int]]:
     """Those of the jobs that a retry leaves alone, because it would repeat their committed transaction."""
     return commands.committed(schema, ids)
+
+
+def is_compensating(conn: SyncConn, schema: str, job_id: int) -> bool:
+    """Whether the job has a failure handler that is queued or running."""
+    row = operator_sql.show_job(conn, schema, job_id, most=0)
+    if row is None or row["follow_up"] is None:
+        return False
+    return any(one["finished_at"] is None for one in operator_sql.job_names(conn, schema, [row["follow_up"]]).values())
+
+
+def caveat(*, compensating: bool) -> str:
+    """The sentences that say what a preview cannot know."""
+    return " ".join([REACHED, RENAMED, *([COMPENSATING] if compensating else [])])
 
 
 def preview(

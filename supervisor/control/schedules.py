@@ -38,7 +38,7 @@ from supervisor.db.queries.schedules import Schedule
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, InvalidSchedule
 from supervisor.model.cron import check_missed, read_timing
-from supervisor.model.cron_pitfalls import pitfalls, year_field
+from supervisor.model.cron_pitfalls import warn_of_schedule, year_field
 from supervisor.model.handler import Handler
 from supervisor.model.intervals import check_jitter, interval_of
 from supervisor.model.keys import filled_for_schedule
@@ -47,6 +47,7 @@ from supervisor.model.options import ScheduledOptions
 from supervisor.model.payload import EMPTY, check_text
 from supervisor.model.timetable import Timetable, check_zone, misleading_step
 from supervisor.runtime import encryption
+from supervisor.runtime.advice import warn
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Row
@@ -142,9 +143,11 @@ def next_ticks(
     typed = cron
     cron, tz = read_timing(cron, every, tz)
     ticks = Timetable(cron, tz or "UTC").upcoming(after.astimezone(UTC) if after else datetime.now(UTC), count)
-    if (reason := year_field(typed) or misleading_step(cron)) is not None:
+    if (reason := misleading_step(cron)) is not None:
         warnings.warn(f"cron {reason}", RuntimeWarning, stacklevel=2)
-    _warn_of_pitfalls(typed, cron, tz)
+    if (reason := year_field(typed)) is not None:
+        warn(f"cron {typed!r} {reason}")
+    warn_of_schedule(typed or cron, typed, cron, tz)
     return [tick.astimezone(check_zone(tz or "UTC")) for tick in ticks]
 
 
@@ -238,7 +241,7 @@ def add_schedule(
     cron, tz = read_timing(cron, every, tz)
     zone, jitter_s = tz or "UTC", check_jitter(jitter)
     check_command(name, cron=cron, tz=zone)
-    _warn_of_pitfalls(typed, cron, tz)
+    warn_of_schedule(name, typed, cron, tz)
     if not isinstance(kind, str) and not hasattr(kind, "kind"):
         raise InvalidJob(
             "kind",
@@ -255,7 +258,7 @@ def add_schedule(
     where = queue_schema(schema)
 
     def operation() -> Operation[bool]:
-        timing = yield from _timing(where, typed, cron)
+        timing = yield from _timing(where, name, typed, cron)
         chosen = job.chosen("skip")
         if encryption.keyring() is not None:  # the database cannot fill keys from an encrypted payload
             declared = (yield from enqueue_sql.declared(where, [job.kind])).get(job.kind, {})
@@ -429,11 +432,11 @@ def set_schedule(
         cron, tz = read_timing(cron, every, tz)
     check_command(name, by=by, cron=cron, tz=tz, missed=most)
     if cron is not None:
-        _warn_of_pitfalls(typed, cron, tz)
+        warn_of_schedule(name, typed, cron, tz)
     where, jitter_s = queue_schema(schema), None if jitter is None else check_jitter(jitter)
 
     def operation() -> Operation[None]:
-        timing = yield from _timing(where, typed, cron)
+        timing = yield from _timing(where, name, typed, cron)
         yield from schedules_sql.command(
             where, "set_schedule", name=name, tz=tz, missed=most, by=by, jitter=jitter_s, **timing
         )
@@ -464,19 +467,17 @@ def _added(row: Row) -> Added:
     return Added(*row)
 
 
-def _warn_of_pitfalls(typed: str | None, stored: str, zone: str | None) -> None:
-    for pitfall in pitfalls(typed, stored, zone):
-        warnings.warn(pitfall, RuntimeWarning, stacklevel=3)
-
-
-def _timing(schema: str, typed: str | None, cron: str | None) -> Operation[dict[str, object]]:
+def _timing(schema: str, name: str, typed: str | None, cron: str | None) -> Operation[dict[str, object]]:
     """The arguments `cron` and `every` of a statement. A refusal here leaves the caller's transaction usable."""
     if (seconds := interval_of(cron)) is not None:
         return {"cron": None, "every": float(seconds)}
     if cron is not None and (reason := year_field(typed) or misleading_step(cron)) is not None:
         if not _first((yield from schedules_sql.command(schema, "cron_in_use", cron=cron))):
             raise InvalidSchedule("cron", reason)
-        warnings.warn(f"cron {reason}", RuntimeWarning, stacklevel=1)
+        if year_field(typed):
+            warn(f"schedule {name!r}: cron {typed!r} {reason}. It is accepted because a schedule has {cron!r} already")
+        if (step := misleading_step(cron)) is not None:
+            warnings.warn(f"cron {step}", RuntimeWarning, stacklevel=1)
     return {"cron": cron, "every": None}
 
 

@@ -8,8 +8,9 @@ Elsewhere: signals and messages of applications (client/signals.py, client/messa
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from datetime import datetime
+from itertools import groupby
 from typing import TYPE_CHECKING, Any
 
 from supervisor.client.messages import send
@@ -23,14 +24,23 @@ if TYPE_CHECKING:
     from supervisor.model.connections import SyncConn
 
 
-def awaited(steps: Iterable[Mapping[str, Any]], now: datetime) -> list[str]:
-    """The names of the signals that would come in time for *steps*, as `job_steps` returns them."""
+def awaited(row: Mapping[str, Any], steps: Sequence[Mapping[str, Any]], now: datetime) -> list[str]:
+    """The names of the signals that would come in time for the job in *row*, or that a retry of it would wait for.
+
+    Args:
+        steps: Its steps, as `job_steps` returns them.
+    """
+    if row["finished_at"]:
+        # The last waits that got no signal. There are several after wait_for_first.
+        groups = groupby(steps, lambda step: step["kind"] == "signal" and step["state"] != "done")
+        missed = [[step["name"] for step in group] for is_missed, group in groups if is_missed]
+        return list(dict.fromkeys(missed[-1])) if missed and row["reason"] == "signal" else []
     waits = (step for step in steps if step["state"] == "waiting" and (step["until"] is None or step["until"] > now))
     return list(dict.fromkeys(step["signal"] for step in waits if step["signal"]))
 
 
 def send_awaited(conn: SyncConn, schema: str, job_id: int, name: str, value: object = None) -> bool:
-    """Send the signal *name* if this job waits for it. It reaches every job that waits for this name.
+    """Send the signal *name* if this job waits for it, or is dead for lack of it. It reaches other jobs too.
 
     Returns:
         Whether this is the first signal of this name. A later one changes nothing.
@@ -40,7 +50,7 @@ def send_awaited(conn: SyncConn, schema: str, job_id: int, name: str, value: obj
     """
     row = operator_sql.show_job(conn, schema, job_id)
     steps = operator_sql.job_steps(conn, schema, job_id, chars=0)
-    if row is None or row["finished_at"] or name not in awaited(steps, operator_sql.now(conn, schema)):
+    if row is None or name not in awaited(row, steps, operator_sql.now(conn, schema)):
         raise InvalidJob("signal", f"job {job_id} does not wait for this signal now")
     _check_key(conn, schema, row, value, "signal")
     return signal(conn, name, value, schema=schema)

@@ -331,7 +331,7 @@ def _unknown(row: Mapping[str, Any], entries: list[Mapping[str, Any]]) -> Iterat
         known.add(row["claims"])
     runs = row["claims"]
     missing = runs - len(known & set(range(1, runs + 1))) if runs <= 10 * KEPT_ENTRIES else runs - len(known)
-    if missing > 0:
+    if missing > 0 and runs > 1:
         only = f" The database keeps only the last {KEPT_ENTRIES} entries." if len(entries) >= KEPT_ENTRIES else ""
         yield (
             f"{missing} of its {runs} claims left no entry here. A claim leaves none if the job is put back before it "

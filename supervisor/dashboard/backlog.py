@@ -4,7 +4,7 @@ Elsewhere: the counts (db/queries/depths.py) and their history (db/queries/backl
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from supervisor.db.queries.backlog import BacklogSample, BacklogSize
 from supervisor.db.queries.status import QueueDepth
@@ -14,6 +14,13 @@ _SHORTEST_S: Final = 20.0
 _RECENT_S: Final = 180.0
 _LONGEST_S: Final = 900.0
 _KEEPING_UP_S: Final = 5.0
+
+
+class _Trend(NamedTuple):
+    """By how many jobs a backlog has grown per second, on average over the last `over_s` seconds."""
+
+    per_s: float
+    over_s: float
 
 
 def size_words(size: BacklogSize | Mapping[str, Any]) -> str:
@@ -34,13 +41,21 @@ def described(depths: Sequence[QueueDepth], name: str, history: Sequence[Backlog
     size = BacklogSize.of(*depths)
     age_s = max((one.counted_s_ago or 0.0 for one in depths), default=0.0)
     waited_s = max((one.oldest_due_s or 0.0 for one in depths), default=0.0)
-    per_s = growth_per_s(size, age_s, name, history) if waited_s >= _KEEPING_UP_S else None
-    empty_in_s = size.jobs / -per_s if per_s is not None and per_s < 0 else None
+    trend = _trend(size, age_s, name, history) if waited_s >= _KEEPING_UP_S else None
+    paused = [one.paused for one in depths if one.due]
+    if paused and all(paused) and trend and trend.per_s <= 0:  # that was before the pause
+        trend = None
+    empty_in_s = size.jobs / -trend.per_s if trend and trend.per_s < 0 and not any(paused) else None
+    words = [_trend_words(trend, size)] if trend else []
+    if any(paused):
+        words.append("paused" if all(paused) else "partly paused")
+    elif empty_in_s is not None:
+        words.append(f"empty in about {length(max(1, round(empty_in_s / 60)) * 60)} at that rate")
     return {
         **size._asdict(),
-        "per_minute": None if per_s is None else 60 * per_s,
+        "per_minute": trend and 60 * trend.per_s,
         "empty_in_s": empty_in_s,
-        "trend": _trend_words(per_s, empty_in_s),
+        "trend": ", ".join(words),
         "line": [one.jobs if one else 0 for one in over_time(name, history, points)[:-1]] + [size.jobs],
     }
 
@@ -51,31 +66,31 @@ def over_time(name: str, history: Sequence[BacklogSample], points: int) -> list[
     return [sizes.get(period) for period in range(points)]
 
 
-def growth_per_s(size: BacklogSize, age_s: float, name: str, history: Sequence[BacklogSample]) -> float | None:
-    """How fast a backlog grows, which was counted *age_s* seconds ago. None if the history cannot tell.
+def _trend(size: BacklogSize, age_s: float, name: str, history: Sequence[BacklogSample]) -> _Trend | None:
+    """The trend of a backlog that was counted *age_s* seconds ago. None if the history cannot tell.
 
     It compares with the latest sample. If the difference is within an estimate's margin, it goes further back.
     """
-    steady = False
+    steady, steady_jobs = None, 0
     for sample in history:
         seconds, earlier = sample.age_s - age_s, sample.size(name)
         if seconds < _SHORTEST_S:
             continue
         if size.at_least or earlier is None or earlier.at_least or seconds > (_LONGEST_S if steady else _RECENT_S):
             break
-        change = size.jobs - earlier.jobs
-        if steady and abs(change) > 3 * size.margin:  # a sudden change that is over
+        # If the earlier rate had continued, the later period would have shown it clearly. So that change is over.
+        if steady and abs(steady_jobs - earlier.jobs) * steady.over_s > 2 * size.margin * (seconds - steady.over_s):
             break
+        change = size.jobs - earlier.jobs
         if abs(change) > size.margin or not size.margin:
-            return change / seconds
-        steady = True
-    return 0.0 if steady else None
+            return _Trend(change / seconds, seconds)
+        steady, steady_jobs = _Trend(0.0, seconds), earlier.jobs
+    return steady
 
 
-def _trend_words(per_s: float | None, empty_in_s: float | None) -> str:
-    if not per_s:
-        return "" if per_s is None else "not shrinking"
-    rate = f"by {count(max(1, _rounded(abs(60 * per_s))))} a minute"
-    if empty_in_s is None:
-        return f"growing {rate}"
-    return f"shrinking {rate}, empty in about {length(max(1, round(empty_in_s / 60)) * 60)}"
+def _trend_words(trend: _Trend, size: BacklogSize) -> str:
+    period = f"over the last {length(trend.over_s if trend.over_s < 60 else round(trend.over_s / 60) * 60)}"
+    if not trend.per_s:
+        return f"{'no measurable change' if size.margin else 'unchanged'} {period}"
+    rate = count(max(1, _rounded(abs(60 * trend.per_s))))
+    return f"{'growing' if trend.per_s > 0 else 'shrinking'} by {rate} a minute {period}"

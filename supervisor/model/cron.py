@@ -14,7 +14,7 @@ from datetime import timedelta
 from typing import Any, Final, Literal, NamedTuple
 
 from supervisor.errors import InvalidSchedule
-from supervisor.model.cron_pitfalls import pitfalls, year_field
+from supervisor.model.cron_pitfalls import year_field
 from supervisor.model.intervals import check_jitter, interval_text
 from supervisor.model.timetable import FORM, SKIP_AFTER_S, Due, Timetable, check_zone, misleading_step
 
@@ -89,6 +89,9 @@ class Cron:
     jitter: timedelta | float | None = field(default=None, kw_only=True)
     names_zone: bool = field(init=False, repr=False, compare=False)
     """Whether the zone was given, and is not UTC only by default."""
+    # For the warnings of the handler, which knows the entry's name.
+    _typed: str = field(init=False, repr=False, compare=False)
+    _year: str | None = field(init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         typed = self.expression
@@ -99,10 +102,10 @@ class Cron:
         Timetable(self.expression, self.tz)
         check_missed(self.missed)
         check_jitter(self.jitter)
-        if (reason := year_field(typed) or misleading_step(expression)) is not None:
-            warnings.warn(f"cron {typed!r} {reason}", RuntimeWarning, stacklevel=3)
-        for pitfall in pitfalls(typed, expression, zone):
-            warnings.warn(f"schedule {typed or expression!r}: {pitfall}", RuntimeWarning, stacklevel=3)
+        object.__setattr__(self, "_typed", typed)
+        object.__setattr__(self, "_year", year_field(typed))
+        if (reason := misleading_step(expression)) is not None:
+            warnings.warn(f"cron {self.expression!r} {reason}", RuntimeWarning, stacklevel=3)
 
 
 class CronEntry(NamedTuple):

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from supervisor.model.intervals import interval_of
+from supervisor.runtime.advice import warn
 
 _STEPPED: Final = (("second", 60), ("minute", 60), ("hour", 24))
 _WEEKDAYS: Final = ("Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday")
@@ -28,6 +29,12 @@ def year_field(line: str | None) -> str | None:
         "seems to end with a year, as in AWS, but the first of six fields is the second here. "
         f'Leave out the year: "{five}"{weekdays}'
     )
+
+
+def warn_of_schedule(name: str, line: str | None, stored: str, zone: str | None) -> None:
+    """Report the `pitfalls` of the schedule *name*."""
+    for pitfall in pitfalls(line, stored, zone):
+        warn(f"schedule {name!r}: {pitfall}")
 
 
 def pitfalls(line: str | None, stored: str, zone: str | None) -> Iterator[str]:

@@ -25,6 +25,7 @@ from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.batch import headers_of_batch, signature_of
 from supervisor.model.bound_handler import BoundHandler
 from supervisor.model.cron import Cron, CronEntry, check_missed
+from supervisor.model.cron_pitfalls import warn_of_schedule
 from supervisor.model.ended import Ended
 from supervisor.model.hooks import StartHook
 from supervisor.model.intervals import check_jitter
@@ -40,6 +41,7 @@ from supervisor.model.retry_on import RetryOn, check_retry_on
 from supervisor.model.return_values import DEFAULT_MAX_BYTES, MAX_KEPT_S, MOST_BYTES, Returns
 from supervisor.model.signature import Signature
 from supervisor.model.task_rules import TaskRules
+from supervisor.runtime.advice import warn
 
 if TYPE_CHECKING:
     from pydantic import BaseModel
@@ -232,6 +234,17 @@ class Handler(BoundHandler[P]):
         self.returns = _returns(kind, fn, result_for, max_result_bytes, each=batch is not None)
         self.cron = tuple(cron)
         self.entries = self._entries(cron, own)
+        self._warn_of_pitfalls(needs)
+
+    def _warn_of_pitfalls(self, needs: object) -> None:
+        if "," in self.queue:
+            warn(f"handler {self.kind!r}: queue={self.queue!r} is one name. A job belongs to one queue")
+        if isinstance(needs, str) and "," in needs:
+            warn(f"handler {self.kind!r}: needs={needs!r} is one name. For several, give a list")
+        for entry, one in zip(self.entries, self.cron, strict=True):
+            warn_of_schedule(entry.name, one._typed, one.expression, one.tz)
+            if one._year:
+                warn(f"schedule {entry.name!r}: cron {one._typed!r} {one._year}")
 
     def _follow_with(self, when_dead: Handler[...] | None) -> None:
         self.when_dead = when_dead
@@ -293,6 +306,11 @@ class Handler(BoundHandler[P]):
         """What a service with this setting tells the database: `declared`, its parameters, and how its jobs end."""
         ends: dict[str, Any] = {"kill_after": kill_after_s if self.own_kill_after is None else self.own_kill_after}
         ends |= {} if self.follow_up is None else {"when_dead": self.follow_up}
+        timeouts = [seconds for seconds in (self.timeout, self.progress_timeout) if seconds is not None]
+        # The stored expression has lost the `?` by which the format of AWS can be told.
+        years = {entry.name: why for entry, one in zip(self.entries, self.cron, strict=True) if (why := one._year)}
+        diagnostics = ({"timeout_s": min(timeouts)} if timeouts else {}) | ({"schedules": years} if years else {})
+        ends |= {"diagnostics": diagnostics} if diagnostics else {}
         # Only the class of an item knows which names it takes.
         return self.declared | ends | ({"parameters": parameters_of(self.signature)} if self.batch is None else {})
 

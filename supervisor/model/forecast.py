@@ -170,8 +170,9 @@ def _running(facts: ForecastFacts, started_at: float) -> Forecast:
     ran_s = facts.now - started_at
     longer = [took_s for took_s in facts.runs_s if took_s > ran_s]
     if not longer:
-        known = f"of the {facts.runs} that ended lately" if facts.runs else "that has ended lately: there is none"
-        return Forecast(start, None, f"it has run longer than any job of its kind {known}")
+        if not facts.runs:
+            return Forecast(start, None, "no job of this kind has finished recently")
+        return Forecast(start, None, "it has already run longer than any recent job of its kind")
     return Forecast(start, _range(max(facts.now, started_at + longer[0]), started_at + _longest(facts)))
 
 

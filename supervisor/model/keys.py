@@ -63,6 +63,13 @@ def filled(keys: Mapping[str, Any], payload: str, arguments: Arguments) -> dict[
     }
 
 
+def unfilled(keys: Mapping[str, str], payload: str, arguments: Arguments) -> list[tuple[str, str]]:
+    """Return the option and the name for all braces in *keys* that look like an argument, but that `filled` keeps."""
+    named = [(option, name) for option, key in keys.items() for name, _ in _DECLARED.findall(key)]
+    values = json.loads(payload, parse_float=Decimal) if named else {}
+    return [(option, name) for option, name in named if name not in arguments and name not in values]
+
+
 def filled_many(keys: Mapping[str, str], payloads: Sequence[str], arguments: Arguments) -> dict[str, list[str]]:
     """Do what `filled` does for each of *payloads*. Return for each of *keys* a list, in the order of the payloads."""
     if isinstance(payloads, Columns):

@@ -17,7 +17,6 @@ import errno
 import json
 import re
 import socket
-import warnings
 from collections.abc import Container, Iterable
 from string import Formatter
 from typing import Any, Final
@@ -73,8 +72,6 @@ class Needs:
         if len(names) > _MOST:
             raise InvalidJob("needs", f"has {len(names)} names, the limit is {_MOST}")
         self.names = tuple(dict.fromkeys(check_name("needs", name, MAX_NEED_BYTES) for name in names))
-        if isinstance(given, str) and "," in given:
-            warnings.warn(f"needs={given!r} is one name: for several, give a list", RuntimeWarning, stacklevel=4)
         self._fields = fields
         self._parts = [name_parts("needs", name, fields) for name in self.names]
         self._plain = all(field is None for parts in self._parts for _, field in parts)

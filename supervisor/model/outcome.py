@@ -80,6 +80,8 @@ _MAX_MESSAGE_CHARS: Final = 2000
 _MAX_MASKED_CHARS: Final = 8000
 _MAX_FRAMES: Final = 200
 _MAX_CAUSES: Final = 3
+_LONGEST_CHAIN: Final = 10_000
+_MAX_NOTES_CHARS: Final = 1000
 _MAX_MEMBERS: Final = 3
 _MAX_MEMBER_CHARS: Final = 200
 _MAX_KNOWN_FRAMES: Final = 200
@@ -323,13 +325,13 @@ class Outcome:
                 return replace(outcome, error=outcome.error and _fit("\n".join([outcome.error, *others])))
             if isinstance(exc, Retry):
                 delay = None if exc.after is None else _seconds(exc.after)
-                return cls(JobEvent.FAILED, _headline(exc), delay, "retry")
+                return cls(JobEvent.FAILED, _decision(exc), delay, "retry")
             if isinstance(exc, Snooze):
                 return cls(JobEvent.SNOOZED, None, _seconds(exc.after), None)
             if isinstance(exc, Unavailable):
-                return cls(JobEvent.UNAVAILABLE, _headline(exc), exc.retry_after, "need", need=need_name(exc.need))
+                return cls(JobEvent.UNAVAILABLE, _decision(exc), exc.retry_after, "need", need=need_name(exc.need))
             if isinstance(exc, Cancel):
-                return cls(JobEvent.DEAD, _headline(exc), None, "cancel")
+                return cls(JobEvent.DEAD, _decision(exc), None, "cancel")
             if isinstance(exc, UnknownArguments):
                 return cls(JobEvent.UNKNOWN, _headline(exc), None, "unknown_arguments")
             if isinstance(exc, CannotDecrypt) and not exc.damaged:
@@ -340,7 +342,7 @@ class Outcome:
                 return cls(JobEvent.DEAD, _headline(exc), None, "result")
             for kind, reason in _DEAD_BY:
                 if isinstance(exc, kind):
-                    return cls(JobEvent.DEAD, _headline(exc), None, reason)
+                    return cls(JobEvent.DEAD, (_decision if kind is InDoubt else _headline)(exc), None, reason)
             if isinstance(exc, UnknownKind):
                 return cls(JobEvent.UNKNOWN, _headline(exc), None, "unknown_kind")
         except BaseException as broken:
@@ -373,11 +375,7 @@ def _error_text(exc: BaseException) -> str:
     if kind.__module__ != "builtins":  # several libraries may have a class of this name
         parts.append(f"  class: {kind.__module__}.{kind.__qualname__}")
     try:
-        _, *causes = with_causes(exc, shown_before, depth=1 + _MAX_CAUSES)
-        parts += [f"  caused by {_headline(cause)}{_origin(cause)}" for cause in causes]
-        for group in causes:
-            if isinstance(group, BaseExceptionGroup):
-                parts += _members("which contains", errors_in(group))
+        parts += _notes(exc) + _causes(exc)
         if isinstance(exc, BaseExceptionGroup):
             parts += _members("contains", errors_in(exc))
         frames = _frames(exc.__traceback__)
@@ -389,11 +387,52 @@ def _error_text(exc: BaseException) -> str:
     return _fit("\n".join(parts))
 
 
+def _decision(exc: BaseException) -> str:
+    """Return the text of an exception such as Cancel: its headline, its notes, and the error that it is raised from."""
+    causes = [] if exc.__cause__ is None else _causes(exc)
+    return _fit("\n".join([_headline(exc) + (_origin(exc) if causes else ""), *_notes(exc), *causes]))
+
+
+def _causes(exc: BaseException) -> list[str]:
+    """Describe the nearest causes of *exc* and its root cause, with the members of those that are groups."""
+    _, *causes = with_causes(exc, shown_before, depth=_LONGEST_CHAIN)
+    lines = []
+    for cause in causes[:-1][: _MAX_CAUSES - 1] + causes[-1:]:
+        if cause is causes[-1]:
+            lines += _left_out(len(causes) - _MAX_CAUSES)
+        lines += [f"  caused by {_headline(cause)}{_origin(cause)}", *_notes(cause)]
+        if isinstance(cause, BaseExceptionGroup):
+            lines += _members("which contains", errors_in(cause))
+    return lines
+
+
 def _members(word: str, errors: list[BaseException]) -> list[str]:
-    """Return the headline and the origin of each of the first *errors* of a group."""
-    lines = [f"  {word} {_headline(one)[:_MAX_MEMBER_CHARS]}{_origin(one)}" for one in errors[:_MAX_MEMBERS]]
-    more = len(errors) - len(lines)
-    return [*lines, f"  and {more} more"] if more else lines
+    """Describe each of the first *errors* of a group, with its root cause."""
+
+    def brief(relation: str, one: BaseException) -> list[str]:
+        headline = _headline(one)
+        cut = "..." if len(headline) > _MAX_MEMBER_CHARS else ""
+        return [f"  {relation} {headline[:_MAX_MEMBER_CHARS]}{cut}{_origin(one)}", *_notes(one)]
+
+    lines = []
+    for member in errors[:_MAX_MEMBERS]:
+        lines += brief(word, member)
+        _, *causes = with_causes(member, shown_before, depth=_LONGEST_CHAIN)
+        if causes:
+            lines += _left_out(len(causes) - 1) + brief("  caused by", causes[-1])
+    more = len(errors) - _MAX_MEMBERS
+    return [*lines, f"  and {more} more"] if more > 0 else lines
+
+
+def _left_out(causes: int) -> list[str]:
+    return [f"  [... {causes} more {'cause' if causes == 1 else 'causes'} ...]"] if causes > 0 else []
+
+
+def _notes(exc: BaseException) -> list[str]:
+    """Return the lines that `add_note` has added to *exc*. They are indented, so that none counts as a frame."""
+    notes = getattr(exc, "__notes__", None)
+    text = "\n".join(note for note in notes if isinstance(note, str)) if isinstance(notes, list | tuple) else ""
+    return [f"    note: {line}" for line in cut_middle(mask(text), _MAX_NOTES_CHARS).splitlines()]
 
 
 def _origin(exc: BaseException) -> str:

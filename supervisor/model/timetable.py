@@ -91,6 +91,8 @@ class Timetable:
             named = dict(zip((f"bad {name}" for name, _ in _FIELDS), self._six.split(), strict=True))
             if "-" in named.get(problem, ""):
                 problem += "; a range must go upwards within its field, as in 22-23,0-2"
+            if problem.startswith("bad month") and _is_followed_by_year(self.expression):
+                problem = "it seems to end with a year, as in AWS. Leave out the last field"
             raise InvalidSchedule("cron", f"is not a cron expression: {problem} ({FORM})") from None
         except StopIteration:
             raise InvalidSchedule("cron", "is never due: no such day within fifty years") from None
@@ -257,6 +259,18 @@ def check_zone(zone: object) -> tzinfo:
     raise InvalidSchedule("tz", f"{zone[:60]!r} is not a known time zone (names are as in Europe/Paris)")
 
 
+def _is_followed_by_year(expression: str) -> bool:
+    """Whether *expression* consists of five valid fields and a `*`."""
+    *five, last = expression.split()
+    if len(five) != 5 or last != "*":
+        return False
+    try:
+        CronSim(" ".join(five), _EPOCH)
+    except (CronSimError, ValueError, AssertionError, RecursionError):
+        return False
+    return True
+
+
 def _checked(expression: object) -> str:
     if not isinstance(expression, str):
         raise InvalidSchedule("cron", f"must be a cron expression, not {type(expression).__name__}")
@@ -267,6 +281,8 @@ def _checked(expression: object) -> str:
         raise InvalidSchedule("cron", "is in the format of AWS: write five fields without the year, or use every")
     if (len(fields) in (6, 7) and re.fullmatch(r"20[0-9]{2}[-,/0-9]*", fields[-1])) or fields[6:] == ["*"]:
         raise InvalidSchedule("cron", f"has {len(fields)} fields and ends with a year: leave it out ({FORM})")
+    if re.search(r",\s|\s,", " ".join(fields[:6])):
+        raise InvalidSchedule("cron", "has a space in a list, which begins a new field: write MON,WED, not MON, WED")
     if len(fields) not in (5, 6):
         hint = "; a command does not belong here: the handler is what runs" if len(fields) > 6 else ""
         raise InvalidSchedule("cron", f"has {len(fields)} fields, must have 5 or 6: {FORM}{hint}")

@@ -4,9 +4,10 @@ Elsewhere: writing them (formatting.py).
 """
 
 import re
-import warnings
 from collections.abc import Mapping
 from typing import Final
+
+from supervisor.runtime.advice import warn
 
 SECONDS: Final = {
     **dict.fromkeys(("s", "sec", "secs", "second", "seconds"), 1.0),
@@ -33,7 +34,7 @@ def seconds(text: str) -> float:
     parts = _PART.findall(text)
     if text.rstrip()[-1:].isdecimal() and parts and SECONDS.get(parts[-1][1].lower(), 0) > 60:
         advice = "its last number has no unit, so it counts as seconds. For minutes, write 1h30m instead of 1h30"
-        warnings.warn(f"duration {text!r}: {advice}", RuntimeWarning, stacklevel=2)
+        warn(f"duration {text!r}: {advice}")
     found = sum_of(text + "s" if text.rstrip()[-1:].isdecimal() else text)
     if found is None:
         raise ValueError("is not a length of time: write 90 (seconds), 10s, 5m, 1h30m or 2d")

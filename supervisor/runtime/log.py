@@ -60,6 +60,7 @@ __all__ = [
     "enabled",
     "flush",
     "get_logger",
+    "is_configured",
     "is_short",
     "keeps_up",
     "mask",
@@ -121,6 +122,11 @@ def add_source(fields: FieldSource) -> None:
 def enabled(level: LogLevel) -> bool:
     """Whether lines of *level* are written. Code that runs for every job asks this before it builds a line."""
     return logging.getLevelNamesMapping()[level.upper()] >= _least
+
+
+def is_configured() -> bool:
+    """Whether `configure` has been called in this process."""
+    return _lines is not None
 
 
 def is_short() -> bool:

@@ -16,6 +16,7 @@ from supervisor.runtime import encryption
 from tests.celery import shop
 from tests.celery.helpers import APP, PATIENCE_S, job_of
 from tests.celery.test_sending import application
+from tests.support.advice import advised
 from tests.support.service import ROOT
 from tests.support.waiting import wait_until
 
@@ -81,7 +82,7 @@ def test_each_supervisor_with_tasks_answers_for_itself(db, service, monkeypatch)
     states = {key: one[0] for key, one in inspect().query_task(napping.id, plain.id, "other")["celery@all"].items()}
     assert states == {napping.id: "active", plain.id: "scheduled"}
     monkeypatch.setattr(inspection, "MOST_TASKS", 2)
-    with pytest.warns(RuntimeWarning, match="only 2 tasks"):
+    with advised("only 2 tasks"):
         assert sum(map(len, inspect().scheduled().values())) == 2
     plain.revoke()
     assert inspect().revoked()["celery@mail"] == [plain.id]
@@ -150,5 +151,5 @@ def test_old_workers_answer_too_and_their_queues_are_purged_at_the_old_broker(db
     assert (length(app, "celery")[0], app.control.purge(), app.control.purge()) == (1, 1, 0)
 
     down = application(broker_url="redis://127.0.0.1:1", broker_transport_options=options)
-    with pytest.warns(RuntimeWarning, match="old broker were not asked"):
+    with advised("old broker were not asked"):
         assert down.control.ping(timeout=FOR_EVER_S) == [{"celery@new": {"ok": "pong"}}]

@@ -15,6 +15,7 @@ from supervisor.celery import commit_with, database, memory, sending
 from supervisor.errors import DatabaseUnavailable
 from tests.celery import shop
 from tests.celery.test_sending import application
+from tests.support.advice import advised
 from tests.support.service import ROOT
 
 AT_ONCE = {"max_retries": 2, "interval_start": 0, "interval_step": 0}
@@ -173,6 +174,6 @@ def test_outside_of_tests_the_database_decides_about_a_memory_broker(db, monkeyp
     with monkeypatch.context() as away, pytest.raises(OperationalError):
         away.setenv("SUPERVISOR_DATABASE_URL", db.server.conninfo("no_such_database"))
         app.send_task("add", queue="placeholder")
-    with pytest.warns(RuntimeWarning, match="broker_url is memory://"):
+    with advised("broker_url is memory://"):
         app.send_task("add", queue="placeholder")
     assert (db.value("select count(*) from supervisor.job"), in_memory("placeholder")) == (jobs, 1 - jobs)

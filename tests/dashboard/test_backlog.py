@@ -18,6 +18,8 @@ from tests.support.backlog import add_due, record
 from tests.support.jobs import dead, enqueue
 from tests.support.waiting import wait_slowly
 
+EMPTY_IN = "empty in about {} at that rate".format
+
 
 def words(html):
     return " ".join(re.sub(r"<[^>]*>", " ", html).split())
@@ -53,14 +55,26 @@ def test_a_backlog_beyond_the_limit_is_estimated_for_each_queue(db, monkeypatch)
 @pytest.mark.parametrize(
     ("now", "margin", "earlier", "trend"),
     [
-        (6000, 0, {60: 5000}, "growing by 1,000 a minute"),
-        (6000, 0, {5: 1, 30: 6250, 90: 3}, "shrinking by 500 a minute, empty in about 12 min"),
-        (6000, 0, {60: 6000, 120: 9000}, "not shrinking"),
+        (6000, 0, {60: 5000}, "growing by 1,000 a minute over the last 1 min"),
+        (6000, 0, {5: 1, 30: 6250, 90: 3}, f"shrinking by 500 a minute over the last 30 s, {EMPTY_IN('12 min')}"),
+        (6000, 0, {60: 6000, 120: 9000}, "unchanged over the last 1 min"),
         (6000, 0, {}, ""),
         (6000, 0, {600: 9000}, ""),
         (6000, 0, {60: -5000}, ""),
-        (600_000, 6000, {60: 604_000, 120: 608_000}, "shrinking by 4,000 a minute, empty in about 2 h 30 min"),
-        (600_000, 6000, {60: 601_000, 120: 599_000, 180: 4}, "not shrinking"),
+        (
+            600_000,
+            6000,
+            {60: 604_000, 120: 608_000},
+            f"shrinking by 4,000 a minute over the last 2 min, {EMPTY_IN('2 h 30 min')}",
+        ),
+        (600_000, 6000, {60: 601_000, 120: 599_000, 180: 4}, "no measurable change over the last 2 min"),
+        (  # a steady drain, whose latest sample is too recent to show it
+            44_000,
+            440,
+            {21: 44_385, 81: 45_485},
+            f"shrinking by 1,100 a minute over the last 1 min, {EMPTY_IN('40 min')}",
+        ),
+        (44_000, 440, {60: 44_000, 120: 42_900}, "no measurable change over the last 1 min"),  # growth has stopped
     ],
 )
 def test_the_trend_is_that_of_the_latest_samples(now, margin, earlier, trend):
@@ -126,11 +140,24 @@ def test_the_pages_say_when_a_backlog_will_be_empty(db, dashboard):
     record(db.connect(), {1800: {"mail": 5000}, 150: {"mail": 750}})
     page = dashboard()
     for path in ("/", "/queues", "/charts?queue=mail"):
-        assert re.search(r"shrinking by (60|5\d) a minute, empty in about 1\d min", page.get(path).text), path
+        assert re.search(
+            r"shrinking by (60|5\d) a minute over the last \d min, empty in about 1\d min", page.get(path).text
+        ), path
     for span, sizes in (("15m", {750, 600}), ("1h", {5000, 750, 600})):
         assert set(page.json(f"/charts?queue=mail&range={span}")["backlog"]["line"]) == {None, *sizes}
     assert 5000 in page.json("/charts?range=30d")["backlog"]["line"]
     assert page.json("/charts?kind=k")["backlog"] is None
+
+
+def test_a_paused_queue_gets_no_finish_time(db, dashboard):
+    add_due(db, "mail", 600, waited_s=300)
+    add_due(db, "other", 10, waited_s=300)
+    record(db.connect(), {150: {"mail": 750, "other": 10}})
+    db.execute("select supervisor.pause_queue('mail')")
+    found = dashboard().json("/overview.json")
+    [mail], total = [one["backlog"] for one in found["queues"] if one["queue"] == "mail"], found["totals"]["backlog"]
+    assert (mail["trend"], mail["empty_in_s"], total["empty_in_s"]) == ("paused", None, None)
+    assert total["trend"].endswith(", partly paused")
 
 
 def test_the_list_counts_each_status_unless_its_filter_makes_that_wrong(db, dashboard):

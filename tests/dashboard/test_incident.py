@@ -121,7 +121,7 @@ def test_the_person_on_call_gets_answers(db, service, dashboard, browser, produc
     keep("6-edit-refused")
     edit("[1]", '"1 Main Street"')
     browser.wait_text("The job was corrected")
-    assert browser.one("#repair select").get_property("value") == "ship"
+    assert browser.one("#repair select").get_property("value") == ""
     click("#repair option", "charge")
     click("#repair button", "Preview")
     browser.wait_text("charge runs again, with the same idempotency key", "#command")

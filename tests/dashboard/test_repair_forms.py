@@ -7,6 +7,7 @@ import re
 import pytest
 
 import supervisor
+from supervisor.control import retry_preview
 from supervisor.model.steps import FOLLOW_UP_HEADER
 from supervisor.runtime import encryption
 from tests.dashboard.test_waiting import KEY, awaiting
@@ -163,3 +164,58 @@ def test_a_traceback_of_an_earlier_release_is_folded(db, dashboard):
     db.execute("update supervisor.dead_letter set last_error = %s", [error])
     text = dashboard().get(f"/jobs/{one}").text
     assert ("9 frames of pg-supervisor" in text, "executor.py" in text, "x[7]" in text) == (True, False, True)
+
+
+def test_no_step_is_preselected_after_a_handled_error_and_the_preview_warns(db, dashboard):
+    one, page = dead_with(db, *STEPS), dashboard()
+
+    def shown():
+        [selected] = re.findall(r"<option[^>]* selected>([^<]*)", page.get(f"/jobs/{one}").text)
+        previews = [page.get(f"/jobs/{one}/retry", params={"from_step": step}).text for step in ("<ship>", "reserve")]
+        assert [text.count(retry_preview.REACHED) for text in previews] == [1, 1]
+        return html.unescape(selected), ["may have reversed them" in text for text in previews]
+
+    assert shown() == ("<ship> (failed)", [False, False])
+    db.execute("update supervisor.dead_letter set reason = 'handled', last_error = 'ValueError'")
+    assert shown() == ("choose a step", [True, False])
+
+
+def test_the_preview_mentions_a_failure_handler_only_while_one_is_pending(db, dashboard):
+    one, page = dead_with(db, *STEPS), dashboard()
+
+    def mentioned():
+        return retry_preview.COMPENSATING in page.json(f"/jobs/{one}/retry")["repeats"]["caveat"]
+
+    assert not mentioned()
+    [pending] = enqueue(db, "undo")
+    db.execute("update supervisor.dead_letter set headers = %s", [json.dumps({FOLLOW_UP_HEADER: {"id": pending}})])
+    assert mentioned()
+    db.execute("select supervisor.cancel_job(%s::bigint[])", [[pending]])
+    assert not mentioned()
+
+
+def test_a_job_that_is_dead_for_lack_of_a_signal_can_be_sent_that_signal(db, dashboard):
+    missed = {"kind": "signal", "state": "failed"}
+    one, page = dead_with(db, {"name": "caught"} | missed, STEPS[0], {"name": "go"} | missed), dashboard()
+    assert page.order(order="signal", id=one, signal="go").status_code == 409
+    db.execute("update supervisor.dead_letter set reason = 'signal'")
+    assert page.json(f"/jobs/{one}")["signals"] == ["go"]
+    assert {"Send the signal…", "Retry"} <= buttons(page, one)
+    assert page.order(order="signal", id=one, signal="go").status_code == 303
+    assert db.rows("select name from supervisor.signal") == [("go",)]
+
+
+def test_an_edit_without_a_change_says_what_to_do(db, dashboard):
+    one, _ = dead(db, "k", '{"to": "ann"}')
+    text = (page := dashboard()).order(**opened(page, one), retry=1).text
+    assert "Change an argument, the queue or the priority. To run the job again unchanged, use a plain retry" in text
+
+
+@pytest.mark.parametrize(("reason", "offered"), [("attempts", True), ("handled", False), ("committed", False)])
+def test_lists_offer_a_retry_only_if_it_can_help(db, dashboard, reason, offered):
+    one, _ = dead(db, "k")
+    db.execute("update supervisor.dead_letter set reason = %s", [reason])
+    page = dashboard()
+    assert [found["job_id"] for found in page.json("/failures")["failures"]] == [one]
+    for path in ("/jobs", "/jobs?status=dead", "/failures"):
+        assert bool(re.search('value="retry"|order=retry', page.get(path).text)) == offered, path

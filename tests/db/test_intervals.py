@@ -12,15 +12,16 @@ from supervisor import Cron, handler
 from supervisor.errors import InvalidSchedule
 from supervisor.model.timetable import Due, misleading_step
 from supervisor.parent.maintenance.cron import _parts
+from supervisor.runtime.advice import redirected
 from supervisor.schedules import add_schedule, next_ticks, schedules, set_schedule, unset_schedule
 from tests.db.shared import shares_db
 from tests.db.test_cron import declare, due_now, fire, look, plan, row
+from tests.support.advice import advised
 
 pytestmark = shares_db
 Refused = psycopg.errors.InvalidParameterValue
 
 
-@pytest.mark.filterwarnings("ignore:the time zone Europe/Paris has no effect")
 def test_ticks_keep_their_interval_across_clock_changes_wherever_the_search_begins(db):
     rng, conn = random.Random(1), db.connect()
     for _ in range(50):
@@ -135,20 +136,27 @@ def test_a_range_across_midnight_is_refused_with_its_cause(db):
     assert "must go upwards" in db.value("select supervisor.cron_problem('0 0 * * SAT-SUN')")
 
 
+def handler_with(cron):
+    @handler("declared", cron=cron)
+    def declared() -> None: ...
+
+
 @pytest.mark.parametrize("cron", ["0 12 * * ? *", "15 10 ? * * *", "CRON_TZ=Asia/Tokyo 0/15 * * * ? *"])
 def test_an_expression_from_aws_is_refused_unless_it_is_in_use(db, cron):
     conn = db.connect()
     with pytest.raises(InvalidSchedule, match="Leave out the year"):
         add_schedule(conn, "one", "k", cron=cron)
-    with pytest.warns(RuntimeWarning, match="Leave out the year"):
-        declared = Cron(cron)
+    with advised("schedule 'declared:a': .*Leave out the year"):
+        handler_with(declared := Cron(cron, name="a"))
     add_schedule(conn, "one", "k", cron=declared.expression)  # as an earlier release has stored it
-    with pytest.warns(RuntimeWarning, match="Leave out the year"):
+    with advised("schedule 'one': .*Leave out the year.*accepted because"):
         add_schedule(conn, "one", "k", cron=cron)
     assert [one.cron for one in schedules(conn)] == [declared.expression]
 
 
-@pytest.mark.parametrize("cron", ["0 12 * * ? 2030", "0 0 12 * * ? *", "cron(0 12 * * ? *)", "rate(5 minutes)"])
+@pytest.mark.parametrize(
+    "cron", ["0 8 ? * MON-FRI *", "0 12 * * ? 2030", "0 0 12 * * ? *", "cron(0 12 * * ? *)", "rate(5 minutes)"]
+)
 def test_other_forms_of_aws_and_quartz_are_refused_with_the_cause(cron):
     with pytest.raises(InvalidSchedule, match="year"):
         next_ticks(cron)
@@ -166,18 +174,25 @@ def test_other_forms_of_aws_and_quartz_are_refused_with_the_cause(cron):
 )
 def test_a_schedule_that_is_easy_to_misread_is_accepted_with_a_warning(db, timing, warning):
     conn = db.connect()
-    with pytest.warns(RuntimeWarning, match=warning):
+    with advised(f"schedule 'one': .*{warning}"):
         assert add_schedule(conn, "one", "k", **timing)
-    with pytest.warns(RuntimeWarning, match=warning):
+    with advised(f"schedule 'one': .*{warning}"):
         set_schedule(conn, "one", **timing)
-    with pytest.warns(RuntimeWarning, match=warning):
-        Cron(**{"expression" if name == "cron" else name: value for name, value in timing.items()})
+    with advised(f"schedule 'declared': .*{warning}"):
+        handler_with(Cron(**{"expression" if name == "cron" else name: value for name, value in timing.items()}))
 
 
 @pytest.mark.filterwarnings("error::RuntimeWarning")
 @pytest.mark.parametrize("cron", ["0 0 12 * * ?", "0 0 3 ? * MON", "*/30 */12 * * *", "*/7 * * * 1", "? 3 * * *"])
 def test_a_clear_schedule_gets_no_warning(db, cron):
-    assert add_schedule(db.connect(), "one", "k", cron=cron, tz="Europe/Paris")
+    with redirected(pytest.fail):
+        assert add_schedule(db.connect(), "one", "k", cron=cron, tz="Europe/Paris")
+
+
+@pytest.mark.parametrize("cron", ["0 9 * * MON, WED", "0 9, 17 * * *", "0 9 * * MON, WED, FRI"])
+def test_a_space_in_a_list_is_refused_with_the_cause(cron):
+    with pytest.raises(InvalidSchedule, match="has a space in a list"):
+        next_ticks(cron)
 
 
 def test_sql_warns_of_an_interval_with_a_time_zone(db):

@@ -6,6 +6,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+from supervisor import handler
 from supervisor.doctor import Level
 from tests.doctor.conftest import Patient
 
@@ -31,3 +32,13 @@ def test_the_command_knows_the_queues_of_handlers_that_have_never_run(patient: P
     )  # fmt: skip
     [found] = [one["what"] for one in json.loads(done.stdout)["findings"] if one["check"] == "names"]
     assert "names the queue 'mail'" in found
+
+
+def test_a_schedule_that_a_handler_declares_in_the_format_of_aws_is_named(patient: Patient) -> None:
+    @handler("noon", cron="0 12 * * ? *")
+    def noon() -> None: ...
+
+    patient.db.execute("select supervisor.add_schedule('noon', 'noon', cron => %s)", [noon.entries[0].cron])
+    patient.finds("schedules", Level.OK, "none overdue")
+    patient.db.execute("select supervisor.declare_kinds(%s, 600)", [json.dumps({"noon": noon.for_service(5)})])
+    patient.finds("schedules", Level.WARNING, "the expression of noon seems to end with a year")

@@ -2,14 +2,17 @@
 
 import json
 import shlex
+import sys
 from collections.abc import Callable
 from pathlib import Path
 
 import pytest
 
 from manual.reference.commands import commands
+from supervisor.cli import output, status
 from supervisor.cli.app import run
 from supervisor.cli.help_page import EXAMPLES
+from supervisor.db.queries.status import EndedCounts, QueueDepth
 from tests.support.database import Database
 
 Enqueue = Callable[..., tuple[int, str]]
@@ -20,7 +23,7 @@ def test_each_command_answers_to_h_and_shows_no_value_for_a_flag(capsys: pytest.
         assert run([*words.split()[1:], "-h"], "supervisor") == 0
         shown = capsys.readouterr().out
         assert "Usage:" in shown
-        assert "<bool>" not in shown, words
+        assert [odd for odd in ("<bool>", "[[", "<list[", " range>", "<=x", "x>=") if odd in shown] == [], words
 
 
 @pytest.mark.parametrize(
@@ -74,3 +77,25 @@ def test_lines_whose_unique_key_is_taken_are_reported(enqueue: Enqueue) -> None:
     assert said == "2 jobs enqueued; 1 not, because another job holds the unique key (first in line 3)\n"
     answer = json.loads(enqueue(content, "--unique-key", "b:{n}", "--json")[1])
     assert [(one["line"], one["created"]) for one in answer["jobs"]] == [(1, True), (2, True), (3, False)]
+
+
+def test_lines_that_lack_an_argument_of_the_key_get_a_warning(enqueue: Enqueue) -> None:
+    code, said = enqueue(b'{"n": 1}\n\n{"m": 2}\n{"m": 3}\n', "--unique-key", "m:{n}")
+    assert (code, "line 3 (and 1 more): 'n' is missing, so unique_key keeps the text {n}" in said) == (0, True), said
+
+
+def test_the_help_names_a_range_that_is_still_enforced(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["status", "-h"], "supervisor") == 0
+    assert "From 0 to 1,000." in " ".join(capsys.readouterr().out.replace("│", " ").split())
+    assert run(["status", "--dead", "1001"], "supervisor") == 2
+    assert "--dead" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(("terminal", "shown"), [(True, "about 42,800"), (False, "10,000+")])
+def test_status_shows_an_estimate_on_a_terminal(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, terminal: bool, shown: str
+) -> None:
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: terminal)
+    queue = QueueDepth("q", due=10_000, at_least=["due"], due_estimate=42_826, due_margin=428)
+    status._show_queues(output.console(), [queue], EndedCounts())
+    assert shown in capsys.readouterr().out

@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from supervisor import handler
 from supervisor.db.queries.stuck import stuck_jobs
 from supervisor.metrics.counters import RUN_SECONDS
 from tests.e2e.test_cli import Cli
@@ -25,14 +26,14 @@ def running(db, seconds):
     return job_id
 
 
-def ran(db, times, *, kind="k", queue="default", days_ago=0):
+def ran(db, times, *, kind="k", queue="default", days_ago=0, done=None, failed=0):
     buckets = [0] * (len(RUN_SECONDS) + 1)
     for seconds in times:
         buckets[sum(bound < seconds for bound in RUN_SECONDS)] += 1
     db.execute(
         "insert into supervisor.run_stats values (21600, date_bin('6 hours', now(), 'epoch') - %s * interval '24 h',"
-        " %s, %s, %s, 0, 0, 0, %s, %s, 0, '{}')",
-        [days_ago, queue, kind, len(times), sum(times), buckets],
+        " %s, %s, %s, %s, 0, 0, %s, %s, 0, '{}')",
+        [days_ago, queue, kind, len(times) if done is None else done, failed, sum(times), buckets],
     )
 
 
@@ -51,6 +52,10 @@ def ids(db):
         ([2 * HOUR], {"days_ago": 31}, 5 * HOUR, 7 * HOUR),
         ([200] * 5, {"kind": "other", "queue": "other"}, 14 * MINUTE, 16 * MINUTE),
         ([HOUR] * 5, {"kind": "another"}, 280, 6 * MINUTE),
+        ([0.1, 0.1, HOUR], {"done": 2}, 45, 70),  # the hang was cancelled
+        ([0.1] * 3 + [HOUR] * 5, {"done": 3, "failed": 5}, 45, 70),
+        ([HOUR], {"done": 0}, 280, 6 * MINUTE),
+        ([0.1] * 30 + [200] * 10, {"done": 10, "failed": 30}, 14 * MINUTE, 16 * MINUTE),  # failures can be fast too
     ],
 )
 def test_the_limit_follows_the_run_times_of_the_kind(db, times, where, ordinary_s, stuck_s):
@@ -58,6 +63,30 @@ def test_the_limit_follows_the_run_times_of_the_kind(db, times, where, ordinary_
     job_id = running(db, ordinary_s)
     assert ids(db) == []
     db.execute("update supervisor.job set started_at = now() - make_interval(secs => %s)", [stuck_s])
+    assert ids(db) == [job_id]
+
+
+def test_the_runs_of_a_workflow_that_end_in_a_wait_count_as_usual(db):
+    ran(db, [0.1, 200] * 3, done=3)
+    running(db, 10 * MINUTE)
+    db.execute(
+        "insert into supervisor.step (job_id, name, number, place, kind, state, began_at)"
+        " select id, 's', 1, 1, 'step', 'begun', started_at from supervisor.job"
+    )
+    assert ids(db) == []
+
+
+def test_without_a_history_in_its_queue_a_job_may_run_until_its_timeout(db):
+    @handler("stuck.patient", timeout=HOUR)
+    def patient() -> None: ...
+
+    ran(db, [0.1], queue="another")
+    job_id = running(db, 50 * MINUTE)
+    [found] = stuck_jobs(db.connect(), db.schema)
+    assert found.words.endswith("no successful run of its kind is recorded in its queue")
+    db.execute("select supervisor.declare_kinds(%s, 600)", [json.dumps({"k": patient.for_service(5)})])
+    assert (ids(db), db.rows("select from supervisor.handler")) == ([], [])
+    db.execute("update supervisor.job set timeout = '40 min'")
     assert ids(db) == [job_id]
 
 

@@ -165,7 +165,8 @@ def test_what_cannot_be_known_has_a_reason():
     assert "no job of kind k has ended lately" in free.unknown
     assert why(run_at=500.0).start.earliest.timestamp() == 500.0
     long = why(status="running", started_at=50.0, runs_s=[1.0, 40.0], runs=9)
-    assert "longer than any" in long.unknown
+    assert long.unknown == "it has already run longer than any recent job of its kind"
+    assert why(status="running", started_at=50.0).unknown == "no job of this kind has finished recently"
     assert why(status="running", started_at=50.0, runs_s=[1.0, 60.0], runs=9).end.latest.timestamp() == 112.0
     assert why(status="dead", started_at=1.0, finished_at=2.0).unknown is None
 

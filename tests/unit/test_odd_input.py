@@ -1,5 +1,7 @@
 """A list or a duration that users type means what it seems to say, or gets a warning or an error with the cause."""
 
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -7,9 +9,9 @@ import pytest
 from supervisor.cli import plan
 from supervisor.cli.app import run
 from supervisor.cli.error_report import CommandFailed
-from supervisor.model.needs import Needs
 from supervisor.runtime.durations import seconds
 from supervisor.settings import Settings, variable
+from tests.support.advice import advised
 
 
 @pytest.mark.parametrize(
@@ -55,7 +57,7 @@ def test_a_list_in_an_option_for_one_name_gets_a_warning(capsys: pytest.CaptureF
 
 def test_a_number_without_a_unit_after_hours_gets_a_warning() -> None:
     assert (seconds("90"), seconds("1m30"), seconds("1h30m")) == (90, 90, 5400)
-    with pytest.warns(RuntimeWarning, match="write 1h30m"):
+    with advised("write 1h30m"):
         assert seconds("1h30") == 3630
 
 
@@ -72,6 +74,20 @@ def test_a_plan_with_another_line_is_refused_with_its_number(tmp_path: Path) -> 
         plan.read(str(file))
 
 
-def test_several_dependencies_in_one_text_get_a_warning() -> None:
-    with pytest.warns(RuntimeWarning, match="is one name"):
-        assert Needs("stripe, s3", {}).names == ("stripe, s3",)
+@pytest.mark.filterwarnings("error::RuntimeWarning")
+def test_a_command_prints_a_warning_as_a_plain_line(capsys: pytest.CaptureFixture[str]) -> None:
+    assert run(["enqueue", "k", "[", "--in", "1h30"], "supervisor") == 2
+    assert capsys.readouterr().err.startswith("supervisor: duration '1h30': ")
+
+
+@pytest.mark.parametrize("setup", ["", "from supervisor.runtime import log; log.configure('json')"])
+def test_warnings_name_the_handler_and_stop_no_program_that_makes_them_errors(setup: str) -> None:
+    program = f"""{setup}
+from supervisor import handler
+@handler("mail", queue="a,b", needs="stripe, s3", cron="*/45 12 * * ? *")
+def mail() -> None: ...
+"""
+    done = subprocess.run([sys.executable, "-W", "error", "-c", program], capture_output=True, text=True, check=True)
+    starts = ("handler 'mail': queue=", "handler 'mail': needs=", "schedule 'mail': */45", "schedule 'mail': cron")
+    assert [start for start in starts if start not in done.stderr] == []
+    assert (done.stdout, done.stderr.count("input.doubtful")) == ("", 4 if setup else 0)

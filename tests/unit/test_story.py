@@ -200,3 +200,7 @@ def test_a_wait_without_a_limit_is_moved_from_no_date() -> None:
     moved = entry(5, "rescheduled", by="ann", was="9999-12-31T00:00:00+00:00", to=at(60).isoformat())
     said = tell(row(errors=[moved]), at(10)).steps[-1].text
     assert said == "moved by an operator (ann) to 2026-06-01 12:01:00 UTC; it had waited without a time limit"
+
+
+def test_a_single_claim_without_an_entry_needs_no_remark() -> None:
+    assert tell(row(claims=1), at(5)).unknown == ()

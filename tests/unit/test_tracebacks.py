@@ -2,11 +2,13 @@
 
 import json
 import traceback
+from unittest.mock import Mock
 
 import pytest
 
 from supervisor.cli.mcp_answers import fitted
-from supervisor.model.outcome import MAX_ERROR_BYTES, Outcome
+from supervisor.durable.calls import gather
+from supervisor.model.outcome import MAX_ERROR_BYTES, Cancel, InDoubt, Outcome, Retry, Unavailable
 from supervisor.runtime import log
 from supervisor.runtime.causes import with_causes
 from supervisor.runtime.tracebacks import shorten_traceback, with_whole_errors
@@ -120,3 +122,43 @@ def test_an_answer_for_an_assistant_has_folded_errors_and_the_exact_payload() ->
 
 def test_a_long_traceback_in_a_log_line_keeps_its_end() -> None:
     assert log._clean("traceback", HEAD + LIBRARY * 200 + APP).endswith(APP)
+
+
+def raised_from(error: BaseException, cause: BaseException) -> BaseException:
+    with pytest.raises(type(error)):
+        raise error from cause
+    return error
+
+
+def test_a_long_chain_keeps_its_root_cause_also_in_a_group() -> None:
+    error = raised_through_us()
+    for level in range(5):
+        error = raised_from(ValueError(level), error)
+    for outer, mark in ((error, "2 more causes"), (BaseExceptionGroup("one", [error]), "4 more causes")):
+        _, _, root = str(Outcome.failed(outer).error).partition(f"[... {mark} ...]\n")
+        assert root.lstrip().startswith("caused by KeyError: 'anvil'")
+        assert "in weigh" in root
+
+
+@pytest.mark.parametrize("decision", [Cancel("x"), Retry(5), Unavailable("bank"), InDoubt("x")])
+def test_an_exception_that_decides_the_outcome_keeps_its_cause(decision: Exception) -> None:
+    plain = Outcome.from_exception(decision).error
+    first, _, rest = str(Outcome.from_exception(raised_from(decision, raised_through_us())).error).partition("\n")
+    assert first == plain
+    assert all(part in rest for part in ("raise error from cause", "caused by KeyError: 'anvil'", "in weigh"))
+
+
+def test_notes_are_stored_without_passwords() -> None:
+    error = raised_from(ValueError("outer"), cause := KeyError())
+    error.add_note("order 17")
+    cause.add_note("at postgresql://ann:hunter22@db/shop")
+    stored = str(Outcome.failed(error).error)
+    assert stored.startswith("ValueError: outer\n    note: order 17\n")
+    assert ("note: at postgresql://ann" in stored, "hunter22" in stored) == (True, False)
+
+
+def test_the_errors_of_child_jobs_are_cut_with_a_mark() -> None:
+    short, long = gather._failed([Mock(status="dead", error=text) for text in (HEAD, HEAD + APP * 100_000)])
+    assert short.error == HEAD
+    assert str(long.error).startswith(HEAD)
+    assert str(long.error).endswith("[... cut]")

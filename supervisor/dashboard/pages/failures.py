@@ -6,12 +6,14 @@ Parameters of the address: q (text in the error, its place or the kind), range (
 from collections.abc import Mapping
 from typing import Any, Final
 
+from supervisor.control.retry_preview import NO_PLAIN_RETRY
 from supervisor.dashboard import parameters
 from supervisor.dashboard.ranges import RANGES
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.dashboard.trials import Trials
 from supervisor.db.queries import failures as failures_sql
+from supervisor.db.queries import operator as operator_sql
 
 MOST_SHOWN: Final = 50
 
@@ -28,7 +30,10 @@ async def page(answers: SharedAnswers, trials: Trials, params: Mapping[str, str]
 async def _gather(answers: SharedAnswers, text: str | None, span: str | None) -> dict[str, Any]:
     within_s = RANGES[span].seconds if span else None
     found = await answers.pool.look(failures_sql.failures, limit=MOST_SHOWN, text=text, within_s=within_s)
+    last = [one.job_id for one in found if one.dead]
+    jobs = await answers.pool.look(operator_sql.job_names, last) if last else {}
     return {
+        "no_plain_retry": [job_id for job_id, job in jobs.items() if job["reason"] in NO_PLAIN_RETRY],
         "filter": {"q": text, "range": span},
         "failures": [one.document() for one in found],
         "left_out": found[0].failures - len(found) if found else 0,

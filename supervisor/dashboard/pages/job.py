@@ -126,6 +126,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     can_retry = row["status"] in ("dead", "cancelled") and row["reason"] != "committed"
     asking = [step for step in steps if step.asks and can_retry]
     needs_answer = any(step.state == "no value" or row["reason"] == "in_doubt" for step in asking)
+    handled = row["reason"] == "handled"
     starts = retry.starts(steps)
     failed = [step for step in starts if step.state != "done"]
     return Page(
@@ -138,7 +139,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "gate": None if gate is None else gate._asdict(),
             "story": story.document(),
             "steps": [asdict(step) for step in steps],
-            "signals": awaited(found, datetime.now(UTC)) if living else [],
+            "signals": awaited(row, found, datetime.now(UTC)),
             "topics": list(dict.fromkeys(one["name"] for one in found if one["kind"] == "message")) if living else [],
             "messages": [{"topic": one.topic, "sent_at": one.sent_at, "text": one.line} for one in mailbox.first],
             "repeats": await retry.repeats(answers, job_id) if can_retry and steps else None,
@@ -182,9 +183,11 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "most_of_value": _MOST_OF_VALUE,
             "most_text": _MOST_TEXT,
             "can_retry": can_retry,
-            "plain_retry": can_retry and row["reason"] != "handled" and not needs_answer,
+            "plain_retry": can_retry and not handled and not needs_answer,
             "starts": starts,
-            "suggested": next(reversed(failed or starts), None),
+            "handled": handled,
+            # A handler that has acted on an error may have reversed earlier steps. Only a person knows which.
+            "suggested": None if handled else next(reversed(failed or starts), None),
             "can_cancel": living and row["cancel_at"] is None,
             "can_force": row["status"] == "running",
             "can_move": row["status"] == "queued",

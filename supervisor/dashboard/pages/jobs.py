@@ -12,6 +12,7 @@ from typing import Final
 from starlette.datastructures import QueryParams
 
 from supervisor.control import paging
+from supervisor.control.retry_preview import NO_PLAIN_RETRY
 from supervisor.control.selection import CONDITIONS, Selection, from_texts, select, status_words
 from supervisor.dashboard import backlog, parameters
 from supervisor.dashboard.actions import JOB_COMMANDS
@@ -92,6 +93,12 @@ async def page(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
             commands[order] = kind
     if asked.filters["waits_for"] in _NO_TIME_HELPS:
         commands.pop("reschedule", None)
+    hopeless = [row.id for row in found.rows if row.status == "dead" and row.reason in NO_PLAIN_RETRY]
+    for_all = dict(commands)
+    if hopeless and hopeless == ended:
+        commands.pop("retry", None)
+        if found.older is None and found.newer is None:
+            for_all.pop("retry", None)
     return Page(
         "jobs.html",
         "Jobs",
@@ -102,6 +109,8 @@ async def page(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
             "stuck": {one.id for one in await answers.stuck_jobs()} if running else (),
             "renewed": await answers.pool.look(dashboard_sql.with_new_keys, ended) if ended else (),
             "commands": commands,
+            "for_all": for_all,
+            "hopeless": hopeless,
             "choices": status_words(),
             "fields": [(address, name, CONDITIONS[name]) for address, name in FILTERS.items() if name != "status"],
             "by": next(iter(wanted.conditions.get("payload_contains", ())), None),

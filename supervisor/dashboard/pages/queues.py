@@ -109,6 +109,7 @@ async def known(answers: SharedAnswers) -> QueueOverview:
     running = Counter(job["queue"] for one in supervisors for worker in one["workers"] for job in worker["jobs"])
     for depth in depths:
         depth.running = running[depth.queue]
+        depth.paused = depth.queue in settings and settings[depth.queue].paused_at is not None  # counts may be older
         depth.at_least = [name for name in depth.at_least if name != "running"]
     return QueueOverview(depths, settings, supervisors, history)
 

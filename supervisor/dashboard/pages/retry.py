@@ -33,7 +33,7 @@ async def repeats(answers: SharedAnswers, job_id: int, from_step: str | None = N
         "steps": [one._asdict() | {"text": one.text} for one in found[:MOST_STEPS]],
         "all": len(found),
         "new_keys": sum(one.new_key for one in found),
-        "caveat": retry_preview.RENAMED,
+        "caveat": retry_preview.caveat(compensating=await answers.pool.look(retry_preview.is_compensating, job_id)),
     }
 
 
@@ -49,13 +49,15 @@ async def page(answers: SharedAnswers, job_id: int, params: Mapping[str, str]) -
     if row["reason"] == "committed":
         raise RequestRefused(409, f"Job {job_id} cannot be retried, because its transaction is committed.")
     found = await answers.pool.look(operator_sql.job_steps, job_id, most=MOST_STEPS, chars=0)
-    if from_step is not None and from_step not in [step.name for step in starts(steps_of({**row, "steps": found}))]:
+    names = [step.name for step in starts(steps_of({**row, "steps": found}))]
+    if from_step is not None and from_step not in names:
         raise RequestRefused(404, f"Job {job_id} has no such step among its latest steps.")
     data = {
         "id": job_id,
         "kind": row["kind"],
         "from_step": from_step,
         "new_keys": new_keys,
+        "may_skip_reversed": row["reason"] == "handled" and from_step in names[1:],
         "repeats": await repeats(answers, job_id, from_step, from_start=from_step is None, new_keys=new_keys),
     }
     return Page("retry.html", f"Retry job {job_id}", data)

@@ -310,6 +310,10 @@ class Asker:
         [(kinds, queues)] = await self._rows("doctor_names")
         return kinds, queues
 
+    async def schedules_with_year(self) -> dict[str, str]:
+        """The schedules that running handlers declare in the format of AWS, each with the mistake in words."""
+        return dict(await self._rows("doctor_schedules"))
+
     async def kinds(self, *, limit: int) -> list[tuple[str, int, int, list[str]]]:
         """Kinds in a sample of the waiting jobs.
 

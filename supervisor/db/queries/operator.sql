@@ -30,10 +30,10 @@ select id, status, queue, kind, priority, attempts, max_attempts, crashes, max_c
 
 -- job_names: read what a link to each of these jobs says.
 --
--- Returns  a row per job that exists: id, kind, status, run_at, started_at, finished_at, and waiting as in show_job.
+-- Returns  a row per job that exists: id, kind, status, run_at, started_at, finished_at, reason, and waiting as in show_job.
 -- Locks    none.
 -- Index    job_pkey, dead_letter_pkey, history_id.
-select id, kind, status, run_at, started_at, finished_at, {row_is_waiting} as waiting
+select id, kind, status, run_at, started_at, finished_at, reason, {row_is_waiting} as waiting
   from {schema}.jobs_of(%(ids)s::bigint[]) jobs
  order by array_position(%(ids)s::bigint[], id)
 

@@ -7,7 +7,7 @@ Elsewhere: which jobs run (parent/reporting/activity.py); the run times of each 
 
 import json
 from collections.abc import Iterable
-from itertools import accumulate
+from itertools import accumulate, pairwise
 from typing import Any, Final, NamedTuple
 
 from psycopg import AsyncConnection, Connection
@@ -30,7 +30,7 @@ class StuckJob(NamedTuple):
     Attributes:
         running_s: How many seconds ago its run began.
         silent_s: How many seconds ago it last showed progress, or began.
-        usual_s: Nearly all runs of its kind end within so many seconds. None if no run is recorded.
+        usual_s: Nearly all successful runs of its kind in its queue end within so many seconds. None if there are none.
     """
 
     id: int
@@ -43,7 +43,7 @@ class StuckJob(NamedTuple):
     @property
     def words(self) -> str:
         """Why it seems to be stuck, to follow the job's name in a sentence."""
-        usual = "no earlier run of its kind is recorded"
+        usual = "no successful run of its kind is recorded in its queue"
         if self.usual_s is not None:
             usual = f"its kind usually ends within {length(max(1.0, self.usual_s)).replace('.0 s', ' s')}"
         return f"has shown no progress for {length(self.silent_s)}; {usual}"
@@ -65,18 +65,42 @@ async def stuck_jobs_async(conn: AsyncConnection, schema: str) -> list[StuckJob]
 
 def among(silent: Iterable[FetchedRow]) -> list[StuckJob]:
     """The stuck jobs among the rows of the statement silent_jobs."""
-    found = (StuckJob._make((*job, _usual_s(runs))) for *job, runs in silent)
-    return [
-        one
-        for one in found
-        if one.silent_s > (_WITHOUT_HISTORY_S if one.usual_s is None else _TIMES_USUAL * one.usual_s)
-    ]
+    stuck = []
+    for *job, timeout_s, has_steps, history in silent:
+        one = StuckJob._make((*job, _usual_s([_Period(*row) for row in json.loads(history or "[]")], has_steps)))
+        if one.silent_s > (_TIMES_USUAL * one.usual_s if one.usual_s else max(_WITHOUT_HISTORY_S, timeout_s or 0.0)):
+            stuck.append(one)
+    return stuck
 
 
-def _usual_s(history: str | None) -> float | None:
-    """An upper bound of the run times in *history*. The slowest 1% are left out, because they may have hung too."""
-    periods = json.loads(history or "[]")
-    buckets = [sum(bucket) for bucket in zip(*(runs for _, runs in periods), strict=True)]
+class _Period(NamedTuple):
+    """The runs of a kind in one period: their seconds, their number in each bucket, and how many are done or failed."""
+
+    seconds: float
+    buckets: list[int]
+    done: int
+    failed: int
+
+    @property
+    def others(self) -> int:
+        """How many runs were cancelled, or have ended in a wait or a snooze. The statistics do not say which."""
+        return max(0, sum(self.buckets) - self.done - self.failed)
+
+    def successful(self, *, with_others: bool) -> list[int]:
+        """The buckets of the successful runs. The statistics have only their number, so they count as the fastest."""
+        good = self.done + (self.others if with_others else 0)
+        within = [*accumulate(self.buckets)]
+        fast = next((runs for runs in within if runs >= good), good)
+        if 0 < good < fast <= within[-1] - good:  # some runs have failed fast, so the successes may be the slow ones
+            return self.buckets
+        return [min(after, good) - min(before, good) for before, after in pairwise([0, *within])]
+
+
+def _usual_s(periods: list[_Period], has_steps: bool) -> float | None:
+    """An upper bound of the times of successful runs. The slowest 1% are left out, because they may have hung too."""
+    # A workflow that waits has at least one such run for each that is done.
+    waits = has_steps and sum(one.others for one in periods) >= sum(one.done for one in periods) > 0
+    buckets = [sum(bucket) for bucket in zip(*(one.successful(with_others=waits) for one in periods), strict=True)]
     if not (runs := sum(buckets)):
         return None
     ordinary = runs - (max(1, runs // 100) if runs >= 10 else 0)
@@ -84,4 +108,4 @@ def _usual_s(history: str | None) -> float | None:
         if within >= ordinary:
             return bound
     # The last bucket has no upper bound. This is at least the mean of its runs.
-    return float(sum(seconds for seconds, _ in periods) / buckets[-1])
+    return sum(one.seconds for one in periods) / sum(one.buckets[-1] for one in periods)

@@ -30,6 +30,7 @@ async def schedules(context: Context) -> Iterable[Verdict]:
         )
     misleading: dict[str, list[str]] = {}
     doubtful: dict[str, list[str]] = {}
+    with_year = await context.db.schedules_with_year()
     for one in live:
         if one.problem is not None:
             found.append(
@@ -51,7 +52,8 @@ async def schedules(context: Context) -> Iterable[Verdict]:
                 )
             )
         else:
-            if (reason := misleading_step(one.cron)) is not None:
+            year = with_year.get(one.name) if one.cron.split()[5:] == ["*"] else None  # else an operator has set it
+            if (reason := year or misleading_step(one.cron)) is not None:
                 misleading.setdefault(reason, []).append(one.name)
             for pitfall in pitfalls(None, one.cron, one.tz):
                 doubtful.setdefault(pitfall, []).append(one.name)

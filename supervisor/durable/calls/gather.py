@@ -41,6 +41,7 @@ if TYPE_CHECKING:
 _APART: Final = '{"apart":'
 _ALL_ERROR_CHARS: Final = 2 * 1024 * 1024
 """The errors of failed jobs share this many characters in the step's value."""
+_CUT: Final = "\n[... cut]"
 _NO_RESULT: Final = (
     "it is done, but has left no result: it was added or begun without result_for before it was gathered, or it has "
     "not returned after job.transaction()"
@@ -145,9 +146,14 @@ def _failed(ended: Sequence[GatheredJob]) -> list[FailedJob]:
     return [
         FailedJob(one.id, one.kind or "", "gone", "result", _NO_RESULT)
         if one.status == "done"
-        else FailedJob(one.id, one.kind or "", one.status or "gone", one.reason, one.error and one.error[:chars])
+        else FailedJob(one.id, one.kind or "", one.status or "gone", one.reason, one.error and _cut(one.error, chars))
         for one in failed
     ]
+
+
+def _cut(error: str, chars: int) -> str:
+    """*error* with at most *chars* characters. Its start is kept, because handlers read its first line."""
+    return error if len(error) <= chars else error[: max(0, chars - len(_CUT))] + _CUT[:chars]
 
 
 def _results(ended: Sequence[GatheredJob]) -> str:

@@ -4,7 +4,8 @@
 --
 -- Params   kinds: a JSON object with each kind and the options that its handler declares, as enqueue_many takes them,
 --          and under `arguments` those that its keys name (filled_key). `when_dead` (062_follow_ups.sql), `kill_after`
---          (048_finish_by.sql) and `parameters` (083_correct.sql) are no options of its jobs.
+--          (048_finish_by.sql), `parameters` (083_correct.sql) and `diagnostics` (for the doctor and the check for
+--          stuck jobs) are no options of its jobs.
 --          Former names of handlers are included. ttl_s: for how many seconds this is valid unless it is repeated.
 -- Rule     Two sets of handlers may declare a kind differently. Then the set that appeared last applies, until its last
 --          supervisor has stopped. A set that was away for 15 minutes counts as new. So during a deploy the old release
@@ -37,7 +38,7 @@ begin
     if pg_try_advisory_xact_lock(hashtextextended('pg-supervisor kinds ' || {schema_literal}, 0)) then
         delete from {schema}.handler_version v where v.expires_at < v_now - v_memory;
         with counts as materialized (
-            select distinct on (k.kind) k.kind, k.options - '{when_dead,kill_after,parameters}'::text[] as options,
+            select distinct on (k.kind) k.kind, k.options - '{when_dead,kill_after,parameters,diagnostics}'::text[] as options,
                    k.options -> 'when_dead' as when_dead, k.options -> 'parameters' as parameters
               from {schema}.handler_version v
              cross join lateral jsonb_each(v.kinds) as k (kind, options)
