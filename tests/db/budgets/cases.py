@@ -155,7 +155,8 @@ CASES = [
     case("work", foreign="{k}"),
     case("work_guarded", kinds="{k}", startable=1),
     case("work", backlog=1, since=0, limit=1),
-    case(_ACK, "bury_finished", payload="{}", headers="{}", job='{"id": $running, "claims": 1, "last_error": "e"}',
+    case(_ACK, "bury_finished", payload="{}", headers="{}",
+         job='{"id": $running, "kind": "k", "claims": 1, "last_error": "e"}',
          grows=f"{DAYS} locks"),  # it finds the job by its id, in the history of any day
     case("finish_job", *_GATES, claims=1, took=1),
     case("select await_results('w', '{$running}', 60)", "finish_with_results", results="{1}", for_s="{60}"),
