@@ -10,12 +10,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from fnmatch import fnmatchcase
 from functools import cache
 from glob import escape
-from inspect import signature
 from itertools import chain
 from types import FunctionType
 from typing import Final
 
 from supervisor.inline.sources import JOB_TYPES, name_of, named_by, sources_of
+from supervisor.model.annotations import inspected
 from supervisor.model.handler import Handler
 
 _STEPS: Final = ("step", "step_transaction")
@@ -117,7 +117,7 @@ class _Source:
             function = self._global(call.args[1]) if len(call.args) > 1 and self._has_job([call.func]) else None
             if not isinstance(function, FunctionType):
                 continue
-            name, args, parameters = function.__name__, call.args[2:], list(signature(function).parameters)
+            name, args, parameters = function.__name__, call.args[2:], list(inspected(function).parameters)
             if name_of(call.func) == "spawn" and not self._has_job(args) and not _mentions_job(function):
                 yield call.lineno, f"each replay would call {name} again: spawn a function that calls it in job.step"
             if name_of(call.func) != "step":
