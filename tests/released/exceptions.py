@@ -102,6 +102,7 @@ NOT_RUN = {
     "34 django/test_releases.py": ("it runs all tests of a folder, also those of internals", "pytest"),
     "234 e2e/test_install.py::test_the_wheel_has_every": ("it checks the files that git tracks", '"git", "ls-files"'),
     "234 e2e/test_install.py::test_no_text_sends_users": ("it checks the files that git tracks", '"git", "grep"'),
+    "1234 unit/test_settings.py::test_the_page_of_settings_is": ("it tests the release's manual", "settings.md"),
 }
 """Folders, files and tests that are not run: the reason, and a text in their source that confirms it."""
 
@@ -117,6 +118,10 @@ _HALF = 'half = finish(page, page.json("/jobs/all?order=cancel&kind=k'
 _NO_SWEEPS = (
     "insert into supervisor.lane (queue, priority) select 'default', 0 "
     "from pg_advisory_lock(hashtextextended('pg-supervisor tend supervisor', 0)) on conflict do nothing"
+)
+_AWAIT_READY = (
+    '"a worker is back")',
+    """"a worker is back"); wait_until(lambda: json.loads(one.get("/readyz")[1])["workers"]["ready"], 30)""",
 )
 EDITS = {
     # `find` was asked while a lost call could be under way. It now waits for 30 s, and the tests do not.
@@ -169,10 +174,8 @@ EDITS = {
     # It reads the headers of a job that may be done already.
     "1 process/test_traces.py": ('"o.async", queue="post")', '"o.async", queue="post", in_=2)'),
     # On a slow machine it kills each worker before that is ready, and starts are then paused.
-    "3 process/test_logs.py": (
-        '"a worker is back")',
-        """"a worker is back"); wait_until(lambda: json.loads(one.get("/readyz")[1])["workers"]["ready"], 30)""",
-    ),
+    "3 process/test_logs.py": _AWAIT_READY,
+    "2 process/test_logs.py": (*_AWAIT_READY, "kills <= 20 else", "kills <= 20 or time.monotonic() - began > 30 else"),
     # The doctor has a connection of its own while it runs, and the test races with its end.
     "12 dashboard/test_troubles.py": (
         _COUNTS,

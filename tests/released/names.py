@@ -6,15 +6,21 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 PUBLIC = {"supervisor", *(f"supervisor.{file.stem}" for file in (ROOT / "pg_supervisor").glob("*.py"))}
-MOVED = {
+MOVED: dict[str, str | None] = {
     "supervisor.db.migrate:migrate": "supervisor.db.schema.migrate:migrate",
     "supervisor.db.roles:names": "supervisor.db.schema.roles:names",
     "supervisor.db:queues": "supervisor.db.queries:queues",
     "supervisor.worker.durable.patience:Patience": "supervisor.durable.inferred.busy_branches:InferredRest",
+    "supervisor.doctor:Limits": "supervisor.doctor:Thresholds",
+    "supervisor.job:Event": "supervisor.model.transitions:JobEvent",
+    "supervisor.job:Status": "supervisor.model.transitions:Status",
+    "supervisor:log": "supervisor.runtime:log",
+    **dict.fromkeys(("supervisor:dsn", "supervisor:grace", "supervisor:trace", "supervisor.dashboard:orders")),
+    **{f"supervisor.schedules:{name}": None for name in ("check_order", "check_command", "missed_word", "read_missed")},
     "supervisor:exit_codes": "supervisor.runtime:exit_codes",
     "supervisor:exits": "supervisor.runtime:exit_codes",
 }
-"""Internal names that cannot be found by their names alone."""
+"""Internal names that cannot be found by their names alone, or that a public module had. None means gone."""
 
 
 def is_public(module: str, name: str) -> bool:
@@ -43,6 +49,11 @@ def exists(module: str, name: str, attribute: str = "") -> bool:
     found = place(module, name)
     names = _sources().get((found or "").replace(":", "."))
     return bool(found) and (names is None or not attribute or attribute in names or attribute.startswith("__"))
+
+
+def with_from_imports(source: str) -> str:
+    """Write `import supervisor.a.b as c` as `from supervisor.a import b as c`, so that there is only one form."""
+    return re.sub(r"^import (supervisor\.[\w.]+)\.(\w+) as ", r"from \1 import \2 as ", source, flags=re.MULTILINE)
 
 
 @functools.cache

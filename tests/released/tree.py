@@ -7,7 +7,7 @@ import subprocess
 from pathlib import Path
 
 from tests.released.exceptions import EDITS, of_release
-from tests.released.names import ROOT, place
+from tests.released.names import ROOT, place, with_from_imports
 
 PACKAGES = ("supervisor", "pg_supervisor")
 OF_TODAY = (
@@ -19,6 +19,8 @@ OF_TODAY = (
     "tests/support/queue.py",
 )
 """What the wheel is built from, and fixtures that send the internal statements of a service."""
+GONE = "__import__('unittest.mock').mock.MagicMock()"
+"""Lets a file be imported that uses a removed name, as in a decorator. The tests that use the name are left out."""
 
 _MIGRATE = "migrate(server.conninfo(making), schema=SCHEMA)"
 _PREPARE = '__import__("released_plugin").prepare(server.conninfo(making))'
@@ -50,8 +52,8 @@ def unpack(release: str, commit: str, root: Path, old_package: Path) -> None:
 
 
 def follow_moves(source: str) -> str:
-    """Let *source* import internal names from where they are now. A name that is gone becomes None."""
-    return _IMPORT.sub(_moved_import, source)
+    """Let *source* import internal names from where they are now. A name that is gone becomes GONE."""
+    return _IMPORT.sub(_moved_import, with_from_imports(source))
 
 
 def _moved_import(match: re.Match[str]) -> str:
@@ -60,7 +62,7 @@ def _moved_import(match: re.Match[str]) -> str:
     if places == [f"{module}:{one.name}" for one in aliases]:
         return match[0]
     statements = [
-        f"from {found.replace(':', ' import ')} as {name}" if found else f"{name} = None"
+        f"from {found.replace(':', ' import ')} as {name}" if found else f"{name} = {GONE}"
         for found, name in zip(places, (one.asname or one.name for one in aliases), strict=True)
     ]
     return indent + "; ".join(statements) + "\n" * match[0].count("\n")  # the line numbers stay

@@ -24,7 +24,14 @@ HELPERS = {
     *("enqueue", "enqueue_many", "NewJob", "CronEntry", "schedules.declare", "Lane", "Wait", "Excerpt"),  # rows
     *("StepNote", "StoredStep", "store_steps_sync", "await_steps", "write_streams"),  # rows of workflows
     *("queues.settings", "Counting", "HEADERS", "RANGES"),  # what a test compares with
-    *("examine", "asking", "commands", "Thresholds", "runner"),  # `supervisor doctor`, without a process of its own
+    *(
+        "examine",
+        "asking",
+        "commands",
+        "Thresholds",
+        "Limits",
+        "runner",
+    ),  # `supervisor doctor`, without a process of its own
 }
 """Internal functions, classes and modules that tests call to prepare or observe something else."""
 
@@ -47,7 +54,7 @@ class Module:
         self.definitions: dict[str, list[ast.AST]] = defaultdict(list)
         self.imports: dict[str, tuple[str, str]] = {}
         self.tests: dict[str, ast.AST] = {}
-        for node in ast.parse(source).body:
+        for node in ast.parse(names.with_from_imports(source)).body:
             self.imports |= _imported(node)
             if isinstance(node, (*_FUNCTIONS, ast.ClassDef)):
                 self.definitions[node.name].append(node)

@@ -6,7 +6,7 @@ import pytest
 
 from tests.released.results import Results
 from tests.released.selection import Selection
-from tests.released.tree import follow_moves
+from tests.released.tree import GONE, follow_moves
 from tests.released.usage import Suite
 
 FILE = """
@@ -50,7 +50,7 @@ def test_each_function_is_judged_by_what_it_uses():
 def test_internal_imports_follow_their_names_and_public_ones_do_not():
     source = "from supervisor.backoff import (\n    Backoff, Removed,\n)\nfrom supervisor.testing import Backoff"
     assert follow_moves(source).split("\n") == [
-        "from supervisor.model.backoff import Backoff as Backoff; Removed = None",
+        f"from supervisor.model.backoff import Backoff as Backoff; Removed = {GONE}",
         "",
         "",
         "from supervisor.testing import Backoff",
