@@ -132,13 +132,13 @@ def enqueue(
     jobs = {1: job} if lines is None else enqueue_lines.read_jobs(lines, kind, options)
     settings = load(database_url=database_url, schema=schema)
     with connection(settings) as conn, refusals(settings.schema_), conn.transaction():
-        own, running = declared(conn, settings.schema_, kind)
         if lines is not None:
-            enqueue_lines.check_keys(jobs, own)
+            enqueue_lines.check_keys(jobs, declared(conn, settings.schema_, kind)[0])
         try:
             answers = enqueue_many(conn, jobs.values(), on_conflict=on_conflict, schema=settings.schema_)
         except InvalidJob as error:  # an index would mean nothing to the user
             raise InvalidJob(error.field.removeprefix("jobs[0]."), error.reason) from None
+        own, running = declared(conn, settings.schema_, kind)
     if lines is not None:
         enqueue_lines.print_result(kind, dict(zip(jobs, answers, strict=True)), as_json=as_json)
     elif as_json:
