@@ -204,6 +204,8 @@ EDITS = {
         *('"signal", "jobs")', '"signal", "jobs", "message")'),
         *('("sleep", "failed"): 0,', '("sleep", "failed"): 0, ("message", "done"): 0, ("message", "failed"): 0,'),
     ),
+    # An undocumented limit: an earlier attempt now keeps the end of its error too, so twice as much.
+    "1234 process/test_poison.py": ('dead["errors"])) < 100_000', 'dead["errors"])) < 200_000'),
 }
 """What is replaced in a file, so that its tests can run: pairs of the old text and the new one."""
 
