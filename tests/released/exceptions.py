@@ -21,6 +21,12 @@ CORRECTED = {
     "4 process/test_guest.py::test_a_program_in_a_session_of_its_own_outlives_the_worker"
     "[pg18-0.3": "as release 0.3, a subprocess outlived its worker, which it did not under 0.3.0",
     "34 dashboard/test_journal.py::test_the_page_of_a_job_that_waits": "'Run now' was offered where it has no effect",
+    "1 db/test_sessions.py::test_jobs_of_a_lost_session_are": "a lost machine made a job dead that need not have run",
+    "1 dashboard/test_guard.py::test_a_missing_package_is": "the suggested command could install a stranger's package",
+    "1 doctor/test_server.py::test_what_a_roles_sessions_begin_with"
+    "[pg18-default_transaction_read_only": "it was only a note, although the service could not connect",
+    "1 observe/test_numbers.py::test_each_outcome_is_counted": "a job with a newer handler's argument was dead",
+    "1 observe/test_numbers.py::test_jobs_taken_from_a": "a lost machine made a job dead that need not have run",
 }
 """These expect a wrong result."""
 
@@ -33,8 +39,8 @@ ADDED = {
     "[pg18-max_crashes is 0": "`max_crashes` may be 0",
     "2 e2e/test_cli_failures.py::test_failures_are_listed": "`jobs cancel` takes `--failure` too",
     "12 adapters/test_light.py::test_nothing_is_imported_that_was_not": "psycopg2 is accepted too",
-    "2 db/test_enqueue_options.py::test_a_handlers_limits_go": "a rate may be above 50 a second",
-    "2 db/test_enqueue_options.py::test_what_is_wrong_is_said_by_name_and_costs_the_transaction_nothing"
+    "12 db/test_enqueue_options.py::test_a_handlers_limits_go": "a rate may be above 50 a second",
+    "12 db/test_enqueue_options.py::test_what_is_wrong_is_said_by_name_and_costs_the_transaction_nothing"
     "[pg18-rate_limit is 51": "a rate may be above 50 a second",
     "3 durable/test_unseen_changes.py::test_gathered_jobs_in_other_places_stop_the_job[pg18-ba]": "it now goes on",
     "3 process/test_stacks.py::test_an_application_keeps_its_own": "with a handler for SIGURG, there are stacks too",
@@ -46,6 +52,8 @@ ADDED = {
     "34 durable/test_deadlines.py::test_a_bad_timeout_is_refused_before_the_function_is_called[pg18--1": "it times out",
     "4 upgrade/test_compatibility.py::test_a_handler_may_catch_a_refusal_of_a_step[pg18-time": "it ends at once",
     "2 db/test_added_schedules.py::test_a_schedule_for_each_customer": "a run by hand has the header `tick` too",
+    "1 doctor/test_server.py::test_what_a_roles_sessions_begin_with[pg18-idle_session": "the service now overrides it",
+    "1 doctor/test_server.py::test_what_a_roles_sessions_begin_with[pg18-transaction_t": "the service now overrides it",
 }
 """These expect that something is missing or refused."""
 
@@ -69,6 +77,12 @@ WORDING = {
     "34 durable/test_agents.py::test_wrong_answers_end_the_job_at_once": "the suggested retry has --dry-run",
     "34 durable/test_repair.py::test_an_answer_can_be_corrected": "the suggested retry has --dry-run",
     "34 unit/test_handlers_agent.py::test_a_model_without_an_end": "the suggested retry has --dry-run",
+    "1 doctor/test_gates.py::test_keys_that_dead_jobs_hold": "'none waits' is now 'no job waits'",
+    "1 doctor/test_gates.py::test_keys_without_a_job_and": "'wait for nothing' is now 'wait without a reason'",
+    "1 doctor/test_jobs.py::test_wishes_for_wake_ups": "'wishes for wake-ups' is now 'registered for notifications'",
+    "1 doctor/test_server.py::test_behind_a_pooler": "'was not heard' is now 'did not arrive'",
+    "1 doctor/test_tables.py::test_finished_jobs_that_lie": "'lie in' is now 'are in'",
+    "1 doctor/test_tables.py::test_numbers_that_run_out": "'has given out' is now 'has used'",
 }
 """These expect the words of a text for people."""
 
@@ -81,6 +95,12 @@ INTERNAL = {
     "123 db/test_roles.py::test_functions_of_producers_and_operators_run": "FUNCTIONS[name]",
     "2 dashboard/test_failures.py::test_failures_are_searched_by_text": "supervisor.note_failure(",
     "2 dashboard/test_failures.py::test_odd_commands_are_refused": 'listed["looked"]',  # how many rows a query read
+    "1 db/test_roles.py::test_public_has_nothing": "TRIGGERS",  # a list of internal functions
+    **{f"1 adapters/test_{name}.py::test_a_bulk_goes_in": "PART_BYTES" for name in ("asyncpg", "django", "sqlalchemy")},
+    "1 adapters/test_asyncpg.py::test_a_part_that_fails": "PART_BYTES",
+    # They depend on how many connections a worker may open.
+    "1 doctor/test_server.py::test_too_few_connections": "may open 306 connections",
+    "1 doctor/test_server.py::test_connections_that_others_use": "processes=60",
 }
 """These depend on internals in a way that usage.py cannot see. The value is the text in the test's file that does."""
 
@@ -206,6 +226,20 @@ EDITS = {
     ),
     # An undocumented limit: an earlier attempt now keeps the end of its error too, so twice as much.
     "1234 process/test_poison.py": ('dead["errors"])) < 100_000', 'dead["errors"])) < 200_000'),
+    # The wording of an error, and the newer setting `max_per_worker`.
+    "1 adapters/test_sqlalchemy.py": ("is SQLAlchemy's for sqlite", "is a SQLAlchemy connection to sqlite"),
+    "1 dashboard/test_guard.py": ("done: the order came from another", "done: the command came from another"),
+    "1 db/test_pace.py": ("max_running or rate", "max_running, max_per_worker or rate"),
+    "1 db/test_queues.py": (
+        *("max_running or rate_limit", "max_running, max_per_worker or rate_limit"),
+        *('"paused": True, "max_running": None,', '"paused": True, "max_running": None, "max_per_worker": None,'),
+    ),
+    # `max_crashes` may now be 0.
+    "1 db/test_bounds.py": ('("max_crashes", 0)', '("max_crashes", -1)'),
+    # In an upgraded database, a note lists the behaviour that is kept.
+    "1234 doctor/test_server.py": ('"drain", "horizon", "presence",', '"drain", "horizon", "presence", "release",'),
+    # It looks for a text that is wrapped if pytest has set COLUMNS.
+    "12 doctor/conftest.py": ('("SUPERVISOR_", "PG")', '("SUPERVISOR_", "PG", "COLUMNS")'),
 }
 """What is replaced in a file, so that its tests can run: pairs of the old text and the new one."""
 
