@@ -27,6 +27,7 @@ CORRECTED = {
     "[pg18-default_transaction_read_only": "it was only a note, although the service could not connect",
     "1 observe/test_numbers.py::test_each_outcome_is_counted": "a job with a newer handler's argument was dead",
     "1 observe/test_numbers.py::test_jobs_taken_from_a": "a lost machine made a job dead that need not have run",
+    "1 outbox/test_consume.py::test_poison_is_parked": "generated event ids repeated when a stream was made again",
 }
 """These expect a wrong result."""
 
