@@ -140,6 +140,8 @@ _NO_SWEEPS = (
     "insert into supervisor.lane (queue, priority) select 'default', 0 "
     "from pg_advisory_lock(hashtextextended('pg-supervisor tend supervisor', 0)) on conflict do nothing"
 )
+_PAUSE = "threading.Event().wait(rng.uniform(0, 0.03))"
+_HAS_COMMITTED = '"select exists (select from business where id = %s)", True, 30, [number * 1_000_000]'
 _AWAIT_READY = (
     '"a worker is back")',
     """"a worker is back"); wait_until(lambda: json.loads(one.get("/readyz")[1])["workers"]["ready"], 30)""",
@@ -241,6 +243,8 @@ EDITS = {
     "1234 doctor/test_server.py": ('"drain", "horizon", "presence",', '"drain", "horizon", "presence", "release",'),
     # It looks for a text that is wrapped if pytest has set COLUMNS.
     "12 doctor/conftest.py": ('("SUPERVISOR_", "PG")', '("SUPERVISOR_", "PG", "COLUMNS")'),
+    # On a slow machine it kills nearly all callers before their first commit.
+    "1 db/test_enqueue.py": (_PAUSE, f"number % 4 < 2 or business.wait_for({_HAS_COMMITTED}); {_PAUSE}"),
 }
 """What is replaced in a file, so that its tests can run: pairs of the old text and the new one."""
 
