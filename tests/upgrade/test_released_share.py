@@ -4,12 +4,12 @@ import pytest
 
 from tests.released.selection import LEAST_SHARE, select
 from tests.support.tools import require
-from tests.upgrade.releases import COMMITS, PUBLISHED
+from tests.upgrade.releases import COMMITS
+
+*EARLIER, NEWEST = COMMITS
 
 
-@pytest.mark.parametrize(
-    "release", [PUBLISHED, *(pytest.param(one, marks=pytest.mark.release) for one in [*COMMITS][:-1])]
-)
+@pytest.mark.parametrize("release", [NEWEST, *(pytest.param(one, marks=pytest.mark.release) for one in EARLIER)])
 def test_the_selection_is_large_and_its_exceptions_match_the_source(release):
     require("git", "git")
     selection = select(release, COMMITS[release])
