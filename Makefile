@@ -29,7 +29,7 @@ help: ## Show this list
 	@echo "make celery  Celery's own tests and a bench, here and on Redis; 10,000 tasks under kills (needs redis-server)"
 	@echo "make celery-apps   move Nautobot, Weblate and SQUAD from Celery by their settings (downloads them once; tests/README.md)"
 	@echo "make citus   crash the Citus servers that TEST_CITUS_URLS names, and check the promises (docs/shards.md)"
-	@echo "make released   the public tests of each earlier release, against this code; ARGS=--quick for a minute of them"
+	@echo "make released   the public tests of each earlier release, against this code; ARGS=--quick for a few minutes of them"
 	@echo "make upgrades   rolling upgrades with kills, and 20 migrations from each release under load; TEST_ROUNDS=2 for less"
 	@echo "make kubernetes CLUSTER=kubeconfig IMAGE=name:tag FROM_IMAGE=name:tag   upgrade the published chart under load, and roll back"
 	@echo "make chaos   half an hour of faults under load, then the mixer; ARGS='--seconds 60 --seed 7' for less"

@@ -19,7 +19,7 @@ from itertools import groupby
 from pathlib import Path
 from typing import Any, Final
 
-KEPT_START_CHARS: Final = 2000
+KEPT_START_CHARS: Final = 1000
 """Where the database shortens an error, it keeps this many characters of the start, and as many of the end."""
 
 _PACKAGE: Final = Path(__file__).parents[1].as_posix() + "/"
@@ -76,7 +76,7 @@ def with_whole_errors(entries: Sequence[Mapping[str, Any]], last_error: str | No
         error = str(entries[index]["error"])
         if index == failed[-1] and last_error and last_error[:KEPT_START_CHARS] == error[:KEPT_START_CHARS]:
             error = last_error
-        elif len(error) == KEPT_START_CHARS:
+        elif len(error) == 2 * KEPT_START_CHARS:  # earlier releases stored only so much of the start
             error += "\n[... the rest was not stored ...]"
         whole[index] = {**entries[index], "error": error}
     return whole

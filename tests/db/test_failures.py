@@ -125,4 +125,4 @@ def test_a_long_error_keeps_its_start_and_its_end_in_the_list_of_attempts(db: Da
     text = error("x" * 6000)
     [job] = fail(db, text, dead=True)
     [(stored,)] = db.rows("select errors -> 0 ->> 'error' from supervisor.jobs where id = %s", [job])
-    assert stored == f"{text[:2000]}\n[... {len(text) - 4000} characters left out ...]\n{text[-2000:]}"
+    assert stored == f"{text[:1000]}\n[... {len(text) - 2000} characters left out ...]\n{text[-1000:]}"

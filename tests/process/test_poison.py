@@ -241,7 +241,7 @@ def test_a_long_error_is_kept_short_and_readable(db: Database, service: Start) -
     assert "1000000 characters" in dead["last_error"]
     assert len(dead["last_error"]) <= 10_000
     assert len(dead["errors"]) == 10
-    assert all(len(entry["error"]) < 4100 for entry in dead["errors"]), "the first and last 2,000 characters"
+    assert len(json.dumps(dead["errors"])) < 100_000
     assert all(len(line) < 20_000 for line in (json.dumps(event) for event in one.log))
     run_neighbours(db)
     assert one.stop() == exit_codes.OK

@@ -227,8 +227,6 @@ EDITS = {
         *('"signal", "jobs")', '"signal", "jobs", "message")'),
         *('("sleep", "failed"): 0,', '("sleep", "failed"): 0, ("message", "done"): 0, ("message", "failed"): 0,'),
     ),
-    # An undocumented limit: an earlier attempt now keeps the end of its error too, so twice as much.
-    "1234 process/test_poison.py": ('dead["errors"])) < 100_000', 'dead["errors"])) < 200_000'),
     # The wording of an error, and the newer setting `max_per_worker`.
     "1 adapters/test_sqlalchemy.py": ("is SQLAlchemy's for sqlite", "is a SQLAlchemy connection to sqlite"),
     "1 dashboard/test_guard.py": ("done: the order came from another", "done: the command came from another"),

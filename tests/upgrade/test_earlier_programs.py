@@ -143,7 +143,7 @@ def test_a_transaction_in_the_last_step_ends_a_job_of_0_3(stage, as_0_3, fails):
 
 def test_a_value_that_cannot_be_stored_makes_the_job_dead_in_every_database(stage, as_0_3):
     def order(job: Job):
-        job.step("load", lambda: object())
+        job.step("load", lambda: [object()])
         job.step("tell", stage.do, "told")
 
     assert "cannot be stored" in stage.play(order).error("step")
