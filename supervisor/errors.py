@@ -450,6 +450,7 @@ class JobFailed(SupervisorError):
     * `no_key`: it waited too long for a worker with its key of encryption.
     * `step`: a step cannot be run, stored or matched with an earlier run (`InvalidStep`).
     * `handled`: it acted on the error of a step and then raised, so a retry would end in the same way.
+    * `committed`: its own transaction ended it, so a later step could not run. It cannot be retried.
     * `in_doubt`: a step may or may not have happened; `supervisor jobs answer` says which.
     * `signal`: it raised `SignalTimeout`.
     * `message`: it raised `MessageTimeout`.

@@ -57,7 +57,7 @@ RELATIONS: Final = {
         ("last_error", "text", "Its newest error."),
         ("errors", "jsonb", "Its last ten errors at most, the oldest first."),
         ("cancel_at", _TIME, "When it was asked to stop while it ran."),
-        ("payload, headers", "jsonb", "As they are stored. A done job has them only with `SUPERVISOR_KEEP_PAYLOAD`."),
+        ("payload, headers", "jsonb", "As they are stored. A done job needs `@workflow` or `SUPERVISOR_KEEP_PAYLOAD`."),
         (
             "waits_for",
             "text",

@@ -30,7 +30,8 @@ def mistakes_in(handler: Handler[...]) -> list[str]:
     sources = [_Source(*one) for one in sources_of(handler.written)] if handler.is_workflow else []
     if not sources:
         return []
-    names = {name for source in sources for name in source.step_names()}
+    read = {one.module for one in sources}
+    names = {name for source in sources for name in source.step_names(read)}
     keys = [("job.step_key", name) for source in sources for name in source.key_names()]
     found = [
         f"`{user}` names {name!r}, but no step or step_transaction has that name. They are called: "
@@ -48,7 +49,7 @@ class _Source:
     """One function of a workflow, with its syntax tree."""
 
     def __init__(self, function: FunctionType, tree: ast.AST) -> None:
-        self.path = function.__code__.co_filename
+        self.path, self.module = function.__code__.co_filename, function.__module__
         self._function, self._nodes = function, list(ast.walk(tree))
         self._calls = [node for node in self._nodes if isinstance(node, ast.Call)]
         typed = [one for one in self._nodes if isinstance(one, ast.arg) and name_of(one.annotation) in JOB_TYPES]
@@ -60,8 +61,8 @@ class _Source:
     def _global(self, node: ast.AST) -> object:
         return named_by(node, self._function)
 
-    def step_names(self) -> Iterator[str]:
-        """The present and former names of its steps, as patterns in which `*` is what cannot be read."""
+    def step_names(self, read: set[str]) -> Iterator[str]:
+        """The present and former names of its steps, as patterns. *read* are the modules whose steps are known."""
         local = {node.name for node in self._nodes if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)}
         for call in self._calls:
             callee, args, given = call.func, call.args, {one.arg: one.value for one in call.keywords}
@@ -70,8 +71,8 @@ class _Source:
             if name_of(callee) in _STEPS:
                 formers = getattr(given["formerly"], "elts", [given["formerly"]]) if "formerly" in given else []
                 yield from map(self._pattern, (args[0] if args else given.get("name"), *formers))
-            elif self._global(callee) is None and getattr(callee, "id", None) not in local:
-                # What cannot be read, such as the method of an object, may have any steps if it gets the Job.
+            elif getattr(callee, "id", None) not in local and not _is_known(self._global(callee), read):
+                # A library's function, or the method of an object, may have any steps if it gets the Job.
                 yield from ("*" for one in (*args, *given.values()) if name_of(one) in self._jobs)
 
     def _pattern(self, node: ast.AST | None) -> str:
@@ -131,6 +132,11 @@ class _Source:
             for arg, parameter in zip(args, parameters, strict=False):
                 if getattr(arg, "id", None) in used & own and parameter in _changed_by(function):
                     yield call.lineno, f"a replay would miss how {name} changes {parameter!r}: return the new value"
+
+
+def _is_known(function: object, read: set[str]) -> bool:
+    module = str(getattr(function, "__module__", None))
+    return module in read or module.partition(".")[0] in ("supervisor", "functools")
 
 
 def _mentions_job(function: object) -> bool:

@@ -18,8 +18,9 @@ class Ran:
             unavailable (it lacks what it needs), waiting (in a step).
         status: The state of the job after the run: done, queued (it runs again), dead, cancelled.
         reason: Why the job did not succeed, in one word: error, retry, timeout, cancel, need, no_retry, payload,
-            result, unknown_kind, unknown_arguments, operator (it was cancelled), or attempts (it is dead because it has
-            no attempts left). None if nothing went wrong.
+            result, unknown_kind, unknown_arguments, operator (it was cancelled), committed (its transaction ended it
+            before one of its steps), or attempts (it is dead because it has no attempts left).
+            None if nothing went wrong.
         error: The text that is stored as the job's error.
         due_in_s: Seconds until the job runs again; None unless it is queued. Retries wait for a partly random time:
             `run` gives the middle of the possible times, `drain` the time that was chosen.

@@ -319,7 +319,7 @@ class Fields(BaseSettings):
         None,
         says="what the database has stored",
     )
-    keep_payload: bool = _setting("Keep the payloads of jobs in the history.", False)
+    keep_payload: bool = _setting("Keep the payloads of jobs in the history. A `@workflow` decides that itself.", False)
     vacuum_rows: int = _setting(
         "The supervisor vacuums a table when its dead rows exceed this number plus a tenth of its live rows, at most "
         "every ten seconds. `0` leaves this to autovacuum.",

@@ -1,6 +1,7 @@
 """@workflow(compensate=...): which functions run, in which order, with which values, and which mistakes are found."""
 
 import asyncio
+import pprint
 import re
 import shlex
 from datetime import UTC, datetime
@@ -359,3 +360,10 @@ def test_a_workflow_with_compensations_cannot_be_called_as_a_function_of_another
         child(job, 7)
 
     assert 'write job.gather("name", [reserving.new_job(...)])' in stage.play(parent, declare=workflow).error("step")
+
+
+def test_no_name_is_refused_if_the_job_goes_to_a_library(stage):
+    def trip(job: SyncJob, order_id: int):
+        pprint.pformat(job)
+
+    assert run(workflow("unread", compensate={"hidden": by_keyword})(trip), 7).status == "done"
