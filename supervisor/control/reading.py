@@ -146,7 +146,7 @@ class JobInfo:
 
     @property
     def payload(self) -> dict[str, Any] | None:
-        """Its payload. None if it is done, unless `@workflow` or SUPERVISOR_KEEP_PAYLOAD keeps it. Raises CannotDecrypt."""
+        """Its payload. None for a done job without `@workflow` or SUPERVISOR_KEEP_PAYLOAD. Raises CannotDecrypt."""
         payload: dict[str, Any] | None = _value(self._stored[0])
         return payload
 

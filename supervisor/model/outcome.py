@@ -325,13 +325,13 @@ class Outcome:
                 return replace(outcome, error=outcome.error and _fit("\n".join([outcome.error, *others])))
             if isinstance(exc, Retry):
                 delay = None if exc.after is None else _seconds(exc.after)
-                return cls(JobEvent.FAILED, _decision(exc), delay, "retry")
+                return cls(JobEvent.FAILED, _headline(exc), delay, "retry")
             if isinstance(exc, Snooze):
                 return cls(JobEvent.SNOOZED, None, _seconds(exc.after), None)
             if isinstance(exc, Unavailable):
-                return cls(JobEvent.UNAVAILABLE, _decision(exc), exc.retry_after, "need", need=need_name(exc.need))
+                return cls(JobEvent.UNAVAILABLE, _headline(exc), exc.retry_after, "need", need=need_name(exc.need))
             if isinstance(exc, Cancel):
-                return cls(JobEvent.DEAD, _decision(exc), None, "cancel")
+                return cls(JobEvent.DEAD, _headline(exc), None, "cancel")
             if isinstance(exc, UnknownArguments):
                 return cls(JobEvent.UNKNOWN, _headline(exc), None, "unknown_arguments")
             if isinstance(exc, CannotDecrypt) and not exc.damaged:
@@ -342,7 +342,7 @@ class Outcome:
                 return cls(JobEvent.DEAD, _headline(exc), None, "result")
             for kind, reason in _DEAD_BY:
                 if isinstance(exc, kind):
-                    return cls(JobEvent.DEAD, (_decision if kind is InDoubt else _headline)(exc), None, reason)
+                    return cls(JobEvent.DEAD, _headline(exc), None, reason)
             if isinstance(exc, UnknownKind):
                 return cls(JobEvent.UNKNOWN, _headline(exc), None, "unknown_kind")
         except BaseException as broken:
@@ -385,12 +385,6 @@ def _error_text(exc: BaseException) -> str:
     except BaseException:
         parts.append("  (traceback could not be read)")
     return _fit("\n".join(parts))
-
-
-def _decision(exc: BaseException) -> str:
-    """Return the text of an exception such as Cancel: its headline, its notes, and the error that it is raised from."""
-    causes = [] if exc.__cause__ is None else _causes(exc)
-    return _fit("\n".join([_headline(exc) + (_origin(exc) if causes else ""), *_notes(exc), *causes]))
 
 
 def _causes(exc: BaseException) -> list[str]:

@@ -141,11 +141,9 @@ def test_a_long_chain_keeps_its_root_cause_also_in_a_group() -> None:
 
 
 @pytest.mark.parametrize("decision", [Cancel("x"), Retry(5), Unavailable("bank"), InDoubt("x")])
-def test_an_exception_that_decides_the_outcome_keeps_its_cause(decision: Exception) -> None:
+def test_an_exception_that_decides_the_outcome_is_one_line_that_programs_can_compare(decision: Exception) -> None:
     plain = Outcome.from_exception(decision).error
-    first, _, rest = str(Outcome.from_exception(raised_from(decision, raised_through_us())).error).partition("\n")
-    assert first == plain
-    assert all(part in rest for part in ("raise error from cause", "caused by KeyError: 'anvil'", "in weigh"))
+    assert Outcome.from_exception(raised_from(decision, raised_through_us())).error == plain
 
 
 def test_notes_are_stored_without_passwords() -> None:
