@@ -77,4 +77,4 @@ def print_result(kind: str, added: Mapping[int, Enqueued], *, as_json: bool) -> 
     text = "1 job enqueued" if created == 1 else f"{output.count(created)} jobs enqueued"
     if taken := [number for number, one in added.items() if not one.created]:
         text += f"; {output.count(len(taken))} not, because another job holds the unique key (first in line {taken[0]})"
-    output.console().print(text, style="green" if created and not taken else "yellow")
+    output.console().print(text, style="green" if created and not taken else "yellow", soft_wrap=True)

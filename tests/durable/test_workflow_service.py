@@ -63,7 +63,7 @@ def test_a_cancel_in_a_step_compensates_the_others_and_asks_about_that_one(db, c
     cancel_jobs(conn, job_id)
     becomes(db, job_id + 1, "dead")
     assert db.rows("select what from written") == [("the bank refunds payment-7",)]
-    assert f"step 'ship' of job {job_id} was interrupted" in job(db, job_id + 1)["last_error"]
+    assert f"step 'ship' of job {job_id} has not recorded a result" in job(db, job_id + 1)["last_error"]
 
 
 @pytest.mark.parametrize("history_days", [7, 0])

@@ -8,7 +8,7 @@ HANDLERS = "tests.support.progress_handlers"
 
 def test_a_stalled_job_is_corrected_and_succeeds(db, service, tmp_path):
     service(handlers=HANDLERS, processes=1)
-    db.wait_for("select count(*) from supervisor.handler_parameters", 2, 30)
+    db.wait_for("select count(*) from supervisor.handler_parameters", 5, 30)
     cli = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)
     added = cli("enqueue", "progress.async", '{"seconds": 0, "then": "stall"}', "--progress-timeout", "1s", "--json")
     job = str(added.document["id"])

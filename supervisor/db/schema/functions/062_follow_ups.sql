@@ -100,6 +100,10 @@ $fn$;
 -- Origins  are for step_undone. A done step whose origin is forgotten was repeated, and the new one has its key.
 create or replace function {schema}.ended_steps(p_id bigint, p_room bigint) returns jsonb
 language plpgsql stable as $fn$
+declare
+    -- The job of `compensate=` reads from each identity whether its step had a compensation (model/compensation.py).
+    v_all constant boolean := exists (select from {schema}.follow_up f where f.job -> 'job' ->> 'kind' like '%.compensate'
+                                         and f.kind = (select d.kind from {schema}.dead_letter d where d.id = p_id));
 begin
     if (select sum(100 + octet_length(s.name) + coalesce(octet_length(s.origin), 0) + coalesce(octet_length(s.value::text), 0)
                    + case when s.item is null then 0 else 2 * octet_length(s.identity::text) end)
@@ -116,7 +120,7 @@ begin
                 'gathers', coalesce(jsonb_agg(n.named order by s.place) filter (where s.kind = 'jobs'), '[]'))
               from {schema}.step s
              cross join lateral jsonb_build_object('name', s.name, 'number', s.number, 'origin', s.origin,
-                                                   'identity', s.identity) as n (named)
+                                                   'identity', case when v_all or s.item is not null then s.identity end) as n (named)
              where s.job_id = p_id and s.kind in ('step', 'transaction', 'jobs'));
 end
 $fn$;
