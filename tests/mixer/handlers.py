@@ -22,8 +22,12 @@ async def follow_up(job: Job, ended: Ended) -> None:
         await job.undo(step, asyncio.sleep, 0.01)
 
 
+@handler("mix.alert")
+async def alert(ended: Ended) -> None: ...
+
+
 DECLARED: Final[dict[str, dict[str, Any]]] = {
-    "mix.plain": {"when_dead": follow_up},
+    "mix.plain": {"when_dead": follow_up, "on_failure": alert},
     "mix.thread": {"aliases": ("mix.former",), "result_for": 5, "max_result_bytes": 100, "kill_after": 20,
                    "main_thread": int(os.environ.get(RELEASE, "0")) % 2 == 1},
     "mix.ordered": {"ordering_key": "o:{account}", "fair_key": "t:{tenant}", "on_dead": "hold", "max_attempts": 3},

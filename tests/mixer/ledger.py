@@ -16,7 +16,7 @@ create table mixer_claim (
     primary key (job_id, claims));
 grant all on mixer_written to public;
 create function mixer_n(headers jsonb) returns int language sql
-    as $$ select (headers ->> 'n')::int where not headers ? 'supervisor-follows' $$;
+    as $$ select (headers ->> 'n')::int where not headers ?| '{supervisor-follows,supervisor-alert-of}' $$;
 create function mixer_note() returns trigger language plpgsql security definer as $$ begin
     if old.lease is null then
         insert into public.mixer_claim
