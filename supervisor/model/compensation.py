@@ -12,7 +12,6 @@ import json
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
-from shlex import quote
 from types import NoneType
 from typing import Any, Final, cast, get_args
 
@@ -25,6 +24,7 @@ from supervisor.model.job import Job
 from supervisor.model.outcome import InDoubt
 from supervisor.model.return_values import Returned, Unstorable
 from supervisor.model.steps import inside_step
+from supervisor.runtime.suggestions import quoted
 
 _FORM: Final = (
     "Write `def undo(job: Job, result: ResultType, order_id: int)`. The first parameter after the optional `job` gets "
@@ -127,6 +127,6 @@ def _ask(job: Job, ended_id: int, label: str) -> Any:
         return False
     raise InDoubt(
         f"step {label!r} of job {ended_id} has not recorded a result, but may have had its effect. The finished steps "
-        f"are compensated. If it had no effect, run: supervisor jobs answer {job.id} {quote(f'result of {label}')} "
+        f"are compensated. If it had no effect, run: supervisor jobs answer {job.id} {quoted(f'result of {label}')} "
         "--again. If it had, give its result in JSON with --value instead, and it is compensated too"
     )

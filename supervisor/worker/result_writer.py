@@ -279,7 +279,7 @@ class ResultWriter:
         batch: list[Run] = []
         size, keep = 0, self._keep(first)
         for run in self._with_result[: self._batch]:
-            if self._keep(run) != keep or (run.finished and run.refused_step is not None):
+            if self._keep(run) != keep or run.refused_step is not None:
                 continue
             size += len(run.result or "")
             if batch and size > _MOST_RESULT_CHARS:

@@ -96,8 +96,7 @@ class StepFunction:
         assert handler is not None
         if missing := sorted({*self.steps.conductor.keys.names_of(call.name)} - {*handler.compensations}):
             self.steps.refuse(call.label, f"some jobs record it as {missing[0]!r}: add that name to `compensate` too")
-        payload = encryption.open_(job.payload) if job.payload.startswith(encryption.START) else job.payload
-        known, value = json.loads(payload), json.loads(call.stored.value or "null")
+        known, value = json.loads(encryption.open_(job.payload)), json.loads(call.stored.value or "null")
         if value is not None and isinstance(self.function, FunctionType):  # it may be meant as the step's argument
             given = zip(list(inspected(self.function).parameters)[call.kind != "step" :], self.args, strict=False)
             known |= {name: one for name, one in given if name == compensation.result_name and type(one) in (str, int)}

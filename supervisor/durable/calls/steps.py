@@ -85,7 +85,7 @@ class WorkerSteps(Branching, Chance):
         limit_s = None if timeout is None else self._checked(name, check_timeout, "timeout", timeout, MAX_TIMEOUT_S)
         call = self.new_call(name, kind, args, function, item)
         is_followed = (handler := self.run.handler) is not None and handler.when_dead is not None
-        if handler is not None and is_followed:
+        if handler is not None and handler.compensations:
             call.compensation = next(filter(None, map(handler.compensations.get, self._keys.names_of(name))), None)
         if self.in_workflow and isinstance(function, partial):
             call.bound = self._digest((function.args, function.keywords), function, call.key)
