@@ -80,3 +80,8 @@ def anchors(text: str) -> list[str]:
         found.append(f"{name}-{seen[name]}" if seen[name] else name)
         seen[name] += 1
     return found
+
+
+def targets(text: str) -> set[str]:
+    """All anchors of a page: those of its headings, and those that `<a id="..."></a>` keeps for older links."""
+    return {*anchors(text), *re.findall(r'<a id="([^"]+)"></a>', prose(text))}

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from manual.pages import DOCS, INDEX, README, ROOT, anchors
+from manual.pages import DOCS, INDEX, README, ROOT, anchors, targets
 from manual.site import DeadLink, build
 from manual.site.dialect import GITHUB
 from manual.site.search import vocabulary
@@ -116,7 +116,7 @@ def test_each_page_and_anchor_that_any_file_names_exists() -> None:
     lines = subprocess.check_output(["git", "grep", "-oIE", pattern, "--", ":!tests/manual"], cwd=ROOT, text=True)
     named = set(re.findall(r"(?m)^(.*?):.*docs/([a-z-]+\.md)#?(.*)$", lines))
     assert ("deploy/prometheus/supervisor.rules.yml", "operations.md") in {one[:2] for one in named}
-    known = {page.name: {"", *anchors(page.read_text(encoding="utf-8"))} for page in DOCS.glob("*.md")}
+    known = {page.name: {"", *targets(page.read_text(encoding="utf-8"))} for page in DOCS.glob("*.md")}
     assert sorted(one for one in named if one[2] not in known.get(one[1], ())) == []
 
 
