@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from manual.pages import anchors, prose
+from manual.pages import prose, targets
 from supervisor.settings import unknown_variables
 from tests.deploy import shipped
 from tests.deploy.shipped import ROOT
@@ -106,7 +106,7 @@ def test_links_of_a_page_lead_somewhere(page: Path) -> None:
     for path, anchor in re.findall(r"\]\((?!https?:)([^)#]*)(?:#([^)]*))?\)", prose(page.read_text(encoding="utf-8"))):
         target = page.parent / path if path else page
         assert target.exists(), path
-        assert not anchor or anchor in anchors(target.read_text(encoding="utf-8")), f"{path}#{anchor}"
+        assert not anchor or anchor in targets(target.read_text(encoding="utf-8")), f"{path}#{anchor}"
 
 
 def test_settings_that_the_pages_name_exist() -> None:
