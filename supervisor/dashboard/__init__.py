@@ -31,17 +31,17 @@ if TYPE_CHECKING:
 __all__ = ["DEFAULT_PORT", "dashboard_app", "missing_packages", "require_packages"]
 
 DEFAULT_PORT = 9180
-"""The port of `supervisor dashboard` if none is set."""
+"""The default port of `supervisor dashboard`."""
 
 
 def missing_packages(*, server: bool = True) -> list[str]:
-    """The packages that the dashboard needs but that are not installed."""
+    """Return the names of the packages that the dashboard requires and that are not installed."""
     wanted = ("starlette", "jinja2", "uvicorn") if server else ("starlette", "jinja2")
     return [name for name in wanted if find_spec(name) is None]
 
 
 def require_packages(*, server: bool = True) -> None:
-    """Raise SettingsInvalid, with the remedy, if a package that the dashboard needs is not installed."""
+    """Raise SettingsInvalid if a package that the dashboard requires is missing. The error says how to install it."""
     if missing := missing_packages(server=server):
         raise SettingsInvalid([f"the dashboard needs {', '.join(missing)}: run {extra_command('dashboard')}"])
 
@@ -49,19 +49,20 @@ def require_packages(*, server: bool = True) -> None:
 def dashboard_app(
     settings: Settings | None = None, *, database_url: str | None = None, guarded_elsewhere: bool = False
 ) -> Dashboard:
-    """The dashboard as an ASGI application, to mount in a Starlette or FastAPI application.
+    """Return the dashboard as an ASGI application that you can mount in Starlette or FastAPI.
 
-    You need not start or stop it. It opens up to six database connections when somebody opens a page, and closes them
-    after half a minute without requests.
+    The application needs no startup or shutdown call. It opens up to six database connections on demand, and closes
+    them after 30 seconds without requests.
 
     Args:
-        settings: The settings. None reads SUPERVISOR_* from the environment.
-        database_url: The address of the database. None takes the one in the settings, or their list.
-        guarded_elsewhere: True if your application checks who may open the dashboard, and the Host header. Otherwise
+        settings: The settings to use. By default, they are read from the SUPERVISOR_* environment variables.
+        database_url: The connection string. By default, the dashboard shows the database or the list of databases in
+            the settings.
+        guarded_elsewhere: Pass True if your application authenticates requests and validates the Host header. Otherwise
             the settings must contain a token, or a user and a password.
 
     Raises:
-        SettingsInvalid: A package is missing, there is no address, or the dashboard would be open to everybody.
+        SettingsInvalid: A package is missing, no database is configured, or the dashboard would have no authentication.
     """
     require_packages(server=False)
     from supervisor.dashboard.app import Dashboard
@@ -71,13 +72,13 @@ def dashboard_app(
     address = settings.database_url.get_secret_value() if settings.database_url else None
     if (url := database_url or address) is None and not settings.database_names:
         raise SettingsInvalid(
-            ["SUPERVISOR_DATABASE_URL is not set: a mounted dashboard needs the address of the database"]
+            ["SUPERVISOR_DATABASE_URL is not set: a mounted dashboard needs the database's connection string"]
         )
     if not (guarded_elsewhere or settings.dashboard_token or settings.dashboard_password):
         raise SettingsInvalid(
             [
                 "a mounted dashboard needs SUPERVISOR_DASHBOARD_TOKEN, or SUPERVISOR_DASHBOARD_USER and _PASSWORD; or "
-                "dashboard_app(guarded_elsewhere=True) if your application checks who may open it"
+                "dashboard_app(guarded_elsewhere=True) if your application handles authentication"
             ]
         )
     return Dashboard(settings, url, guarded_elsewhere=guarded_elsewhere)

@@ -41,25 +41,25 @@ FORCE_S: Final = 5.0
 QUEUE_COMMANDS: Final = ("pause", "resume", "limit", "unlimit", "rate", "unrate")
 FAILURE_COMMANDS: Final = {
     "retry": "",
-    "rehearse": "Some of the jobs are rehearsed. The list will say how they would end.",
-    "canary": "One in a hundred of the jobs is retried first, then larger shares while they succeed.",
-    "stop": "No more of the jobs are retried.",
+    "rehearse": "Started a dry run on a sample of the jobs. The results will appear in the list.",
+    "canary": "Started a canary: 1% of the jobs are retried first, then larger batches as long as they succeed.",
+    "stop": "The canary was stopped. No more jobs will be retried.",
 }
 SCHEDULE_COMMANDS: Final = {"pause": "pause_schedule", "resume": "resume_schedule", "run": "run_schedule"}
 _NEED_TEXTS: Final = {
-    "open_need": "Its jobs run again. If it is still unavailable, they wait again and lose no attempts.",
-    "close_need": "Its jobs wait for an hour at most. Running ones go on.",
+    "open_need": "Jobs resumed. If the dependency is still unavailable, they wait again without using an attempt.",
+    "close_need": "Jobs that need this dependency will wait for up to an hour. Running jobs continue.",
 }
-_ALL_QUEUES_TEXTS: Final = {"pause_all": "paused: running jobs go on", "resume_all": "resumed"}
+_ALL_QUEUES_TEXTS: Final = {"pause_all": "paused: running jobs continue", "resume_all": "resumed"}
 _SCHEDULE_TEXTS: Final = {
-    "pause_schedule": "The entry is paused: it adds no jobs.",
-    "resume_schedule": "The entry runs again, from its next time on.",
-    "run_schedule": "A job of the entry was added.",
+    "pause_schedule": "The schedule is paused: it will not enqueue jobs.",
+    "resume_schedule": "The schedule is resumed, starting with its next scheduled time.",
+    "run_schedule": "Enqueued a job for the schedule.",
 }
 EVENT_COMMANDS: Final = {"replay": outbox_sql.replay, "drop": outbox_sql.drop}
 _EVENTS_TEXTS: Final = {
-    "replay": "back in the outbox, at their old places; later events of their keys follow.",
-    "drop": "dropped: they are never published; later events of their keys are sent.",
+    "replay": "returned to the outbox, ahead of any later events with the same key.",
+    "drop": "dropped without being published. Later events with the same key will be sent.",
 }
 _MOST_IDS: Final = 200
 _LONGEST_DELAY_S: Final = 10 * 366 * 86400.0
@@ -110,9 +110,9 @@ class Done:
         if FAILURE_COMMANDS.get(self.command):
             return FAILURE_COMMANDS[self.command]
         if self.command == "correct":
-            unchecked = " Its arguments were not fully checked: its next run does that." * bool(self.missing)
-            kept = " Its finished and waiting steps keep what they made of the old arguments." * bool(self.waiting)
-            return f"The job was corrected.{unchecked}{kept}" if self.done else "The job had these values already."
+            unchecked = " The arguments will not be fully validated until the job runs." * bool(self.missing)
+            kept = " Finished and waiting steps are still based on the old arguments." * bool(self.waiting)
+            return f"The job was updated.{unchecked}{kept}" if self.done else "The job already had these values."
         if self.command == "send":
             return "The message was sent."
         if self.command == "signal":
@@ -121,25 +121,29 @@ class Done:
             return "The signal was sent to every job that waits for it."
         if self.command in _SCHEDULE_TEXTS:
             return (
-                "Another job holds its unique key: nothing was added." if self.taken else _SCHEDULE_TEXTS[self.command]
+                "No job was enqueued: another job holds the unique key."
+                if self.taken
+                else _SCHEDULE_TEXTS[self.command]
             )
         if self.command in _ALL_QUEUES_TEXTS:
             return f"{self.done:,} {'queue' if self.done == 1 else 'queues'} {_ALL_QUEUES_TEXTS[self.command]}."
         if self.command in _NEED_TEXTS:
             return _NEED_TEXTS[self.command]
         if self.command in EVENT_COMMANDS:
-            sentences = [f"{self.done:,} of the chosen events are {_EVENTS_TEXTS[self.command]}"] if self.done else []
+            sentences = (
+                [f"{self.done:,} event{'s' * (self.done != 1)} {_EVENTS_TEXTS[self.command]}"] if self.done else []
+            )
             if self.missing:
-                sentences.append(f"{self.missing:,} left alone: not parked any more.")
+                sentences.append(f"{self.missing:,} skipped: no longer parked.")
             return " ".join(sentences)
         if self.command in QUEUE_COMMANDS:
             queue_texts = {
-                "pause": "The queue is paused: running jobs go on.",
+                "pause": "The queue is paused: running jobs continue.",
                 "resume": "The queue is resumed.",
-                "limit": "The limit is set; it holds as soon as a supervisor has counted the running jobs.",
+                "limit": "The limit is set. It takes effect once a supervisor has counted the running jobs.",
                 "unlimit": "The queue has no limit on running jobs.",
-                "rate": "The rate is set; it holds from now on.",
-                "unrate": "The queue has no rate.",
+                "rate": "The rate limit is set.",
+                "unrate": "The queue has no rate limit.",
             }
             return queue_texts[self.command]
         kind = JOB_COMMANDS[{"force": "cancel", "answer": "retry"}.get(self.command, self.command)]
@@ -147,18 +151,18 @@ class Done:
         if self.done:
             parts.append(f"{_jobs(self.done)} {kind.did}{', with your answer' if self.command == 'answer' else ''}.")
         if self.waiting:
-            parts.append(f"{_jobs(self.waiting)} still waiting for a signal, for other jobs or for a closed need.")
+            parts.append(f"{_jobs(self.waiting)} still waiting for a signal, other jobs or an unavailable dependency.")
         if self.asked:
             limit = f" within {FORCE_S:g} s" if self.command == "force" else ""
             parts.append(f"{_jobs(self.asked)} running and asked to stop{limit}.")
         if self.taken:
-            parts.append(f"{_jobs(self.taken)} left alone: {kind.why_left}.")
+            parts.append(f"{_jobs(self.taken)} skipped: {kind.why_left}.")
         if self.missing:
             unfit = {"release": "not holding an ordering key", "answer": "not dead"}.get(self.command, kind.unfit)
-            parts.append(f"{_jobs(self.missing)} left alone: {unfit} any more.")
+            parts.append(f"{_jobs(self.missing)} skipped: {unfit}.")
             if self.command == "retry":
-                parts.append("A dead job whose transaction is committed is left alone too.")
-        return " ".join(parts) or "Nothing was to be done."
+                parts.append("Dead jobs whose transaction has already committed are also skipped.")
+        return " ".join(parts) or "There was nothing to do."
 
 
 def job_command(command: str, fields: Mapping[str, str]) -> JobCommand:
@@ -200,7 +204,7 @@ def _retry(fields: Mapping[str, str]) -> JobCommand:
     if from_step and from_start:
         raise RequestRefused(400, "Give from_step or from_start, not both.")
     if new_keys and not (from_step or from_start):
-        raise RequestRefused(400, "new_keys needs from_step or from_start, which say what is repeated.")
+        raise RequestRefused(400, "new_keys requires from_step or from_start, to select the steps to repeat.")
     return job_commands.RetryJobs(from_step, from_start, new_keys=new_keys)
 
 
@@ -208,7 +212,7 @@ async def _answer(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[st
     """Say what became of a step: `value` is what it returned, as JSON. With `again` it runs again."""
     step = fields.get("step", "")
     if len(ids) != 1 or not step or "\0" in step:
-        raise RequestRefused(400, "One job and one of its steps must be chosen.")
+        raise RequestRefused(400, "Select one job and one of its steps.")
     said: dict[str, Any] = {"again": True} if fields.get("again") else {"value": json_value(fields.get("value", ""))}
     try:
         known = await answers.pool.command(
@@ -225,7 +229,7 @@ async def _signal(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[st
     """Send the `signal` that a job waits for. Its name is percent-encoded, because browsers change line breaks."""
     name = unquote(fields.get("signal", ""))
     if len(ids) != 1 or not name:
-        raise RequestRefused(400, "One job and one of its signals must be chosen.")
+        raise RequestRefused(400, "Select one job and one of its signals.")
     value = json_value(fields.get("value", "").strip() or "null")
     try:
         first = await answers.pool.command(signals.send_awaited, ids[0], name, value)
@@ -240,7 +244,7 @@ async def _send(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str,
     """Send a message to a job. Its `topic` is percent-encoded, as the name of a signal is."""
     topic = unquote(fields.get("topic", ""))
     if len(ids) != 1 or not topic:
-        raise RequestRefused(400, "One job and a topic must be chosen.")
+        raise RequestRefused(400, "Select one job and a topic.")
     value = json_value(fields.get("value", "").strip() or "null")
     try:
         await answers.pool.command(signals.send_message, ids[0], topic, value)
@@ -380,9 +384,9 @@ def chosen_ids(texts: Sequence[str], what: str = "job") -> list[int]:
     if not texts:
         raise RequestRefused(400, f"No {what} was chosen.")
     if len(texts) > _MOST_IDS:
-        raise RequestRefused(400, f"{len(texts)} {what}s are more than one command takes ({_MOST_IDS}).")
+        raise RequestRefused(400, f"{len(texts)} {what}s were selected, but the limit per command is {_MOST_IDS}.")
     if not all(text.isascii() and text.isdigit() and len(text) < 20 and int(text) < 2**63 for text in texts):
-        raise RequestRefused(400, f"The id of a {what} is a number.")
+        raise RequestRefused(400, f"Each {what} id must be a number.")
     return sorted({int(text) for text in texts})
 
 
@@ -397,7 +401,7 @@ def when(fields: Mapping[str, str]) -> dict[str, Any]:
         except ValueError:
             raise RequestRefused(400, "The time must be like 2030-01-31T12:00, in UTC.") from None
         if not 1970 <= point.year <= 9998:
-            raise RequestRefused(400, "The time must lie between 1970 and 9998.")
+            raise RequestRefused(400, "The time must be between 1970 and 9998.")
         return {"at": point if point.tzinfo else point.replace(tzinfo=UTC)}
     if delay:
         try:

@@ -83,7 +83,7 @@ class Dashboard:
         if not self.guard.knows_host(request):
             self.refused(request, "an unknown Host header")
             text = (
-                "The Host header of this request does not name this machine. If a proxy shows the dashboard under "
+                "The Host header of this request is not an allowed host. If a proxy serves the dashboard under "
                 "another name, set SUPERVISOR_DASHBOARD_ALLOWED_HOSTS to that name."
             )
             return self.answer(request, problem(RequestRefused(403, text)), here="")

@@ -35,7 +35,7 @@ def editable(payload: object) -> dict[str, str] | None:
 async def correct(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str, str]) -> Corrected:
     """Carry out the form. An empty field changes nothing. Raises RequestRefused."""
     if len(ids) != 1:
-        raise RequestRefused(400, "One job must be chosen.")
+        raise RequestRefused(400, "Select exactly one job.")
     arguments, remove, queue, priority, by = (
         fields.get(name, "").strip() for name in ("arguments", "remove", "to_queue", "to_priority", "by")
     )

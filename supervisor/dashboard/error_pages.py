@@ -30,7 +30,7 @@ _TITLES = {400: "Invalid request", 403: "Refused", 404: "Not found", 405: "Wrong
 def problem(error: Exception) -> Page:
     """The page for *error*."""
     if isinstance(error, HTTPException):
-        text = error.detail if error.status_code != 405 else "This address needs another HTTP method."
+        text = error.detail if error.status_code != 405 else "This URL does not support that HTTP method."
         if error.status_code == 404 and text == "Not Found":
             text = "There is no such page."
         return _page(error.status_code, _TITLES.get(error.status_code, "Refused"), text)
@@ -47,9 +47,9 @@ def problem(error: Exception) -> Page:
     if isinstance(error, StatementRefused):
         return _page(503, "The database refused the request", mask(error.reason))
     if isinstance(error, SchemaMissing):
-        return _page(503, "The schema does not fit", str(error))
+        return _page(503, "The schema is missing or outdated", str(error))
     if isinstance(error, SettingsInvalid):
-        return _page(503, "The settings do not fit", mask(str(error)))
+        return _page(503, "Invalid settings", mask(str(error)))
     if isinstance(error, SupervisorError):
         return _page(400, "Refused", mask(str(error)))
     return _page(500, "An error in the dashboard", "The dashboard's log has the details. Your jobs are not affected.")

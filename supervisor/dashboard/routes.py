@@ -183,13 +183,14 @@ def _find_job(lines: Mapping[str, databases.DatabaseLine]) -> Endpoint:
             return _see(request, "/", {})
         if (name := next((name for name in lines if job_id in ids_of(name)), None)) is None:
             raise RequestRefused(
-                404, f"No database here has the id {job_id} in its range. For an earlier id, choose its database first."
+                404,
+                f"The id {job_id} is not in the id range of any database. For an older job, choose its database first.",
             )
         others = [other for other in lines if other != name] if name == DEFAULT else []  # all once counted from 1
         given = await asyncio.gather(*(lines[other].may_have_given(job_id) for other in others))
         if any(given):
             either = " or ".join([name, *itertools.compress(others, given)])
-            raise RequestRefused(404, f"The id {job_id} may be that of a job in {either}. Choose its database first.")
+            raise RequestRefused(404, f"The id {job_id} could belong to a job in {either}. Choose its database first.")
         ending = ".json" if request.url.path.endswith(".json") else ""
         return _see(request, f"{database_path(name)}/jobs/{job_id}{ending}", {})
 

@@ -62,10 +62,11 @@ class Trials:
         earlier = self._found.pop(failure, None)
         if earlier is not None and earlier.running:
             self._found[failure] = earlier
-            raise RequestRefused(409, f"A {earlier.what} of this failure is under way.")
+            name = "dry run" if earlier.what == "rehearsal" else earlier.what
+            raise RequestRefused(409, f"A {name} is already in progress for this failure.")
         for old in [name for name, one in self._found.items() if not one.running][: -_MOST_KEPT or None]:
             del self._found[old]
-        trial = self._found[failure] = Trial(what, "begins")
+        trial = self._found[failure] = Trial(what, "Starting")
         work = self._rehearse(failure, trial) if what == "rehearsal" else self._retry(failure, trial)
         trial.task = asyncio.get_running_loop().create_task(self._watched(trial, work))
 
@@ -89,7 +90,7 @@ class Trials:
             trial.text, trial.good = str(error).partition("\n")[0], False
         except Exception as error:
             log.error("dashboard.fault", path="/failures", exc_info=error)
-            trial.text, trial.good = "It failed; the dashboard's log says why", False
+            trial.text, trial.good = "Unexpected error: see the dashboard's log", False
         finally:
             trial.running = False
             self._answers.forget()
@@ -102,7 +103,7 @@ class Trials:
         ids = await self._ids(failure)
         schema = self._answers.pool.schema
         jobs = await self._answers.pool.look(dead_kinds, rehearsal.sample(ids, REHEARSED))
-        trial.text = f"{len(jobs)} jobs are rehearsed"
+        trial.text = f"Dry run of {len(jobs)} {'job' if len(jobs) == 1 else 'jobs'} in progress"
         found = await asyncio.to_thread(
             rehearsal.rehearse,
             self._url,
@@ -113,7 +114,7 @@ class Trials:
         )
         alike = rehearsal.grouped(found)
         trial.good = all(one.end in rehearsal.GOOD for one in alike)
-        trial.text = "; ".join(one.text for one in alike) or "No job is dead any more"
+        trial.text = "; ".join(one.text for one in alike) or "None of these jobs is still dead"
 
     async def _retry(self, failure: str, trial: Trial) -> None:
         canary = Canary(await self._ids(failure), _SHARE)

@@ -53,7 +53,7 @@ async def go_on(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     command, wanted = _command(params)
     upto, at = parameters.number(params, "upto"), parameters.number(params, "at", "seconds since 1970", _LATEST_S)
     if upto is None or at is None:
-        raise RequestRefused(400, "Ask first: GET this address as JSON, then POST to the address that `next` names.")
+        raise RequestRefused(400, "GET this URL as JSON first, then POST to the URL in the response's `next` field.")
     round_, after = parameters.number(params, "round", "0 or 1", 1), parameters.number(params, "after")
     place: Place | None = Place(upto, at, round_ or 0, after or 0)
     done = Done(command, *(parameters.number(params, name, "a count") or 0 for name in _COUNTS))
@@ -95,14 +95,14 @@ async def _check(answers: SharedAnswers, command: JobCommand, wanted: Selection)
 def _command(params: Mapping[str, str]) -> tuple[str, Selection]:
     # A filter with a wrong name must not be ignored: the command would reach more jobs.
     if unknown := sorted(params.keys() - _KNOWN):
-        raise RequestRefused(400, f"{unknown[0][:40]} is no filter. The filters are {', '.join(FILTERS)}.")
+        raise RequestRefused(400, f"{unknown[0][:40]} is not a filter. The filters are {', '.join(FILTERS)}.")
     command = parameters.choice(params, "order", JOB_COMMANDS)
     if command is None:
         raise RequestRefused(400, f"order must be one of {', '.join(JOB_COMMANDS)}")
     if command == "delete" and isinstance(params, QueryParams):
         for address, name in FILTERS.items():
             if not CONDITIONS[name].many and len(set(params.getlist(address))) > 1:
-                raise RequestRefused(400, f"{address} takes one value: give the command once for each")
+                raise RequestRefused(400, f"{address} accepts only one value: run the command once per value")
     return command, Asked.read(params).selection(actions.job_command(command, _options(params)).select)
 
 

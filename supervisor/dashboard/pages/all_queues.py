@@ -21,7 +21,9 @@ log = get_logger("dashboard")
 async def ask(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     """The page that names the queues which the command would change."""
     if unknown := sorted(params.keys() - {"order", "q"}):
-        raise RequestRefused(400, f"{unknown[0][:40]} is no filter. The only filter is q: text in the name of a queue.")
+        raise RequestRefused(
+            400, f"{unknown[0][:40]} is not a filter. The only filter is q, which searches queue names."
+        )
     command, text = parameters.choice(params, "order", ("pause", "resume")), parameters.text(params, "q")
     if command is None:
         raise RequestRefused(400, "order must be one of pause, resume")

@@ -56,7 +56,7 @@ async def _stack(answers: SharedAnswers, job_id: int) -> JobStack | None:
             question = partial(answers.send, partial(stacks_sql.put_question, job_id=job_id))
             await answers.shared(f"stack {job_id}", 1.0, question)
         except SupervisorError as error:  # the rest of the page is right without it
-            return JobStack(job_id, first.status, first.worker, None, None, (), f"It could not be asked: {error}")
+            return JobStack(job_id, first.status, first.worker, None, None, (), f"Could not request the stack: {error}")
         until, fresh = time.monotonic() + PATIENCE_S, first.now - timedelta(seconds=1)
         while found is not None and (found.answered_at or fresh) <= fresh and time.monotonic() < until:
             await asyncio.sleep(LOOK_EVERY_S)

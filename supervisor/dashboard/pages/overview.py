@@ -79,16 +79,21 @@ def _read(
     )
 
 
+def _jobs(size: dict[str, Any]) -> str:
+    words = backlog.size_words(size)
+    return "1 job" if words == "1" else f"{words} jobs"
+
+
 def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
     """The problems that an operator should see first. There are none if all is well."""
     living = [one for one in data["supervisors"] if one["alive"]]
     totals = data["totals"]
     if not living:
-        waits = f", and {backlog.size_words(totals['backlog'])} jobs wait" if totals["due"] else ""
-        yield {"level": "bad", "text": f"No supervisor runs{waits}: start one with supervisor run.", "path": ""}
+        waits = f", and the backlog is {_jobs(totals['backlog'])}" if totals["due"] else ""
+        yield {"level": "bad", "text": f"No supervisor is running{waits}: start one with supervisor run.", "path": ""}
     for one in data["supervisors"]:
         if not one["alive"] and not one["gone"]:
-            text = f"Supervisor {one['name']} on {one['host']} (pid {one['pid']}) has not reported in time."
+            text = f"Supervisor {one['name']} on {one['host']} (pid {one['pid']}) has missed its heartbeat."
             yield {"level": "bad", "text": text, "path": ""}
     for one in living:
         if one["beat_problem"]:
@@ -104,8 +109,8 @@ def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
         text = f"{count(more)} more {'job' if more == 1 else 'jobs'} may be stuck."
         yield {"level": "bad", "text": text, "path": "/jobs?status=running"}
     for one in [one for one in data["queues"] if one["paused_at"] and one["due"]][:3]:
-        waits = backlog.size_words(one["backlog"])
-        yield {"level": "warn", "text": f"Queue {one['queue']} is paused, and {waits} jobs wait.", "path": "/queues"}
+        text = f"Queue {one['queue']} is paused, with a backlog of {_jobs(one['backlog'])}."
+        yield {"level": "warn", "text": text, "path": "/queues"}
     for one in data["needs"]:
         yield {
             "level": "warn",
@@ -119,11 +124,13 @@ def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
         text += f"{size}, {trend}." if (trend := one["backlog"]["trend"]) else f"{size}."
         yield {"level": "warn", "text": text, "path": "/queues"}
     if len(late) > 3:
-        yield {"level": "warn", "text": f"Jobs are late in {len(late) - 3} more queues, too.", "path": "/queues"}
+        text = f"Jobs are late in {len(late) - 3} more {'queue' if len(late) == 4 else 'queues'}, too."
+        yield {"level": "warn", "text": text, "path": "/queues"}
     if totals["bad_in_hour"]:
+        bad, done = totals["bad_in_hour"], totals["done_in_hour"]
         text = (
-            f"{count(totals['bad_in_hour'])} runs failed or crashed in the last {MINUTES} minutes, and "
-            f"{count(totals['done_in_hour'])} jobs were done."
+            f"{count(bad)} {'run' if bad == 1 else 'runs'} failed or crashed in the last {MINUTES} minutes, and "
+            f"{count(done)} {'job' if done == 1 else 'jobs'} succeeded."
         )
-        level = "bad" if totals["bad_in_hour"] > totals["done_in_hour"] else "warn"
+        level = "bad" if bad > done else "warn"
         yield {"level": level, "text": text, "path": "/failures?range=1h"}
