@@ -91,15 +91,16 @@ class Canary:
     @property
     def text(self) -> str:
         """The progress, as text."""
-        progress = f"{self.retried:,} of {self.total:,} retried: {self.good:,} went well, {self.failed:,} failed again"
+        progress = f"{self.retried:,} of {self.total:,} retried: {self.good:,} succeeded, {self.failed:,} failed again"
         if self.left:
-            progress += f", {self.left:,} left alone"
+            progress += f", {self.left:,} skipped"
         if self.state == "stopped":
-            progress += f". Stopped: {self.total - self.retried - self.left:,} jobs stay dead"
+            dead = self.total - self.retried - self.left
+            progress += f". Stopped: {dead:,} {'job stays' if dead == 1 else 'jobs stay'} dead"
         elif self._round and time.monotonic() - self._moved_at >= _STILL_S:
             progress += (
-                f". No run has ended for {_STILL_S:g} s: if these jobs should be faster, `supervisor status` shows"
-                " whether a provider is unavailable, a queue is paused or workers are missing. A job that snoozes"
-                " counts only when it has ended"
+                f". No run has finished for {_STILL_S:g} s. If that is unexpected, run `supervisor status` to see"
+                " whether a dependency is unavailable, a queue is paused or workers are missing. A job that snoozes"
+                " is counted only when it finishes"
             )
         return progress

@@ -62,7 +62,7 @@ class JobCommand(ABC):
         name: Its name on the command line. Pages use the first word of it.
         verb: As in "retry 41 jobs?".
         past: As in "Retried: 41". In lower case, it is the name of that count in JSON.
-        did: As in "41 jobs put back into the queue".
+        did: As in "41 jobs requeued".
         effect: What it does to the jobs, for an operator who is asked to confirm.
         statuses: The statuses of the jobs that it can change.
         usual: Those that it reaches if a filter names no status, unless these are all.

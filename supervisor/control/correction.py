@@ -39,13 +39,14 @@ HandlerCheck = Callable[[str, Mapping[str, Any], Mapping[str, Any]], dict[str, A
 
 
 class Corrected(NamedTuple):
-    """The answer of `correct_job`.
+    """The result of `correct_job`.
 
     Attributes:
-        status: That of the job now: queued, dead or cancelled.
-        changed: False if the job had these values already.
-        checked: False if this process lacks the handler, and the database could not check all of a new value.
-        kept_steps: The first 20 finished or waiting steps, which go on with what they made of the old arguments.
+        status: The job's status after the edit: queued, dead or cancelled.
+        changed: False if the job already had these values.
+        checked: False if the new arguments were not fully validated, because this process has not imported the handler
+            and the database could check them only in part.
+        kept_steps: The finished or waiting steps that are still based on the old arguments (at most the first 20).
     """
 
     status: str
@@ -95,31 +96,36 @@ def correct_job(
     by: str | None = None,
     schema: str | None = None,
 ) -> Corrected | Coroutine[Any, Any, Corrected]:
-    """Change the arguments, the queue or the priority of a queued, dead or cancelled job. It keeps its id and story.
+    """Edit the arguments, queue or priority of a queued, dead or cancelled job.
 
-    If this process has imported the job's handler, that checks the new arguments. The database checks their names and
-    plain types too, as the last supervisor has stored them, except for a batch handler.
+    The job keeps its id and its event history. A due job moves to the back of its new queue or priority.
 
-    Keys and tags that the handler declares follow the arguments. Those that were given for this job stay. To change a
-    key of order, concurrency or rate in this way, cancel the job first. Finished steps keep their results, and a
-    wait keeps its signal, unless *from_step* repeats them. A due job goes to the end of its new queue or
-    priority.
+    If this process has imported the job's handler, the handler validates the new arguments. Except for batch handlers,
+    the database also checks their names and simple types against the signature that a supervisor last stored.
+
+    Keys and tags that the handler derives from the arguments are recomputed. Keys and tags that were set explicitly for
+    this job do not change. If the edit would change an ordering, concurrency or rate key, cancel the job first.
+
+    Finished steps keep their results, and a waiting step keeps waiting for the same signal, unless you repeat those
+    steps with *from_step*.
 
     Args:
-        job: The answer of `enqueue`, or the id.
-        arguments: New values, by name. The others stay. A task of Django has the two arguments `args` and `kwargs`.
-            Import `supervisor.django.handlers` to have them checked, and to use its function's own names.
-            Names that `kwargs` leaves out stay too.
-        remove: The names of arguments to take out.
-        retry: Put a dead or cancelled job back, or end the backoff of a queued one.
-        from_step: Retry a dead or cancelled job from this step on. Name the first step that has used an old argument.
-            A strict handler fails at such a step otherwise.
-        by: A name for the story, which also keeps the database role and the names of the arguments, but no values.
+        job: The job id, or the value returned by `enqueue`.
+        arguments: The new values, by name. Arguments that you omit do not change. A Django task has two arguments,
+            `args` and `kwargs`, and names that you omit from `kwargs` do not change either. Import
+            `supervisor.django.handlers` to validate a task's arguments and to refer to them by the function's own
+            parameter names.
+        remove: The names of the arguments to remove.
+        retry: Also requeue a dead or cancelled job, or skip the remaining backoff of a queued job.
+        from_step: Retry a dead or cancelled job from this step. Choose the first step that used an old argument.
+            Otherwise a handler with strict replay fails at that step.
+        by: Who made the edit, for the event history. The history also records the database role and the names of the
+            changed arguments, but not their values.
 
     Raises:
-        InvalidJob: A value is bad or does not fit the handler. With the field `job`: it runs or is done, or another job
-            holds its unique key. Nothing was changed, and the caller's transaction goes on.
-        CannotDecrypt: The arguments are encrypted, and this process lacks the key.
+        InvalidJob: A value is invalid or the handler rejects it. If the error's field is `job`, the job is running or
+            done, or another job holds its unique key. Nothing was changed, and your transaction remains usable.
+        CannotDecrypt: The arguments are encrypted, and this process does not have the key.
     """
     wanted = Correction(
         job, arguments, remove=remove, queue=queue, priority=priority, retry=retry, from_step=from_step, by=by
@@ -143,7 +149,7 @@ def check_with_handler(kind: str, kept: Mapping[str, Any], new: Mapping[str, Any
     try:
         values = handler.bind(payload)
     except PayloadInvalid as error:
-        raise InvalidJob("arguments", f"do not fit {kind}: {error.reason}") from None
+        raise InvalidJob("arguments", f"are not valid for {kind}: {error.reason}") from None
     if handler.written is not handler.fn and {"args", "kwargs"} <= values.keys():  # a task
         task = inspect.signature(handler.written)
         own = [
@@ -154,7 +160,7 @@ def check_with_handler(kind: str, kept: Mapping[str, Any], new: Mapping[str, Any
         try:
             task.replace(parameters=own).bind(*values["args"], **values["kwargs"])
         except TypeError as error:
-            raise InvalidJob("arguments", f"do not fit {kind}: {error}") from None
+            raise InvalidJob("arguments", f"are not valid for {kind}: {error}") from None
     signature, given = handler.signature, json.loads(payload)
     read = signature.item(payload) if isinstance(signature, BatchSignature) else {name: values[name] for name in given}
     written = given | json.loads(signature.encode(read))
@@ -191,14 +197,14 @@ class Correction:
         [self._id] = ids_of([job])
         if not isinstance(arguments, Mapping | None):
             raise InvalidJob(
-                "arguments", f'must have names, as in {{"to": "ann"}}, and not be a {type(arguments).__name__}'
+                "arguments", f'must be a mapping such as {{"to": "ann"}}, not a {type(arguments).__name__}'
             )
         if isinstance(remove, str):
-            raise InvalidJob("remove", 'must be several names, as in ["to"], not one text')
+            raise InvalidJob("remove", 'must be a list of names such as ["to"], not a string')
         if not (arguments or remove) and queue is None and priority is None:
             instead = ". To run the job again unchanged, use a plain retry" if retry else ""
             raise InvalidJob(
-                "arguments", f"there is nothing to correct. Change an argument, the queue or the priority{instead}"
+                "arguments", f"no changes were given. Change an argument, the queue or the priority{instead}"
             )
         self._arguments = dict(arguments or {})
         self._remove = [check_key("remove", name) for name in remove]

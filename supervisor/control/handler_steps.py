@@ -14,32 +14,33 @@ from supervisor.runtime import encryption
 from supervisor.runtime.formatting import clean, first_line
 
 _FAILED: Final = {
-    "sleep": "its time has passed",
-    "signal": "no signal came in time",
-    "message": "no message came in time",
+    "sleep": "its timer expired",
+    "signal": "timed out waiting for a signal",
+    "message": "timed out waiting for a message",
 }
 _LINKED: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
 class HandlerStep:
-    """One step of a durable handler, in words.
+    """One step of a workflow, described for display.
 
     Attributes:
-        name: As operators write it: its name, and from its second use on "#" and the number.
-        kind: step, transaction, sleep, signal, message, jobs.
-        state: done, failed, cancelled, waits, runs; in doubt: it has begun, and it is not known whether it has
-            happened; no value: it has happened, but its value cannot be stored or read; undone; superseded: it has
-            followed from an undone step, and a retry repeats it.
-        took_s: How many seconds it took. None if it has not ended.
-        failures: How many tries have failed.
-        text: What it returned, as JSON text; what it waits for; or its error. It is empty if the value is large.
-        cut: Whether the value is longer than *text*.
-        jobs: The first of the jobs that it has gathered; if some of these have failed, the first of those.
-        more_jobs: How many more there are, as far as is known.
-        began_at, ended_at: When it began and ended.
-        item: What it is for, if it says so and that is not encrypted.
-        follow_up, undone_at: The job by which it is undone or superseded, and when it was undone.
+        name: The name that commands accept. From the second use of a name onwards, it ends in "#" and the number.
+        kind: One of step, transaction, sleep, signal, message and jobs.
+        state: One of done, failed, cancelled, waits, runs, in doubt (it started, and may or may not have taken effect),
+            no value (it ran, but its result cannot be stored or read), undone (it was compensated) and superseded (it
+            followed a compensated step, so a retry repeats it).
+        took_s: The duration in seconds, or None if the step has not finished.
+        failures: The number of failed attempts.
+        text: The step's result as JSON text, what it is waiting for, or its error. Empty if the result is large.
+        cut: Whether *text* is truncated.
+        jobs: The ids of the step's first child jobs. If any child jobs failed, only failed ones are listed.
+        more_jobs: The number of further child jobs, as far as it is known.
+        began_at, ended_at: When the step started and finished.
+        item: The step's `item`, if it has one that is not encrypted.
+        follow_up, undone_at: The failure handler job that compensated or superseded the step, and the time of the
+            compensation.
     """
 
     name: str
@@ -59,29 +60,32 @@ class HandlerStep:
 
     @property
     def title(self) -> str:
-        """Its name, with its item."""
+        """The step's name, followed by its item if it has one."""
         return self.name if self.item is None else f"{self.name} ({self.item})"
 
     @property
     def waits(self) -> bool:
-        """Whether its job waits in it."""
+        """Whether the job is waiting in this step."""
         return self.state == "waits"
 
     @property
     def asks(self) -> bool:
-        """Whether a person has to say what became of it, once its job has ended."""
+        """Whether an operator must supply the step's outcome (`answer_step`) once the job has stopped."""
         return self.state in ("in doubt", "no value")
 
     @property
     def line(self) -> str:
-        """Its text on one line."""
+        """The step's `text`, shortened to one line."""
         if self.state == "done":
             return clean(self.text) + ("…" if self.text else "(large)") * self.cut
         return first_line(self.text) or ""
 
 
 def steps_of(row: Mapping[str, Any]) -> list[HandlerStep]:
-    """The steps of the job in *row*, in their order. `steps` is what `db.queries.operator.job_steps` returns."""
+    """Return the steps of the job in *row*, in order.
+
+    `row["steps"]` must be the result of `db.queries.operator.job_steps`.
+    """
     return [_handler_step(row, step) for step in row.get("steps") or ()]
 
 
@@ -89,7 +93,9 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
     began, ended = step["began_at"], step["ended_at"]
     error, text = step["last_error"] or "", step["value"] or ""
     if step.get("needs_answer"):
-        problem = "its stored value no longer fits" if step["state"] == "done" else "its value could not be stored"
+        problem = (
+            "its recorded result is no longer valid" if step["state"] == "done" else "its result could not be stored"
+        )
         state, text = "no value", f"ran, but {problem}" + (f": {error}" if error else "")
     elif step["state"] == "cancelled":
         state, text = "cancelled", ""
@@ -97,7 +103,7 @@ def _handler_step(row: Mapping[str, Any], step: Mapping[str, Any]) -> HandlerSte
         state, text = "waits", _waits_for(step)
     elif step["state"] == "begun" and step["until"] and row["status"] == "queued":
         after = f", after {first_line(error)}" if error else ""
-        state, text = "waits", f"its next try, until {utc(step['until'])}{after}"
+        state, text = "waits", f"its next attempt, until {utc(step['until'])}{after}"
     elif step["state"] == "begun":
         doubted = row["reason"] == "in_doubt" or not error
         state, text = "runs" if row["status"] == "running" else "in doubt" if doubted else "failed", error
@@ -136,10 +142,10 @@ def _waits_for(step: Mapping[str, Any]) -> str:
     if step["signal"]:
         return f"the signal {step['signal']!r}" + (f", until {by}" if by else "")
     if step["kind"] == "message":
-        return f"a message of the topic {step['name']!r}" + (f", until {by}" if by else "")
+        return f"a message on the topic {step['name']!r}" + (f", until {by}" if by else "")
     if step["jobs"]:
         return f"{step['jobs_all']} jobs" if step["jobs_all"] > 1 else f"job {step['jobs'][0]}"
-    return by or "something that the history does not keep"
+    return by or "an event that was not recorded"
 
 
 def _failed(step: Mapping[str, Any]) -> str:

@@ -27,19 +27,19 @@ _LASTING: Final = frozenset({"queue", "kind", "tags", "older_than", "payload_con
 
 @dataclass(frozen=True)
 class RetryJobs(JobCommand):
-    """Put dead or cancelled jobs back into their queues, with their counts reset.
+    """Requeue dead or cancelled jobs, and reset their attempt and crash counts.
 
-    A job with steps goes on after the steps that it has finished.
+    A workflow resumes after its finished steps.
     """
 
     name = verb = "retry"
     past = "Retried"
-    did = "put back into the queue"
-    effect = "They go back into their queues, with all their attempts."
+    did = "requeued"
+    effect = "The jobs are requeued, and their attempt counts are reset."
     statuses = ("dead", "cancelled")
     usual = ("dead",)
     unfit = "neither dead nor cancelled"
-    why_left = "a queued or running job holds their unique key; cancel that one first"
+    why_left = "a queued or running job holds the same unique key; cancel that job first"
 
     from_step: str | None = None
     from_start: bool = False
@@ -52,7 +52,7 @@ class RetryJobs(JobCommand):
         if "failure" not in wanted.conditions:
             return wanted
         if "dead" not in wanted.statuses:
-            raise InvalidJob("failure", "is for dead jobs, not for cancelled ones")
+            raise InvalidJob("failure", "applies only to dead jobs, not to cancelled jobs")
         return replace(wanted, statuses=("dead",))
 
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
@@ -66,9 +66,9 @@ class RetryJobs(JobCommand):
 
 @dataclass(frozen=True)
 class CancelJobs(JobCommand):
-    """Take queued jobs out of their queues, and ask the handlers of running jobs to stop.
+    """Cancel queued jobs, and ask the handlers of running jobs to stop.
 
-    A filter spares follow-ups (when_dead), unless it names their kind.
+    A filter skips failure handlers (when_dead), unless it selects them by kind.
     """
 
     name = verb = "cancel"
@@ -97,12 +97,12 @@ class CancelJobs(JobCommand):
 
 @dataclass(frozen=True)
 class RescheduleJobs(JobCommand):
-    """Change when queued jobs are due. A sleep ends then. Running jobs are left alone."""
+    """Change when queued jobs are due. Sleeping workflows wake up at the new time. Running jobs are skipped."""
 
     name = verb = "reschedule"
     past = "Rescheduled"
-    did = "given another time"
-    effect = "They are due now, unless you give a time. A sleep ends then."
+    did = "rescheduled"
+    effect = "The jobs become due now, or at the time that you give. Sleeping workflows wake up at that time."
     statuses = ("queued",)
     unfit = "not queued"
 
@@ -116,15 +116,15 @@ class RescheduleJobs(JobCommand):
 
 
 class ReleaseOrder(JobCommand):
-    """Free the ordering keys that dead jobs hold (on_dead="hold"), so that the next jobs can run."""
+    """Release the ordering keys held by dead jobs (on_dead="hold"), so that the next jobs can run."""
 
     name = "release-order"
     verb = "release the keys of"
     past = "Released"
-    did = "no longer holding the ordering key: the next job can run"
-    effect = "The next job of each ordering key runs, although the job before it is dead."
+    did = "released: the next job with the same ordering key can run"
+    effect = "The next job with each ordering key will run, even though the job before it is dead."
     statuses = ("dead",)
-    unfit = "held no ordering key, or not dead"
+    unfit = "not dead, or not holding an ordering key"
     final = True
 
     @classmethod
@@ -137,17 +137,17 @@ class ReleaseOrder(JobCommand):
 
 
 class DeleteJobs(JobCommand):
-    """Erase jobs with their payloads, steps, logs, results and errors, also from the history. It cannot be undone.
+    """Permanently erase jobs with their payloads, steps, logs, results and errors, including from the history.
 
-    Running jobs are left alone. Jobs that wait for a deleted job that was not done are cancelled.
+    Running jobs are skipped. If a deleted job had not succeeded, the jobs that wait for it are cancelled.
     """
 
     name = verb = permission = "delete"
     past = "Deleted"
     did = "deleted"
     effect = (
-        "They are erased with their payloads, steps, logs, results and errors. Running jobs are left alone. Jobs that "
-        "wait for a deleted job that was not done are cancelled."
+        "The jobs are erased with their payloads, steps, logs, results and errors. Running jobs are skipped. If a "
+        "deleted job had not succeeded, the jobs that wait for it are cancelled."
     )
     statuses = STATUSES
     unfit = "not in the queue or its history"

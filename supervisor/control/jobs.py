@@ -69,11 +69,11 @@ _NOT_GIVEN: Final = object()
 
 
 class Cancelled(NamedTuple):
-    """How many jobs `cancel_jobs` reached.
+    """The result of `cancel_jobs`.
 
     Attributes:
-        cancelled: Queued jobs that were taken out of the queue.
-        asked: Running jobs whose handlers are being asked to stop. They never go back to the queue.
+        cancelled: The number of queued jobs that were cancelled.
+        asked: The number of running jobs that were asked to stop. These jobs are never requeued automatically.
     """
 
     cancelled: int
@@ -81,12 +81,12 @@ class Cancelled(NamedTuple):
 
 
 class Retried(NamedTuple):
-    """How many jobs `retry_jobs` reached.
+    """The result of `retry_jobs`.
 
     Attributes:
-        retried: Jobs that were put back into their queues, with their counts reset.
-        taken: Jobs that were left alone because a queued or running job holds their unique key. This is counted only
-            for a filter. If jobs are given by id, it is an error.
+        retried: The number of jobs that were requeued, with their attempt and crash counts reset.
+        taken: The number of jobs that were skipped because a queued or running job holds the same unique key. This
+            applies only to filters. If you pass job ids, the conflict raises an error instead.
     """
 
     retried: int
@@ -94,11 +94,12 @@ class Retried(NamedTuple):
 
 
 class Rescheduled(NamedTuple):
-    """How many jobs `reschedule_jobs` reached.
+    """The result of `reschedule_jobs`.
 
     Attributes:
-        rescheduled: Queued jobs that have a new time.
-        waiting: Those of them that may wait beyond it, for a signal, for jobs or for a need. A dry run counts none.
+        rescheduled: The number of queued jobs that were rescheduled.
+        waiting: How many of those jobs may start later than the new time, because they are waiting for a signal, other
+            jobs or an unavailable dependency. Always 0 with `dry_run`.
     """
 
     rescheduled: int
@@ -106,11 +107,12 @@ class Rescheduled(NamedTuple):
 
 
 class Deleted(NamedTuple):
-    """How many jobs `delete_jobs` reached.
+    """The result of `delete_jobs`.
 
     Attributes:
-        deleted: Jobs that were erased.
-        running: Jobs that were left alone because they run. Cancel them, and delete them when they have stopped.
+        deleted: The number of jobs that were deleted.
+        running: The number of jobs that were skipped because they are running. Cancel them, and delete them once they
+            have stopped.
     """
 
     deleted: int
@@ -150,18 +152,20 @@ def cancel_jobs(
     schema: str | None = None,
     **filters: Unpack[JobFilter],
 ) -> Cancelled | Coroutine[Any, Any, Cancelled]:
-    """Cancel *jobs*, or all jobs that match a filter. Queued jobs leave the queue; running jobs are asked to stop.
+    """Cancel the given *jobs*, or all jobs that match a filter.
+
+    Queued jobs are cancelled immediately. Running jobs are asked to stop.
 
     Args:
-        conn: Any connection that `enqueue` takes. With an async connection, await the answer.
-        jobs: One or several answers of `enqueue`, or ids. Give either jobs or a filter, not both.
-        force: If a handler has not stopped after *grace* (seconds or a timedelta), its supervisor ends the worker
-            process. Other jobs in that process go back to the queue and are not charged.
-        dry_run: Only count the jobs that match the filter.
+        conn: Any connection that `enqueue` accepts. With an async connection, await the result.
+        jobs: One or more job ids, or values returned by `enqueue`. Pass either jobs or a filter, not both.
+        force: Kill the worker process if a handler has not stopped after *grace* (seconds or a timedelta). The other
+            jobs in that process are requeued, and the interruption does not count against them.
+        dry_run: Count the jobs that match the filter without changing them.
 
     Raises:
-        InvalidJob: A value is bad, or neither jobs nor a filter is given. It is raised before any statement is sent.
-        SchemaMissing: the database is not migrated.
+        InvalidJob: An argument is invalid, or you passed neither jobs nor a filter. Raised before any SQL is sent.
+        SchemaMissing: The database has not been migrated.
     """
     command = CancelJobs(check_seconds("grace", grace, MAX_GRACE_S, zero=True) if force else None)
     return _give(conn, schema, command, jobs, filters, dry_run, lambda answer: Cancelled(answer.done, answer.asked))
@@ -203,25 +207,28 @@ def retry_jobs(
     schema: str | None = None,
     **filters: Unpack[JobFilter],
 ) -> Retried | Coroutine[Any, Any, Retried]:
-    """Put dead jobs back into their queues, with their counts reset. With status="cancelled", cancelled jobs.
+    """Requeue dead jobs, and reset their attempt and crash counts.
 
-    The arguments are as for `cancel_jobs`. If *jobs* are given by id and a queued or running job holds the unique key
-    of one of them, the database raises a unique violation (23505) and no job is put back.
+    To retry cancelled jobs with a filter, pass `status="cancelled"`. The common arguments are described under
+    `cancel_jobs`.
+
+    If you pass *jobs* by id and a queued or running job holds the unique key of any of them, the database raises a
+    unique violation (23505) and no job is requeued.
 
     Args:
-        from_step: A job with steps begins again at this step. It keeps what earlier steps have returned. If it is not
-            given, the job begins after the steps that it has finished. Only for jobs that are given by id. If one of
-            them has no such step, InvalidJob names the steps that it has, and no job is put back.
-        from_start: It begins again at its start.
-        new_keys: The stored steps that it repeats then get new keys (`Job.step_key`), so providers do their work again.
-            Otherwise a step keeps its key, unless it was compensated or the code has changed its name or item. In
-            both cases a repeated transaction writes again, and a repeated gather adds new jobs with new keys.
-            `supervisor jobs retry ID --dry-run` lists the steps that would run again.
+        from_step: Repeat a workflow from this step. Earlier steps keep their recorded results. By default, a workflow
+            resumes after its finished steps. Requires job ids. If any of the jobs has no such step, no job is requeued,
+            and InvalidJob lists the steps that the job does have.
+        from_start: Repeat a workflow from the beginning.
+        new_keys: Give the repeated steps new idempotency keys (`Job.step_key`), so that external services do the work
+            again. By default a step keeps its key, unless it was compensated or its name or item has changed in the
+            code. With or without this option, a repeated transaction writes again, and a repeated `gather` enqueues new
+            child jobs with new keys. `supervisor jobs retry ID --dry-run` lists the steps that would run again.
     """
     if new_keys and from_step is None and not from_start:
-        raise InvalidJob("new_keys", "needs from_step or from_start, which say what is repeated")
+        raise InvalidJob("new_keys", "requires from_step or from_start, to select the steps to repeat")
     if (from_step is not None or from_start) and (jobs is None or (from_step is not None and from_start)):
-        raise InvalidJob("from_step", "or from_start is for jobs that are given by id, and not both at once")
+        raise InvalidJob("from_step", "and from_start require job ids, and cannot be used together")
     # The default is no filter, so with `kind=None` it cannot retry all dead jobs. Beside ids, only "cancelled" is one.
     if filters.get("status") == "dead" or (jobs is not None and filters.get("status") != "cancelled"):
         filters.pop("status", None)
@@ -263,20 +270,24 @@ def reschedule_jobs(
     schema: str | None = None,
     **filters: Unpack[JobFilter],
 ) -> Rescheduled | Coroutine[Any, Any, Rescheduled]:
-    """Change when queued jobs are due. A sleep ends then. Jobs that run or have ended are left alone.
+    """Change when queued jobs are due. Running and finished jobs are skipped.
 
-    A job never runs before its new time, whatever wakes it. The pause before a step's next try ends as a sleep does; of
-    several, only the one that would end first. A job that waits for a signal, a message, a key, other jobs or a
-    provider still waits for them, and the time limits of its waits stay as they are.
+    A job never runs before its new time, even if something wakes it earlier. A sleeping workflow wakes up at the new
+    time, and so does a workflow that is waiting to retry a step. If a workflow has several such waits, only the one
+    that would end first is changed.
 
-    The other arguments are as for `cancel_jobs`.
+    A job that is waiting for a signal, a message, a key, other jobs or an unavailable dependency keeps waiting, and the
+    timeouts of those waits do not change.
+
+    The common arguments are described under `cancel_jobs`.
 
     Args:
-        run_at: The new time, with a time zone. Without it and *in_*, or if it is past, the jobs are due now.
-        in_: Seconds or a timedelta from now, instead of *run_at*.
+        run_at: The new time, as a timezone-aware datetime. If it is in the past, or you pass neither *run_at* nor
+            *in_*, the jobs are due now.
+        in_: A delay from now, in seconds or as a timedelta. Use it instead of *run_at*.
     """
     if run_at is not None and in_ is not None:
-        raise InvalidJob("run_at", "and in_ exclude each other: give one of the two")
+        raise InvalidJob("run_at", "and in_ cannot be used together")
     if run_at is not None:
         run_at = datetime.fromisoformat(check_run_at(run_at))
     command = RescheduleJobs(run_at, None if in_ is None else check_seconds("in_", in_, MAX_DELAY_S, zero=True))
@@ -311,16 +322,16 @@ def release_order(
     schema: str | None = None,
     **filters: Unpack[JobFilter],
 ) -> int | Coroutine[Any, Any, int]:
-    """Free the ordering keys that dead *jobs* hold (`on_dead="hold"`), so that the next job of each key can run.
+    """Release the ordering keys held by dead *jobs* (`on_dead="hold"`), so that the next job with each key can run.
 
-    Use it for jobs that will not be retried. If such a job is retried later, it takes its key again.
+    Use this for jobs that you do not plan to retry. If you retry a released job later, it acquires its key again.
 
     Returns:
-        How many of the jobs held a key.
+        The number of jobs that held a key.
 
     Raises:
-        InvalidJob: A value is bad, or neither jobs nor a filter is given. It is raised before any statement is sent.
-        SchemaMissing: the database is not migrated.
+        InvalidJob: An argument is invalid, or you passed neither jobs nor a filter. Raised before any SQL is sent.
+        SchemaMissing: The database has not been migrated.
     """
     return _give(conn, schema, ReleaseOrder(), jobs, filters, False, lambda answer: answer.done)
 
@@ -352,20 +363,24 @@ def delete_jobs(
     schema: str | None = None,
     **filters: Unpack[JobFilter],
 ) -> Deleted | Coroutine[Any, Any, Deleted]:
-    """Erase jobs with their payloads, steps, logs, results and errors, also from the history. It cannot be undone.
+    """Permanently erase jobs with their payloads, steps, logs, results and errors, including from the history.
 
-    The arguments are as for `cancel_jobs`. Running jobs are left alone, so check `running` in the answer. Jobs that
-    wait for a deleted job that was not done are cancelled, and a gather of a deleted job fails.
+    The arguments are described under `cancel_jobs`. Running jobs are skipped, so check `running` in the result.
 
-    Gathered jobs and follow-ups have the tags of their job. Deleting a queued job adds its follow-up, so repeat a
-    delete by tag until it finds nothing.
+    Child jobs and failure handlers inherit the tags of their job, and deleting a queued job enqueues its failure
+    handler. When you delete by tag, repeat the call until it finds nothing.
 
-    A transaction must be READ COMMITTED, and should be short: workers store no log lines until it ends.
+    If you call this in a transaction, the isolation level must be READ COMMITTED. Keep the transaction short, because
+    workers cannot store log lines until it ends.
 
-    A job with `after_failed="run"` is not cancelled, and one that you enqueue after the delete does not wait. A gather
-    that has read the result already does not fail. If the deleted job was queued, the jobs that it gathers are
-    cancelled. A caller that waits for its result gets `JobCancelled` or `JobUnknown`. The other jobs of its batch lose
-    the log lines that they share with it. Its unique, ordering and concurrency keys are freed.
+    If the deleted job had not succeeded, the jobs that wait for it are cancelled, except for those with
+    `after_failed="run"`. A job that you enqueue after the deletion does not wait for the deleted job. A `gather` that
+    includes the deleted job fails, unless it has already read the result. If the deleted job was queued, the child jobs
+    that it was gathering are cancelled.
+
+    A caller that is waiting for the deleted job's result gets `JobCancelled` or `JobUnknown`. Other jobs from the same
+    batch lose the log lines that they shared with the deleted job. Its unique, ordering and concurrency keys are
+    released.
     """
     return _give(
         conn,
@@ -407,29 +422,30 @@ def answer_step(
     again: bool = False,
     schema: str | None = None,
 ) -> bool | Coroutine[Any, Any, bool]:
-    """Say what became of a step, and put its dead job back into the queue.
+    """Record the outcome of a step by hand, and requeue its dead job.
 
-    The step is in doubt, or it has failed, or it ran but its value cannot be stored or read. An answer can be corrected
-    until the job has begun another step with it.
+    Use this for a step that is in doubt (it may or may not have taken effect), that failed, or that ran but whose
+    result cannot be stored or read. You can change your answer until the job has used it to start another step.
 
     Args:
-        job: The answer of `enqueue`, or the id.
-        step: The name of the step. If it was used several times: name, "#" and number, as in "ship#2".
-        value: What the step has returned. The job gets it, and the step does not run again.
-        again: The step has had no effect: run it again.
+        job: The job id, or the value returned by `enqueue`.
+        step: The name of the step. If the name was used more than once, append "#" and the number, as in "ship#2".
+        value: The result of the step. The workflow receives this value, and the step does not run again.
+        again: Pass True if the step had no effect and should run again.
 
     Returns:
         False if the job is not dead.
 
     Raises:
-        InvalidJob: A value is bad, or not exactly one of *value* and *again* is given. Nothing was sent. Or the job has
-            no such step; the error names the steps that can be answered. The caller's transaction goes on.
+        InvalidJob: An argument is invalid, or you did not pass exactly one of *value* and *again*. In these cases no
+            SQL is sent. Also raised if the job has no such step, with a list of the steps that you can answer. Your
+            transaction remains usable.
     """
     where = queue_schema(schema)
     [job_id] = ids_of([job])
     check_key("step", step)
     if again == (value is not _NOT_GIVEN):
-        raise InvalidJob("value", "or again=True must be given: one of the two")
+        raise InvalidJob("value", "or again=True must be given, but not both")
     text = None if again else encode_value(value, field="value", max_bytes=MAX_STEP_BYTES, nul=True)
     return adapters.of(conn).run(commands.answer_step(where, job_id, step, text))
 
@@ -446,9 +462,9 @@ def _give(
     """Carry out *command* for a program. A dry run counts the running jobs as `asked`, and the others as `done`."""
     where, values = queue_schema(schema), given(filters)
     if (jobs is None) != bool(values):
-        raise InvalidJob("jobs", "or a filter must be given: one of the two")
+        raise InvalidJob("jobs", "or a filter must be given, but not both")
     if jobs is not None and dry_run:
-        raise InvalidJob("dry_run", "is for filters, not for jobs")
+        raise InvalidJob("dry_run", "works only with a filter, not with job ids")
     wanted = command.select(values) if jobs is None else ids_of(jobs)
 
     def operation() -> Operation[T]:
@@ -474,5 +490,5 @@ def ids_of(jobs: JobsOrIds) -> list[int]:
     ids = [one.id if isinstance(one, Enqueued) else one for one in listed]
     for one in ids:
         if isinstance(one, bool) or not isinstance(one, int) or not 0 < one < 2**63:
-            raise InvalidJob("jobs", "must be answers of enqueues, or ids")
+            raise InvalidJob("jobs", "must be job ids or values returned by enqueue")
     return ids

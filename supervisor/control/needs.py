@@ -45,7 +45,10 @@ def needs(conn: AsyncUserConn, *, schema: str | None = None) -> Coroutine[None, 
 def needs(
     conn: UserConn | AsyncUserConn, *, schema: str | None = None
 ) -> list[Need] | Coroutine[None, None, list[Need]]:
-    """List what jobs lack or have lacked lately, by name. What is not listed works."""
+    """List the dependencies that are unavailable or were recently, sorted by name.
+
+    A dependency that is not listed is available.
+    """
     return adapters.of(conn).run(needs_sql.listed(queue_schema(schema)))
 
 
@@ -65,21 +68,23 @@ def close_need(
     by: str | None = None,
     schema: str | None = None,
 ) -> bool | Coroutine[None, None, bool]:
-    """Hold the jobs that need *name*. Running jobs go on.
+    """Mark the dependency *name* as unavailable, so that the jobs that need it wait. Running jobs continue.
 
-    A job that waits has the status `queued`, and its `waits_for` is `need`. It holds no place in a concurrency limit.
-    Workers claim each job once to set it aside, so a large backlog delays the other jobs of its queue by some seconds.
+    A waiting job has the status `queued`, and its `waits_for` is `need`. It does not count towards a concurrency limit.
+    Workers claim each job once in order to park it, so a large backlog can delay the other jobs in its queue by a few
+    seconds.
 
     Args:
-        for_: For how long; seconds or a timedelta, up to 31 days. After that jobs probe, as after an outage.
-        by: Who closes it, for operators to see. The default is the database role.
+        for_: How long the dependency is unavailable, in seconds or as a timedelta, up to 31 days. After that, jobs
+            probe the dependency as they do after an outage.
+        by: Who made the change, shown to operators. Defaults to the database role.
 
     Returns:
-        Whether it was open.
+        True if the dependency was available before the call.
 
     Raises:
-        InvalidJob: A value is bad; the error names the field. It is raised before any statement is sent.
-        SchemaMissing: the database is not migrated.
+        InvalidJob: An argument is invalid. The error names the field, and is raised before any SQL is sent.
+        SchemaMissing: The database has not been migrated.
     """
     check_name("name", name, MAX_NEED_BYTES)
     for_s = check_seconds("for_", for_, MAX_CLOSED_S)
@@ -95,9 +100,11 @@ def open_need(conn: AsyncUserConn, name: str, *, schema: str | None = None) -> C
 def open_need(
     conn: UserConn | AsyncUserConn, name: str, *, schema: str | None = None
 ) -> bool | Coroutine[None, None, bool]:
-    """Admit all jobs that need *name*. If it is still unavailable, their failures close it again and cost no attempts.
+    """Mark the dependency *name* as available, so that all jobs that need it can run.
 
-    Return whether it was closed or opening. Errors are those of `close_need`.
+    If the dependency is in fact still down, the jobs' failures mark it as unavailable again and use no attempts.
+
+    Returns True if the dependency was unavailable or recovering. Raises the same errors as `close_need`.
     """
     check_name("name", name, MAX_NEED_BYTES)
     return adapters.of(conn).run(_changed(queue_schema(schema), "open_need", name=name))

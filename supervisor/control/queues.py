@@ -58,20 +58,20 @@ def pause_queue(
 def pause_queue(
     conn: UserConn | AsyncUserConn, queue: str, *, by: str | None = None, schema: str | None = None
 ) -> bool | Coroutine[Any, Any, bool]:
-    """Pause *queue*: workers claim no more jobs from it. Jobs can still be added.
+    """Pause *queue*, so that workers stop claiming its jobs. You can still enqueue jobs.
 
-    Running jobs go on. Jobs that are claimed but not started go back to the queue. A claim that is under way when the
-    transaction commits may still succeed.
+    Running jobs continue. Jobs that were claimed but have not started return to the queue. A claim that is in progress
+    when your transaction commits may still succeed.
 
     Args:
-        by: The name of the person or program that pauses the queue. It is shown to operators; at most 200 bytes.
+        by: The person or application that paused the queue, shown to operators. At most 200 bytes.
 
     Returns:
-        True if this call paused the queue, False if it was paused already.
+        True if this call paused the queue, False if it was already paused.
 
     Raises:
-        InvalidQueue: A value is bad; the error names the field. It is raised before any statement is sent.
-        SchemaMissing: the database is not migrated; its error aborted the transaction.
+        InvalidQueue: An argument is invalid. The error names the field, and is raised before any SQL is sent.
+        SchemaMissing: The database has not been migrated. This error aborts your transaction.
     """
     check_settings(queue, by=by)
     return _whether(conn, schema, "pause_queue", queue=queue, by=by)
@@ -84,7 +84,7 @@ def resume_queue(conn: AsyncUserConn, queue: str, *, schema: str | None = None) 
 def resume_queue(
     conn: UserConn | AsyncUserConn, queue: str, *, schema: str | None = None
 ) -> bool | Coroutine[Any, Any, bool]:
-    """Let workers claim from *queue* again. Return whether it was paused. Errors are those of `pause_queue`."""
+    """Resume *queue*, and return True if it was paused. Raises the same errors as `pause_queue`."""
     check_settings(queue)
     return _whether(conn, schema, "resume_queue", queue=queue)
 
@@ -121,28 +121,30 @@ def set_queue(
     max_per_worker: int | None = None,
     schema: str | None = None,
 ) -> Coroutine[Any, Any, None] | None:
-    """Limit *queue*, from the commit on. Settings that are None stay as they are.
+    """Set the concurrency limit or rate limit of *queue*.
 
-    Workers claim only as many jobs of a queue with max_running as they can start at once. When a job ends, its worker
-    claims the next one at once, and a worker on another machine does so within a second.
+    The limits take effect when your transaction commits. Settings that you omit do not change.
 
-    Earlier starts count towards a changed rate. Starts from before a queue had a rate do not count, so a rate that was
-    removed and set again begins from zero.
+    With `max_running`, workers claim only as many jobs as they can start immediately. When a job finishes, its worker
+    claims the next job right away, and a worker on another machine does so within a second.
+
+    When you change a rate limit, earlier starts count towards the new limit. Jobs that started while the queue had no
+    rate limit do not count, so removing a rate limit and setting it again resets the count.
 
     Args:
-        max_running: How many jobs of the queue may run at one time in the whole cluster; 1 to 10,000. Jobs that already
-            run count too, and none of them is interrupted. A run holds its permit from its claim until it has ended in
-            any way.
-        rate_limit: How many jobs of the queue may start in any period in the whole cluster, evenly spread; 1 to
-            1,000,000. A job counts as started when it is claimed. Each retry counts as a start, and so does a job
-            that is given back.
-        rate_period: The length of the period, in seconds or as a timedelta; 1 second to 366 days. The default is the
-            period that was set before, or one second.
-        max_per_worker: How many jobs of the queue each worker process runs at a time; 1 to 1,000.
+        max_running: The maximum number of the queue's jobs that run at once across all workers, from 1 to 10,000. Jobs
+            that are already running count towards the limit, but are not interrupted. A run counts from the moment it
+            is claimed until it stops for any reason.
+        rate_limit: The maximum number of the queue's jobs that start per period across all workers, from 1 to
+            1,000,000. Starts are spread evenly. Every claim counts as a start, including retries and jobs that are
+            returned to the queue.
+        rate_period: The length of the period, in seconds or as a timedelta, from 1 second to 366 days. Defaults to the
+            period that was set before, or to one second.
+        max_per_worker: The maximum number of the queue's jobs that each worker process runs at once, from 1 to 1,000.
 
     Raises:
-        InvalidQueue: A value is bad; the error names the field. It is raised before any statement is sent.
-        SchemaMissing: the database is not migrated; its error aborted the transaction.
+        InvalidQueue: An argument is invalid. The error names the field, and is raised before any SQL is sent.
+        SchemaMissing: The database has not been migrated. This error aborts your transaction.
     """
     period_s = check_settings(
         queue, max_running=max_running, rate_limit=rate_limit, rate_period=rate_period, max_per_worker=max_per_worker
@@ -169,9 +171,9 @@ def unset_queue(
 def unset_queue(
     conn: UserConn | AsyncUserConn, queue: str, *, what: What | None = None, schema: str | None = None
 ) -> bool | Coroutine[Any, Any, bool]:
-    """Remove the limits of *queue*, or only the one that *what* names. A paused queue stays paused.
+    """Remove all limits from *queue*, or only the limit given by *what*. A paused queue stays paused.
 
-    Returns whether there was anything to remove. Errors are those of `pause_queue`.
+    Returns True if a limit was removed. Raises the same errors as `pause_queue`.
     """
     check_settings(queue, what=what)
     return _whether(conn, schema, "unset_queue", queue=queue, what=what)
@@ -184,12 +186,12 @@ def queue_settings(conn: AsyncUserConn, *, schema: str | None = None) -> Corouti
 def queue_settings(
     conn: UserConn | AsyncUserConn, *, schema: str | None = None
 ) -> list[QueueSettings] | Coroutine[Any, Any, list[QueueSettings]]:
-    """List every queue that has settings, in the order of their names.
+    """List the queues that have settings, sorted by name.
 
-    For a queue with max_running, `running` is the number of permits in use.
+    For a queue with `max_running`, `running` is the number of jobs that currently count towards the limit.
 
     Raises:
-        SchemaMissing: the database is not migrated; its error aborted the transaction.
+        SchemaMissing: The database has not been migrated. This error aborts your transaction.
     """
     return adapters.of(conn, InvalidQueue).run(queues_sql.listed(queue_schema(schema)))
 

@@ -44,13 +44,13 @@ def _value(text: str | None) -> Any:
 
 @dataclass(frozen=True, slots=True)
 class ErrorInfo:
-    """An error of one run of a job.
+    """The error from one run of a job.
 
     Attributes:
-        event: How the run ended, such as failed, crashed or dead.
-        error: The message and the traceback.
-        at: When the run ended.
-        attempt: The number of its attempt.
+        event: The outcome of the run, such as failed, crashed or dead.
+        error: The error message and traceback.
+        at: When the run finished.
+        attempt: The attempt number.
     """
 
     at: datetime | None
@@ -61,19 +61,21 @@ class ErrorInfo:
 
 @dataclass(frozen=True, slots=True)
 class StepInfo:
-    """A step or a wait of a durable job.
+    """A step or wait of a workflow.
 
     Attributes:
-        name: As `answer_step` and `retry_jobs` take it: from its second use on with "#" and the number.
-        kind: step, transaction, sleep, signal, message or jobs.
-        state: done, failed, cancelled, waits, runs, in doubt, no value, undone, or superseded (by an undo).
-        item: Its `item`, as a text. None if it has none, or if that is encrypted.
-        failures: How many tries have failed.
-        until: When its wait ends at the latest.
-        signal: The signal that it waits for.
-        jobs: The ids of the jobs that it has gathered.
-        began_at, ended_at: When it began and ended.
-        last_error: The error of its last failed try.
+        name: The name that `answer_step` and `retry_jobs` accept. From the second use of a name onwards, it ends in "#"
+            and the number.
+        kind: One of step, transaction, sleep, signal, message and jobs.
+        state: One of done, failed, cancelled, waits, runs, in doubt, no value, undone (compensated) and superseded (it
+            followed a compensated step).
+        item: The step's `item` as a string. None if the step has no item, or the item is encrypted.
+        failures: The number of failed attempts.
+        until: The latest time at which the wait ends.
+        signal: The name of the signal that the step waits for.
+        jobs: The ids of the step's child jobs.
+        began_at, ended_at: When the step started and finished.
+        last_error: The error from the last failed attempt.
     """
 
     name: str
@@ -91,29 +93,30 @@ class StepInfo:
 
     @property
     def value(self) -> Any:
-        """What it has returned, as JSON data. None if nothing is kept. Raises CannotDecrypt."""
+        """The step's result as JSON data, or None if no result is stored. Raises CannotDecrypt."""
         return _value(self._stored)
 
 
 @dataclass(frozen=True, slots=True)
 class JobInfo:
-    """A job in any state, at the moment when it was read. Most attributes are columns of the view `jobs`.
+    """A snapshot of a job in any state. Most attributes are columns of the `jobs` view.
 
     Attributes:
-        id, kind, queue, priority, max_attempts, tags: As the job was enqueued.
-        unique_key, ordering_key, concurrency_key, rate_key, fair_key: Its keys. None: it has no such key, or has ended
-            and the key is not kept.
-        status: A job that waits for anything is queued.
-        attempts, crashes: How many attempts it has used, and how often its process has died.
-        created_at, started_at, finished_at: When it was enqueued, when its last run began, and when it ended.
-        progress, progress_note: What its run has last given to `job.progress`.
-        last_error: Its newest error.
-        steps: Its steps and waits.
-        run_at: When it is or was due.
-        reason: Why it is dead or cancelled.
-        waits_for: What a queued job waits for: parents, order, concurrency, rate, need, sleep, signal, message or jobs.
-        errors: Its errors, the oldest first. At most ten are kept.
-        result_until: Until when its result is or was kept.
+        id, kind, queue, priority, max_attempts, tags: The values that the job was enqueued with.
+        unique_key, ordering_key, concurrency_key, rate_key, fair_key: The job's keys. None if the job has no such key,
+            or if the key was not kept after the job finished.
+        status: The job's status. A job that is waiting for anything has the status queued.
+        attempts, crashes: The number of attempts used, and the number of times the job's worker crashed.
+        created_at, started_at, finished_at: When the job was enqueued, when its last run started, and when it finished.
+        progress, progress_note: The values last passed to `job.progress`.
+        last_error: The most recent error.
+        steps: The job's steps and waits.
+        run_at: When the job is or was due.
+        reason: Why the job is dead or cancelled.
+        waits_for: What a queued job is waiting for: parents (prerequisite jobs), order, concurrency, rate, need (an
+            unavailable dependency), sleep, signal, message or jobs (child jobs).
+        errors: The job's errors, oldest first. At most ten are kept.
+        result_until: When the job's result expires or expired.
     """
 
     id: int
@@ -146,13 +149,16 @@ class JobInfo:
 
     @property
     def payload(self) -> dict[str, Any] | None:
-        """Its payload. None for a done job without `@workflow` or SUPERVISOR_KEEP_PAYLOAD. Raises CannotDecrypt."""
+        """The job's payload. Raises CannotDecrypt.
+
+        None for a done job, unless it uses `@workflow` or SUPERVISOR_KEEP_PAYLOAD is set.
+        """
         payload: dict[str, Any] | None = _value(self._stored[0])
         return payload
 
     @property
     def headers(self) -> dict[str, Any] | None:
-        """Its headers. They are kept as long as the payload."""
+        """The job's headers, which are kept for as long as the payload."""
         headers: dict[str, Any] | None = _value(self._stored[1])
         return headers
 
@@ -163,17 +169,17 @@ class JobInfo:
 
     @property
     def result(self) -> Any:
-        """What its handler has returned, as JSON data. None unless it `has_result`. Raises CannotDecrypt."""
+        """The handler's return value as JSON data, or None if `has_result` is false. Raises CannotDecrypt."""
         return _value(self._stored[2])
 
 
 @dataclass(frozen=True, slots=True)
 class JobList:
-    """A page of jobs, the latest first. Iterate over it to get them.
+    """An iterable page of jobs, newest first.
 
     Attributes:
-        jobs: The jobs of this page.
-        next_before: Give it as `before` to get the next page. None: this is the last page.
+        jobs: The jobs on this page.
+        next_before: Pass this as `before` to get the next page. None on the last page.
     """
 
     jobs: tuple[JobInfo, ...]
@@ -195,18 +201,18 @@ def get_job(
 def get_job(
     conn: UserConn | AsyncUserConn, job: Enqueued | int, *, schema: str | None = None
 ) -> JobInfo | Coroutine[Any, Any, JobInfo | None] | None:
-    """Read one job with its steps, errors and result. The role needs the rights of a reader.
+    """Fetch one job with its steps, errors and result. Requires the privileges of the reader role.
 
     Args:
-        conn: Any connection that `enqueue` takes. With an async connection, await the answer.
-        job: The answer of `enqueue`, or the id.
+        conn: Any connection that `enqueue` accepts. With an async connection, await the result.
+        job: The job id, or the value returned by `enqueue`.
 
     Returns:
-        None if the job never existed, was deleted, or is done and no longer in the history.
+        The job, or None if it never existed, was deleted, or is done and no longer in the history.
 
     Raises:
-        InvalidJob: *job* is no id. It is raised before any statement is sent.
-        SchemaMissing: the database is not migrated.
+        InvalidJob: *job* is not a valid id. Raised before any SQL is sent.
+        SchemaMissing: The database has not been migrated.
     """
     where, ids = queue_schema(schema), ids_of([job])
 
@@ -243,17 +249,18 @@ def list_jobs(
     schema: str | None = None,
     **filters: Unpack[JobFilter],
 ) -> JobList | Coroutine[Any, Any, JobList]:
-    """Read a page of the jobs that match the filter, the latest first, each as `get_job` does.
+    """Fetch a page of the jobs that match a filter, newest first, with the same details as `get_job`.
 
-    Jobs that are enqueued meanwhile do not move the following pages. If few jobs match, many are read to fill a page.
+    Jobs that are enqueued while you page through the list do not shift later pages. If few jobs match, the query may
+    have to scan many jobs to fill a page.
 
     Args:
-        limit: The most jobs on the page, up to 1,000.
-        before: Only jobs with ids below this one: `next_before` of the previous page.
+        limit: The maximum number of jobs on the page, up to 1,000.
+        before: Return only jobs with a lower id. Pass the `next_before` of the previous page.
 
     Raises:
-        InvalidJob: A value is bad. It is raised before any statement is sent.
-        SchemaMissing: the database is not migrated.
+        InvalidJob: An argument is invalid. Raised before any SQL is sent.
+        SchemaMissing: The database has not been migrated.
     """
     where, wanted = queue_schema(schema), select(filters)
     check_int("limit", limit, 1, MAX_LISTED)

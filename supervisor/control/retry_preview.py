@@ -41,7 +41,7 @@ class RepeatedStep(NamedTuple):
         """What happens to the step, for people. It quotes the user's names, so escape it on a page."""
         title = self.step if self.item is None else f"{self.step} ({self.item})"
         if self.kind == "jobs":
-            return f"{title} adds new child jobs, which have new idempotency keys"
+            return f"{title} enqueues new child jobs, which have new idempotency keys"
         verb = "writes again" if self.kind == "transaction" else "runs again"
         return f"{title} {verb}, with {'a new' if self.new_key else 'the same'} idempotency key"
 

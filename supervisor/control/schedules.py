@@ -131,14 +131,14 @@ def next_ticks(
     count: int = 3,
     after: datetime | None = None,
 ) -> list[datetime]:
-    """Return the next *count* ticks of a schedule with these settings, in its time zone. It needs no database.
+    """Return the next *count* scheduled times for these settings, in the schedule's time zone. No database is needed.
 
     Args:
-        cron, every, tz: As for `add_schedule`, or the `cron` and `tz` of a Schedule.
-        after: The default is now, by the clock of this machine.
+        cron, every, tz: The same as for `add_schedule`. You can also pass the `cron` and `tz` of a Schedule.
+        after: Return times after this one. Defaults to the current time on this machine.
 
     Raises:
-        InvalidSchedule: A value is bad.
+        InvalidSchedule: An argument is invalid.
     """
     typed = cron
     cron, tz = read_timing(cron, every, tz)
@@ -152,13 +152,11 @@ def next_ticks(
 
 
 class Added(NamedTuple):
-    """The answer of `run_schedule`: a job's id, and whether the job was added.
-
-    If it was not added, the id is that of the job that already holds the handler's unique key.
+    """The result of `run_schedule`.
 
     Attributes:
-        id: The id of the job.
-        created: Whether this call added it.
+        id: The id of the new job or, if no job was enqueued, of the job that already holds the handler's unique key.
+        created: Whether this call enqueued the job.
     """
 
     id: int
@@ -209,33 +207,34 @@ def add_schedule(
     schema: str | None = None,
     **options: Unpack[ScheduledOptions],
 ) -> bool | Coroutine[Any, Any, bool]:
-    """Add a schedule, for instance one for each customer, or change the one with this *name*.
+    """Create a schedule at run time, such as one per customer, or update the schedule with this *name*.
 
-    It is part of the caller's transaction, and fires from its next tick on. If no supervisor runs at that tick, it
-    counts as missed. `next_ticks` says when the ticks are.
+    The change is part of your transaction. The schedule first runs at its next scheduled time, which you can compute
+    with `next_ticks`. If no supervisor is running at that time, the run counts as missed.
 
-    With encryption, supervisors fill the handler's keys anew when it changes them. Until then `run_schedule` is
-    refused.
+    If payloads are encrypted and the handler changes how its keys are derived from the arguments, supervisors recompute
+    the schedule's keys. `run_schedule` is rejected until they have done so.
 
     Args:
-        name: Up to 300 bytes. It must not be the name of an entry that a handler declares.
-        kind: The name of a handler, or the Handler, which checks the payload.
-        payload: The arguments of each job, at most 16 KiB as JSON.
-        cron: Five fields, or six with the second first. A line of a crontab is accepted too. A step beyond its
-            field, as in "*/90", or a year at the end is refused, unless a schedule has this expression already.
-        every, jitter: An interval in place of *cron*, and the most time by which jobs are due later, as for Cron.
-        tz: The name of a time zone, such as Europe/Paris. The default is UTC.
-        missed: How many missed ticks are fired later: "skip", "once" or a number up to 1,000.
-        options: Those of the jobs. If one is not given, the handler's own applies.
+        name: The schedule's name, up to 300 bytes. It must differ from the names of schedules declared by handlers.
+        kind: The job kind, or the Handler itself, which then validates the payload.
+        payload: The arguments for each job, at most 16 KiB as JSON.
+        cron: A cron expression with five fields, or six with seconds first. A crontab line also works. An expression
+            with a step larger than its field's range (such as "*/90") or a trailing year is rejected, unless an
+            existing schedule already uses it.
+        every, jitter: An interval to use instead of *cron*, and the maximum delay added to each job. See Cron.
+        tz: A time zone name, such as Europe/Paris. Defaults to UTC.
+        missed: How many missed runs to catch up on: "skip", "once" or a number up to 1,000.
+        options: Options for the jobs. Options that you omit are taken from the handler.
 
     Returns:
-        True if the schedule is new, False if it was changed. A changed schedule gets all of these values. It stays
-        paused if it was, and keeps its next tick if *cron* and *tz* are the same.
+        True if the schedule was created, False if it was updated. An update replaces all of these settings. A paused
+        schedule stays paused, and the next scheduled time does not change if *cron* and *tz* are the same.
 
     Raises:
-        InvalidSchedule, InvalidJob: A value is bad; the error names the field and is raised before any statement is
-            sent. Or a handler declares this name; then the database's error aborted the transaction.
-        SchemaMissing: the database is not migrated; its error aborted the transaction.
+        InvalidSchedule, InvalidJob: An argument is invalid. The error names the field, and is raised before any SQL is
+            sent. Also raised if a handler declares a schedule with this name, which aborts your transaction.
+        SchemaMissing: The database has not been migrated. This error aborts your transaction.
     """
     typed, most = cron, check_missed(missed)
     cron, tz = read_timing(cron, every, tz)
@@ -283,9 +282,10 @@ def remove_schedule(conn: AsyncUserConn, name: str, *, schema: str | None = None
 def remove_schedule(
     conn: UserConn | AsyncUserConn, name: str, *, schema: str | None = None
 ) -> bool | Coroutine[Any, Any, bool]:
-    """Remove a schedule that `add_schedule` has added. Return whether there was one. Jobs that it has added stay.
+    """Remove a schedule that was created with `add_schedule`, and return True if it existed.
 
-    Errors are those of `pause_schedule`. An entry that a handler declares cannot be removed; pause it.
+    Jobs that the schedule has already enqueued are not affected. A schedule declared by a handler cannot be removed,
+    but you can pause it. Raises the same errors as `pause_schedule`.
     """
     check_command(name)
     return _send(conn, schema, _first, "remove_schedule", name=name)
@@ -300,13 +300,13 @@ def schedules(
 def schedules(
     conn: UserConn | AsyncUserConn, *, prefix: str | None = None, schema: str | None = None
 ) -> list[Schedule] | Coroutine[Any, Any, list[Schedule]]:
-    """List the entries, retired ones last. `next_ticks` computes when an entry is due.
+    """List the schedules, with retired ones last. Use `next_ticks` to compute when a schedule runs.
 
     Args:
-        prefix: Only entries whose names begin with this.
+        prefix: List only the schedules whose names start with this prefix.
 
     Raises:
-        SchemaMissing: the database is not migrated; its error aborted the transaction.
+        SchemaMissing: The database has not been migrated. This error aborts your transaction.
     """
     return adapters.of(conn, InvalidSchedule).run(schedules_sql.entries(queue_schema(schema), prefix))
 
@@ -320,18 +320,20 @@ def pause_schedule(
 def pause_schedule(
     conn: UserConn | AsyncUserConn, name: str, *, by: str | None = None, schema: str | None = None
 ) -> bool | Coroutine[Any, Any, bool]:
-    """Pause entry *name*: it does not fire until it is resumed. Ticks during the pause do not count as missed.
+    """Pause the schedule *name*, so that it enqueues no jobs until it is resumed.
+
+    Scheduled times that pass during the pause do not count as missed runs.
 
     Args:
-        by: The name of the person or program that pauses the entry. It is shown to operators; at most 200 bytes.
+        by: The person or application that paused the schedule, shown to operators. At most 200 bytes.
 
     Returns:
-        True if this call paused the entry, False if it was paused already.
+        True if this call paused the schedule, False if it was already paused.
 
     Raises:
-        InvalidSchedule: A value is bad; the error names the field and is raised before any statement is sent. Or there
-            is no such entry; then the database's error aborted the transaction.
-        SchemaMissing: the database is not migrated; its error aborted the transaction.
+        InvalidSchedule: An argument is invalid. The error names the field, and is raised before any SQL is sent. Also
+            raised if the schedule does not exist, which aborts your transaction.
+        SchemaMissing: The database has not been migrated. This error aborts your transaction.
     """
     check_command(name, by=by)
     return _send(conn, schema, _first, "pause_schedule", name=name, by=by)
@@ -344,9 +346,9 @@ def resume_schedule(conn: AsyncUserConn, name: str, *, schema: str | None = None
 def resume_schedule(
     conn: UserConn | AsyncUserConn, name: str, *, schema: str | None = None
 ) -> bool | Coroutine[Any, Any, bool]:
-    """Let entry *name* fire again, from its next tick on. Return whether it was paused.
+    """Resume the schedule *name* from its next scheduled time, and return True if it was paused.
 
-    Errors are those of `pause_schedule`.
+    Raises the same errors as `pause_schedule`.
     """
     check_command(name)
     return _send(conn, schema, _first, "resume_schedule", name=name)
@@ -361,9 +363,9 @@ def run_schedule(
 def run_schedule(
     conn: UserConn | AsyncUserConn, name: str, *, by: str | None = None, schema: str | None = None
 ) -> Added | Coroutine[Any, Any, Added]:
-    """Add a job of entry *name* now, even if the entry is paused. Its ticks stay as they are.
+    """Enqueue a job for the schedule *name* now, even if it is paused. Its scheduled times do not change.
 
-    Errors are those of `pause_schedule`.
+    Raises the same errors as `pause_schedule`.
     """
     check_command(name, by=by)
     return _send(conn, schema, _added, "run_schedule", name=name, by=by)
@@ -407,23 +409,25 @@ def set_schedule(
     by: str | None = None,
     schema: str | None = None,
 ) -> Coroutine[Any, Any, None] | None:
-    """Set when entry *name* runs, in place of what its handler declares.
+    """Override when the schedule *name* runs, taking precedence over its handler's declaration.
 
-    The settings apply from the next tick on, and stay until `unset_schedule`, even if a new release changes the
-    handler. Settings that are None stay as they are. A tick that was due but has not fired yet is dropped.
+    The override applies from the next scheduled time. It lasts until you call `unset_schedule`, even if a deploy
+    changes the handler. Settings that you omit do not change. A run that is due but has not been enqueued yet is
+    dropped.
 
     Args:
-        cron: Five fields, or six with the second first. A line of a crontab is accepted too. A step beyond its
-            field, as in "*/90", or a year at the end is refused, unless a schedule has this expression already.
-        every, jitter: An interval in place of *cron*, and the most time by which jobs are due later, as for Cron.
-        tz: The name of a time zone, such as Europe/Paris.
-        missed: How many missed ticks are fired later: "skip", "once" or a number up to 1,000.
-        by: As for `pause_schedule`.
+        cron: A cron expression with five fields, or six with seconds first. A crontab line also works. An expression
+            with a step larger than its field's range (such as "*/90") or a trailing year is rejected, unless an
+            existing schedule already uses it.
+        every, jitter: An interval to use instead of *cron*, and the maximum delay added to each job. See Cron.
+        tz: A time zone name, such as Europe/Paris.
+        missed: How many missed runs to catch up on: "skip", "once" or a number up to 1,000.
+        by: The same as for `pause_schedule`.
 
     Raises:
-        InvalidSchedule: A value is bad; the error names the field and is raised before any statement is sent. Or there
-            is no such entry; then the database's error aborted the transaction.
-        SchemaMissing: the database is not migrated; its error aborted the transaction.
+        InvalidSchedule: An argument is invalid. The error names the field, and is raised before any SQL is sent. Also
+            raised if the schedule does not exist, which aborts your transaction.
+        SchemaMissing: The database has not been migrated. This error aborts your transaction.
     """
     if all(one is None for one in (cron, every, jitter, tz, missed)):
         raise InvalidSchedule("cron", "or tz or missed must be given, or every or jitter: there is nothing to set")
@@ -451,9 +455,9 @@ def unset_schedule(conn: AsyncUserConn, name: str, *, schema: str | None = None)
 def unset_schedule(
     conn: UserConn | AsyncUserConn, name: str, *, schema: str | None = None
 ) -> bool | Coroutine[Any, Any, bool]:
-    """Let the handler's own settings apply to entry *name* again. Return whether anything was set.
+    """Remove the override of the schedule *name*, so that the handler's own settings apply again.
 
-    Errors are those of `pause_schedule`.
+    Returns True if there was an override. Raises the same errors as `pause_schedule`.
     """
     check_command(name)
     return _send(conn, schema, _first, "unset_schedule", name=name)

@@ -110,36 +110,39 @@ def _contained(name: str, value: object) -> dict[str, object]:
 
 
 class JobFilter(TypedDict, total=False):
-    """The keywords that select jobs. A job must meet all that are given. None means not given.
+    """The keyword arguments that select jobs.
 
-    Searches for a text ignore case, as Unicode folds it. Of its keys, a done job keeps only the unique key. `parent`
-    finds the jobs that were gathered since the parent's last `job.restart`.
+    A job must match every filter that you pass. A filter whose value is None is ignored.
+
+    Text searches are case-insensitive (they use Unicode case folding). A done job keeps only its unique key, so `key`
+    does not find it by its other keys. `parent` finds only the child jobs enqueued since the parent last called
+    `job.restart`.
     """
 
     status: Annotated[
         StatusWord | Iterable[StatusWord] | None,
         Condition(
-            "Only jobs with this status. Of the queued jobs, scheduled ones are due later, and waiting ones wait in a "
-            "step, at a gate or for a need.",
+            "Only jobs with this status. Two values select some of the queued jobs: scheduled (due later) and waiting "
+            "(in a step, or blocked by a key, a limit, prerequisite jobs or an unavailable dependency).",
             lambda name, words: [check_key(name, word).strip().lower() for word in words],
             "STATUS",
             many=True,
         ),
     ]
-    queue: Annotated[str | None, Condition("Only jobs of this queue.", check_name)]
+    queue: Annotated[str | None, Condition("Only jobs in this queue.", check_name)]
     kind: Annotated[str | None, Condition("Only jobs of this kind.", check_name)]
     key: Annotated[str | None, Condition("Only jobs with this unique, ordering, concurrency or rate key.", check_key)]
     tags: Annotated[
         str | Iterable[str] | None,
         Condition(
-            "Only jobs with this tag. With several, a job must have all.", check_tags, "TAG", many=True, address="tag"
+            "Only jobs with this tag. If you give several, all must match.", check_tags, "TAG", many=True, address="tag"
         ),
     ]
     waits_for: Annotated[
-        str | None, Condition(f"Only jobs that wait in such a step or at this gate: {', '.join(_AWAITED)}.", _awaited)
+        str | None, Condition(f"Only jobs that are waiting for this reason: {', '.join(_AWAITED)}.", _awaited)
     ]
-    need: Annotated[str | None, Condition("Only jobs that wait for this need (supervisor needs list).", _text)]
-    parent: Annotated[int | None, Condition("Only jobs that the job with this id has gathered.", _id, "ID", _read_id)]
+    need: Annotated[str | None, Condition("Only jobs waiting for this dependency (supervisor needs list).", _text)]
+    parent: Annotated[int | None, Condition("Only child jobs of the job with this id.", _id, "ID", _read_id)]
     failure: Annotated[
         str | None, Condition("Only jobs with this failure (supervisor jobs failures).", check_failure, "ID")
     ]
@@ -152,7 +155,7 @@ class JobFilter(TypedDict, total=False):
     within: Annotated[
         timedelta | float | None,
         Condition(
-            "Only jobs that have ended within this time, or were enqueued within it and have not ended.",
+            "Only jobs that finished within this time, and unfinished jobs that were enqueued within it.",
             _age,
             "LENGTH",
             seconds,

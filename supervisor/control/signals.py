@@ -51,7 +51,7 @@ def send_awaited(conn: SyncConn, schema: str, job_id: int, name: str, value: obj
     row = operator_sql.show_job(conn, schema, job_id)
     steps = operator_sql.job_steps(conn, schema, job_id, chars=0)
     if row is None or name not in awaited(row, steps, operator_sql.now(conn, schema)):
-        raise InvalidJob("signal", f"job {job_id} does not wait for this signal now")
+        raise InvalidJob("signal", f"job {job_id} is not currently waiting for this signal")
     _check_key(conn, schema, row, value, "signal")
     return signal(conn, name, value, schema=schema)
 
@@ -79,5 +79,5 @@ def _check_key(conn: SyncConn, schema: str, row: Mapping[str, Any], value: objec
         raise InvalidJob(
             command,
             f"jobs are encrypted with the key {', '.join(sorted(in_use))}, but this process has {has}: give it the "
-            f"{encryption.VARIABLE} of the service, or run `supervisor {command}` where they are set",
+            f"same {encryption.VARIABLE} as the workers, or run `supervisor {command}` where that variable is set",
         )

@@ -39,16 +39,16 @@ _CHANNEL: Final = "supervisor_stack"
 
 @dataclass(frozen=True, slots=True)
 class JobStack:
-    """Where a job is.
+    """The stack traces of a running job.
 
     Attributes:
-        id: The id of the job.
-        pid: The process id of its worker.
-        status: That of the job. Only a running one has stacks.
-        worker: The name of the worker that runs it.
-        taken_at: When its supervisor answered.
-        stacks: That of the handler first, then those of its tasks and threads.
-        note: Why there are no stacks, or what else to know about them.
+        id: The job id.
+        pid: The process id of the job's worker.
+        status: The job's status. Only a running job has stacks.
+        worker: The name of the worker that is running the job.
+        taken_at: When the job's supervisor responded.
+        stacks: The handler's stack, followed by the stacks of its tasks and threads.
+        note: An explanation of why there are no stacks, or a caveat about them.
     """
 
     id: int
@@ -71,27 +71,29 @@ def job_stack(
 def job_stack(
     conn: UserConn | AsyncUserConn, job: Enqueued | int, *, timeout: Seconds = TIMEOUT_S, schema: str | None = None
 ) -> JobStack | Coroutine[Any, Any, JobStack | None] | None:
-    """Ask where a running job is. The job does not notice it. The role needs the rights of a reader.
+    """Get the current stack traces of a running job, without disturbing the job.
 
-    If C code holds the interpreter for a second, the worker gets signal 59, and `faulthandler` writes its newest 100
-    threads. Tasks that wait cannot be read then, and a thread may be another job's. An application with its own handler
-    for this real-time signal keeps it, and gets no stack in this case.
+    Requires the privileges of the reader role. A read-only connection, such as that of a read-only dashboard, can get
+    stacks only from supervisors that receive notifications.
 
-    A read-only connection, such as that of a read-only dashboard, gets stacks only from supervisors that receive
-    notifications.
+    If C code blocks the interpreter for a second, the worker is sent signal 59, and `faulthandler` dumps its 100 newest
+    threads. That dump does not include waiting asyncio tasks, and may include threads of other jobs. If your
+    application has its own handler for this real-time signal, the handler is left in place and no stack is returned in
+    this case.
 
     Args:
-        conn: A connection outside of a transaction. With an async connection, await the answer.
-        job: The answer of `enqueue`, or the id.
-        timeout: How long to wait for the job's supervisor.
+        conn: A connection that is not in a transaction. With an async connection, await the result.
+        job: The job id, or the value returned by `enqueue`.
+        timeout: How long to wait for the job's supervisor to respond.
 
     Returns:
-        None if there is no such job. If it does not run, or nobody answers, `stacks` is empty and `note` says why.
+        The stacks, or None if the job does not exist. If the job is not running or no supervisor responds, `stacks` is
+        empty and `note` explains why.
 
     Raises:
-        InvalidJob: *job* is no id, or *timeout* no length of time.
-        CannotWait: *conn* is in a transaction, so no supervisor would see the question.
-        SchemaMissing: the database is not migrated.
+        InvalidJob: *job* is not a valid id, or *timeout* is not a valid duration.
+        CannotWait: *conn* is in a transaction, so no supervisor would see the request.
+        SchemaMissing: The database has not been migrated.
     """
     where, [job_id] = queue_schema(schema), ids_of([job])
     seconds = check_timeout("timeout", timeout, MAX_WAIT_S)
@@ -106,8 +108,8 @@ def _committing(adapter: Adapter, operation: Operation[JobStack | None]) -> Oper
         return (yield from operation)
     if adapter.listener is None or adapter.deaf is not None:
         raise CannotWait(
-            "the connection is in a transaction, or opens one, so no supervisor would see the question: ask after the "
-            "commit, or over a connection with autocommit"
+            "the connection is in a transaction, or opens one, so no supervisor would see the request: call job_stack "
+            "after the commit, or use an autocommit connection"
         )
     return (yield from while_listening(_CHANNEL, lambda _: operation))
 
@@ -125,7 +127,11 @@ def _asked(schema: str, job_id: int, seconds: float) -> Operation[JobStack | Non
             yield from stacks_sql.put_question(schema, job_id)
         yield from stacks_sql.pause(schema, LOOK_EVERY_S)
         found = yield from stacks_sql.whereabouts(schema, job_id)
-    return None if first is None else JobStack(job_id, "done", None, None, None, (), "It has ended meanwhile.")
+    return (
+        None
+        if first is None
+        else JobStack(job_id, "done", None, None, None, (), "The job has finished in the meantime.")
+    )
 
 
 def described(job_id: int, found: stacks_sql.Whereabouts) -> JobStack:
@@ -135,12 +141,13 @@ def described(job_id: int, found: stacks_sql.Whereabouts) -> JobStack:
         stacks = tuple(from_data(said["stacks"]))
         return JobStack(job_id, found.status, found.worker, said["pid"], found.answered_at, stacks, said["note"])
     if found.status != "running":
-        note = f"It is {found.status}, and only a running job has a stack. See: supervisor jobs story {job_id}"
+        note = f"The job is {found.status}, and only a running job has a stack. See: supervisor jobs story {job_id}"
     elif not found.alive:
-        note = "Its supervisor is gone or cannot reach the database. The job is queued again when its lease has passed."
+        note = "Its supervisor is gone or cannot reach the database. The job will be requeued when its lease expires."
     else:
         note = (
-            f"Its supervisor (release {found.version}) has not answered yet. It never does if it is older than 0.3.0, "
-            "while the job waits for a slot, or if it gets no notifications and this connection is read-only."
+            f"Its supervisor (release {found.version}) has not answered yet. No answer comes while the job is waiting "
+            "for a slot, if the supervisor is older than 0.3.0, or if it receives no notifications and this connection "
+            "is read-only."
         )
     return JobStack(job_id, found.status, found.worker, None, None, (), note)

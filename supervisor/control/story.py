@@ -36,58 +36,58 @@ _NEVER: Final = 9999  # the year of a run_at that stands for none
 
 _RUNS: Final = {str(event): end.story for event, end in RUN_ENDS.items()}
 _COMMANDS: Final = {
-    "retried": "put back by an operator ({by}) after it was {status}: its counts start at 0 again",
+    "retried": "retried by an operator ({by}) after it was {status}: attempt and crash counts were reset",
     "cancelled": "cancelled by an operator ({by})",
-    "rescheduled": "moved by an operator ({by}) from {was} to {to}",
-    "expired": "found too late to run",
+    "rescheduled": "rescheduled by an operator ({by}) from {was} to {to}",
+    "expired": "expired before it could run",
 }
 _DEAD: Final = {
     "attempts": "dead: all of its {max_attempts} attempts failed",
-    "crashes": "dead: {max_crashes} workers died while they ran it",
-    "payload": "dead: its payload does not fit its handler",
+    "crashes": "dead: {max_crashes} workers crashed while running it",
+    "payload": "dead: its payload is not valid for its handler",
     "cancel": "dead: its handler reported that a retry cannot help",
-    "no_retry": "dead: its handler declares that a retry cannot help after this error",
+    "no_retry": "dead: its handler is configured not to retry this error",
     "unknown_kind": "dead: no worker had a handler for it in time",
-    "no_key": "dead: no worker had the key of its payload in time",
-    "in_doubt": "dead: it is unknown whether a step has happened; `supervisor jobs answer` settles that",
-    "step": "dead: a step cannot be run, stored, or matched with an earlier run",
-    "handled": "dead: its handler acted on the error of a step and then failed, so a retry would end in the same way",
+    "no_key": "dead: no worker had the key to decrypt its payload in time",
+    "in_doubt": "dead: a step may or may not have taken effect; resolve it with `supervisor jobs answer`",
+    "step": "dead: a step could not be run or stored, or does not match the recorded steps",
+    "handled": "dead: its handler caught a step's error and then failed, so a plain retry would fail the same way",
     "committed": "dead: a step did not run after its transaction had committed; it cannot be retried",
-    "signal": "dead: a signal did not come in time",
-    "message": "dead: a message did not come in time",
-    "jobs": "dead: jobs that it has gathered failed",
-    "deadline": "dead: it was not done in time (finish_within)",
-    "operator": "dead: ended by an operator",
+    "signal": "dead: timed out waiting for a signal",
+    "message": "dead: timed out waiting for a message",
+    "jobs": "dead: one or more of its child jobs failed",
+    "deadline": "dead: it did not finish before its deadline (finish_within)",
+    "operator": "dead: stopped by an operator",
 }
-_CANCELLED: Final = {"expired": "cancelled: it had not started in time (start_within)"}
+_CANCELLED: Final = {"expired": "cancelled: it did not start before its deadline (start_within)"}
 _OVER: Final = {
     "sleep": "the wait is over",
-    "signal": "the signal came",
-    "message": "a message came",
-    "jobs": "its jobs are done",
+    "signal": "the signal arrived",
+    "message": "a message arrived",
+    "jobs": "its child jobs are done",
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One event in the life of a job. It may lie in the future.
+    """One event in a job's event history. The event may be in the future.
 
     Attributes:
-        at: The time, by the database's clock. None if the database has none.
-        what: enqueued, due, started, failed, dead, crashed, suspect, interrupted, unknown, snoozed, released, retried,
-            cancelled, rescheduled, corrected, lease, done, undone;
-            step, waiting: a step of its handler has ended, or waits.
-            message: one was sent, and is not received. follow_up: its follow-up was added.
-        text: One sentence.
-        after_s: Seconds since the previous event. None for the first.
-        attempt: The number of the attempt.
-        run: The number of the claim, from 1. Log lines of a run do not have it.
+        at: The time of the event by the database's clock, or None if it was not recorded.
+        what: The type of the event: enqueued, due, started, failed, dead, crashed, suspect, interrupted, unknown,
+            snoozed, released, retried, cancelled, rescheduled, corrected, lease, done, undone, step (a workflow step
+            finished), waiting (a step is waiting), message (a message was sent but not received) or follow_up (the
+            failure handler was enqueued).
+        text: A one-sentence description.
+        after_s: The seconds since the previous event, or None for the first event.
+        attempt: The attempt number.
+        run: The number of the claim, starting at 1. This number does not appear in the run's log lines.
         by: The database role of the operator who sent the command.
-        error: The error as the database keeps it, many lines.
+        error: The stored error, which may span many lines.
         to_come: Whether the event is in the future.
-        jobs, more_jobs: The jobs that the step has gathered, as in HandlerStep; or the follow-up.
-        period: The time of the run, step or wait that the event tells of.
-        value: That of a signal or a message, as one line.
+        jobs, more_jobs: The step's child jobs, as in HandlerStep, or the failure handler job.
+        period: The time span of the run, step or wait that the event describes.
+        value: The value of a signal or message, as one line.
     """
 
     at: datetime | None
@@ -107,13 +107,13 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class Story:
-    """The story of a job.
+    """The event history of a job.
 
     Attributes:
-        id, kind, queue, status: Those of the job.
-        steps: The events, in order of time.
-        unknown: What the database does not keep, one sentence each.
-        periods: Where its time went, from its enqueue to its end or to now.
+        id, kind, queue, status: The job's id, kind, queue and status.
+        steps: The events in chronological order.
+        unknown: Sentences that describe what the database did not record.
+        periods: How the job spent its time, from when it was enqueued until it finished, or until now.
     """
 
     id: int
@@ -125,7 +125,7 @@ class Story:
     periods: tuple[Period, ...] = ()
 
     def document(self) -> dict[str, Any]:
-        """The story as JSON data, except that times are datetimes."""
+        """Return the event history as JSON-like data in which times are datetimes."""
         return asdict(self)
 
 
@@ -135,9 +135,10 @@ def status_word(status: str, waiting: bool) -> str:
 
 
 def tell(row: Mapping[str, Any], now: datetime) -> Story:
-    """The story of the job in *row*, a row of the view `jobs`. Events after *now* are in the future.
+    """Build the event history of a job from *row*, a row of the `jobs` view.
 
-    Its `steps` and its unreceived `messages` are told too, if the row has these keys.
+    Events after *now* are marked as future events. If the row has the keys `steps` and `messages` (unreceived
+    messages), those are included too.
     """
     kept = row["errors"]
     entries = [entry for entry in (kept if isinstance(kept, list) else ()) if isinstance(entry, Mapping)]
@@ -149,7 +150,7 @@ def tell(row: Mapping[str, Any], now: datetime) -> Story:
         *of_runs,
         *(event for one in of_handler for event in _of_step(one, until)),
         *(
-            Step(one.sent_at, "message", f"a message of the topic {one.topic!r} was sent: not received", value=one.line)
+            Step(one.sent_at, "message", f"a message was sent on the topic {one.topic!r}: not received", value=one.line)
             for one in row.get("messages", ())
         ),
         *_end(row),
@@ -189,7 +190,7 @@ def _of_step(one: HandlerStep, until: datetime) -> Iterator[Step]:
     value = one.line if one.state == "done" and one.kind in ("signal", "message") else None
     yield replace(_of_handler(one), period=time_spent.of_step(one, until), more_jobs=one.more_jobs, value=value)
     if one.undone_at is not None:
-        yield Step(one.undone_at, "undone", f"step {one.title} was undone by job {one.follow_up}")
+        yield Step(one.undone_at, "undone", f"step {one.title} was compensated by job {one.follow_up}")
 
 
 def _follow_up(row: Mapping[str, Any], past: list[Step]) -> Iterator[Step]:
@@ -197,7 +198,9 @@ def _follow_up(row: Mapping[str, Any], past: list[Step]) -> Iterator[Step]:
     if row.get("follow_up") is not None:
         earlier = (one.period.began if one.period else one.at for one in reversed(past) if one.what == "retried")
         at = row["finished_at"] if row["status"] in ("dead", "cancelled") else next(earlier, None)
-        yield Step(at, "follow_up", f"its follow-up was added: job {row['follow_up']}", jobs=(row["follow_up"],))
+        yield Step(
+            at, "follow_up", f"its failure handler was enqueued: job {row['follow_up']}", jobs=(row["follow_up"],)
+        )
 
 
 def _beginning(row: Mapping[str, Any], entries: list[Mapping[str, Any]]) -> Iterator[Step]:
@@ -205,15 +208,15 @@ def _beginning(row: Mapping[str, Any], entries: list[Mapping[str, Any]]) -> Iter
     queue = next((name for move in moves for name in move), row["queue"])
     created, due = row["created_at"], row["run_at"]
     at_once = (due - created).total_seconds() < _AT_ONCE_S
-    yield Step(created, "enqueued", f"enqueued in queue {queue}" + (", due at once" if at_once else ""))
+    yield Step(created, "enqueued", f"enqueued in queue {queue}" + (", due immediately" if at_once else ""))
     if at_once or (row["finished_at"] is not None and due > row["finished_at"]):
         return  # due at once, or ended before it was due
     again = " again" if row["claims"] > (row["status"] in ("running", "done")) else ""
-    alone = ", to run alone" if row["suspect"] else ""
+    alone = ", to run in isolation" if row["suspect"] else ""
     if row.get("waits_for") not in ("signal", "message", "jobs", "need"):
         yield Step(due, "due", f"due{again}{alone}")
     elif due.year < _NEVER:
-        yield Step(due, "due", "due again, if its wait has not ended before")
+        yield Step(due, "due", "due again, unless its wait ends earlier")
 
 
 def _entry(entry: Mapping[str, Any]) -> Step:
@@ -231,7 +234,7 @@ def _entry(entry: Mapping[str, Any]) -> Step:
     if event == "cancelled" and "parent" in entry:
         sentence = "cancelled, because job {parent} no longer waits for it"
     if event == "rescheduled" and facts.get("was", "").startswith(str(_NEVER)):
-        sentence = "moved by an operator ({by}) to {to}; it had waited without a time limit"
+        sentence = "rescheduled by an operator ({by}) to {to}; it had been waiting without a timeout"
     try:
         text = event if sentence is None else sentence.format(**facts)
     except KeyError:  # not an entry of this service
@@ -258,22 +261,23 @@ def _correction(entry: Mapping[str, Any], role: str) -> str:
             case [was, to]:
                 changes.append(f"the {option} from {was} to {to}")
     who = f"{entry['who']}, as {role}" if entry.get("who") else role
-    return f"corrected by an operator ({who}): {'; '.join(changes)}"
+    return f"edited by an operator ({who}): {'; '.join(changes)}"
 
 
 def _of_handler(one: HandlerStep) -> Step:
     """The event for a step that its handler has begun (docs/durable.md)."""
     took = "" if one.took_s is None else f" after {length(one.took_s)}"
-    tries = f", {one.failures} {'try' if one.failures == 1 else 'tries'} failed" if one.failures else ""
+    tries = f", {one.failures} {'attempt' if one.failures == 1 else 'attempts'} failed" if one.failures else ""
     if one.waits:
-        return Step(one.began_at, "waiting", f"waits in step {one.title} for {one.text}", jobs=one.jobs)
+        return Step(one.began_at, "waiting", f"waiting in step {one.title} for {one.text}", jobs=one.jobs)
     error = None
     if one.state == "cancelled" and one.ended_at is None:  # the database does not keep when
         text = f" began, and was later cancelled by the handler{tries}"
     elif one.state == "cancelled":
         text = f": cancelled by the handler{took}{tries}"
     elif one.follow_up is not None:
-        text = f": {one.line or ('ended' if one.ended_at else 'began')}{took}{tries}; later {one.state}"
+        later = "compensated" if one.state == "undone" else one.state
+        text = f": {one.line or ('ended' if one.ended_at else 'began')}{took}{tries}; later {later}"
     elif one.state == "no value":
         text = f": {one.line}"
     elif one.state == "done":
@@ -299,7 +303,7 @@ def _now(row: Mapping[str, Any], until: datetime, past: list[Step], steps: list[
     word = "claimed" if row["status"] == "running" else "started"
     if number > 1 and steps and all(one.run != number - 1 for one in past):  # the run before has left no entry
         word = "resumed"
-    suspect = ", alone" if row["suspect"] else ""
+    suspect = ", in isolation" if row["suspect"] else ""
     text = f"attempt {row['attempts']} of {row['max_attempts']} {word}{who}{suspect}"
     yield Step(began, "started", text, attempt=row["attempts"], run=number, period=Period("run", began, until))
     if row["status"] == "running" and row["locked_until"] is not None:
@@ -313,7 +317,7 @@ def _end(row: Mapping[str, Any]) -> Iterator[Step]:
     if status == "done":
         took = f" after {length((at - row['started_at']).total_seconds())}" if row["started_at"] else ""
         if row["claims"] > 1:
-            took += f", {length((at - row['created_at']).total_seconds())} since its enqueue"
+            took += f", {length((at - row['created_at']).total_seconds())} since it was enqueued"
         yield Step(at, "done", f"done{took}", attempt=row["attempts"], run=row["claims"])
     elif status == "cancelled":
         yield Step(at, "cancelled", _CANCELLED.get(row["reason"] or "", "removed from its queue"))
@@ -321,7 +325,7 @@ def _end(row: Mapping[str, Any]) -> Iterator[Step]:
         reason = row["reason"] or ""
         sentence = _DEAD.get(reason, "dead: {reason}")
         if reason == "crashes" and not row["max_crashes"]:
-            sentence = "dead: a worker died that may have run it, and max_crashes=0 forbids another start"
+            sentence = "dead: a worker that may have been running it crashed, and max_crashes=0 allows no restart"
         yield Step(at, "dead", sentence.format_map(row))
 
 
@@ -332,13 +336,13 @@ def _unknown(row: Mapping[str, Any], entries: list[Mapping[str, Any]]) -> Iterat
     runs = row["claims"]
     missing = runs - len(known & set(range(1, runs + 1))) if runs <= 10 * KEPT_ENTRIES else runs - len(known)
     if missing > 0 and runs > 1:
-        only = f" The database keeps only the last {KEPT_ENTRIES} entries." if len(entries) >= KEPT_ENTRIES else ""
+        only = f" The database keeps only the last {KEPT_ENTRIES} events." if len(entries) >= KEPT_ENTRIES else ""
         yield (
-            f"{missing} of its {runs} claims left no entry here. A claim leaves none if the job is put back before it "
-            f"starts, or if it snoozes or waits in a step.{only}"
+            f"Not shown: {missing} of the job's {runs} runs. A run is not recorded if the job snoozes, waits in a "
+            f"step, or is requeued before its handler starts.{only}"
         )
     if any(str(entry.get("event")) in _RUNS and "began" not in entry for entry in entries):
-        yield "Some runs have no start time: releases before 0.4.0 kept that of the last run only."
+        yield "Some runs have no start time: releases before 0.4.0 recorded it only for the last run."
 
 
 def _spaced(steps: list[Step]) -> Iterator[Step]:

@@ -19,18 +19,18 @@ from supervisor.runtime.formatting import length
 
 ACTIVITIES: Final = {
     "ended": "dead or cancelled",
-    "provider": "waiting for a provider",
+    "provider": "waiting for a dependency",
     "retry": "waiting for the next attempt",
     "step": "in steps",
-    "tries": "in steps that failed, with their pauses",
-    "jobs": "waiting for its jobs",
+    "tries": "in steps that failed, including backoff",
+    "jobs": "waiting for child jobs",
     "signal": "waiting for a signal",
     "message": "waiting for a message",
     "sleep": "sleeping",
     "failed": "in runs that did not succeed",
     "run": "running",
     "queue": "waiting in its queue",
-    "held": "waiting for its time or turn",
+    "held": "scheduled or blocked",
     "before": "before its first step",
     "unknown": "not recorded",
 }
@@ -39,13 +39,14 @@ ACTIVITIES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Period:
-    """A time in which a job did one thing.
+    """A time span during which a job did one thing.
 
     Attributes:
-        activity: step, tries (of a step that has failed), run, failed (a run); the waits sleep, signal, message, jobs,
-            provider, retry, queue and held (not due, or at a gate); ended (until a retry); before (its first step);
-            unknown.
-        began, ended: By the database's clock.
+        activity: One of step, tries (a step with failed attempts), run, failed (a run that did not succeed), ended
+            (dead or cancelled, until a retry), before (before the first step) and unknown. Or one of the waits: sleep,
+            signal, message, jobs, provider (an unavailable dependency), retry, queue and held (not yet due, or
+            blocked).
+        began, ended: The start and end of the period, by the database's clock.
     """
 
     activity: str
@@ -54,7 +55,7 @@ class Period:
 
     @property
     def seconds(self) -> float:
-        """How long it took."""
+        """The duration in seconds."""
         return (self.ended - self.began).total_seconds()
 
 
