@@ -62,7 +62,7 @@ _MOST_BYTES: Final = 100_000
 _MOST_STEPS: Final = 100
 _MOST_OF_VALUE: Final = 2_000
 _ENCRYPTED: Final = re.compile(r'{"key_id": "([^"]*)", "encrypted": "[^"]*$')  # the beginning of a long one
-_NOT_DONE: Final = {"retry": "Not dead, or its unique key is taken", "cancel": "Had ended already"}
+_NOT_DONE: Final = {"retry": "Not dead, or its unique key is taken", "cancel": "Already finished"}
 
 
 class LimitedPaginator(Paginator):  # type: ignore[type-arg]  # Django's own class takes no arguments at run time
@@ -163,7 +163,7 @@ class JobListFilter(admin.ListFilter):
             messages.warning(
                 request,
                 f"More than {MOST_COUNTED:,} jobs match. Only the latest {MOST_COUNTED:,} are listed, searched and "
-                "selected. `manage.py supervisor jobs` reaches all of them.",
+                "selected. Use `manage.py supervisor jobs` to work with all of them.",
             )
         return queryset.filter(pk__in=ids[:MOST_COUNTED])
 
@@ -176,7 +176,7 @@ class JobAdmin(QueueAdminBase):
     list_display_links = ("id", "kind_")
     list_filter = (JobListFilter,)
     search_fields = ("kind",)
-    search_help_text = "An id, a unique key, or a part of a kind"
+    search_help_text = "Search by id, unique key, or part of a kind"
     sortable_by = ()
     ordering = ("-id",)
 
@@ -272,7 +272,7 @@ class JobAdmin(QueueAdminBase):
             return None
         unchanged = {*answer.left, *answer.missing}
         reasons = ", or ".join(filter(None, (kind.unfit, kind.why_left)))
-        not_done = _NOT_DONE.get(kind.name, f"Left alone ({reasons})")
+        not_done = _NOT_DONE.get(kind.name, f"Skipped ({reasons})")
         self.command(request, chosen, lambda job: job.pk not in unchanged, kind.past, not_done)
         return None
 
@@ -389,10 +389,10 @@ class ScheduleAdmin(QueueAdminBase):
     def state(self, entry: Schedule) -> str:
         """Whether it fires."""
         if entry.retired_at is not None:
-            return "retired: no running service has it"
+            return "retired: no running supervisor declares it"
         if entry.paused_at is not None:
             return f"paused by {clean(entry.paused_by)}" if entry.paused_by else "paused"
-        return clean(entry.problem) if entry.problem else "open"
+        return clean(entry.problem) if entry.problem else "active"
 
     @admin.action(permissions=["change"], description="Pause selected schedules")
     def pause(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
@@ -403,7 +403,7 @@ class ScheduleAdmin(QueueAdminBase):
             queryset,
             lambda one: schedule_commands.pause_schedule(queue_connection(), one.pk, by=by),
             "Paused",
-            "Paused already",
+            "Already paused",
         )
 
     @admin.action(permissions=["change"], description="Resume selected schedules")
@@ -417,7 +417,7 @@ class ScheduleAdmin(QueueAdminBase):
             "Not paused",
         )
 
-    @admin.action(permissions=["change"], description="Add a job of selected schedules now")
+    @admin.action(permissions=["change"], description="Run selected schedules now")
     def run(self, request: HttpRequest, queryset: QuerySet[Any]) -> None:
         """Add a job for each schedule now."""
         by = _user(request)
@@ -425,7 +425,7 @@ class ScheduleAdmin(QueueAdminBase):
             request,
             queryset,
             lambda one: schedule_commands.run_schedule(queue_connection(), one.pk, by=by).created,
-            "Added a job",
+            "Enqueued a job",
             "Another job has its unique key",
         )
 
@@ -477,7 +477,7 @@ class QueueAdmin(QueueAdminBase):
         if not self.has_change_permission(request):
             raise PermissionDenied
         for name, do, did, not_done in (
-            ("_pause", queue_commands.pause_queue, "Paused", "Paused already"),
+            ("_pause", queue_commands.pause_queue, "Paused", "Already paused"),
             ("_resume", queue_commands.resume_queue, "Resumed", "Not paused"),
         ):
             if name in request.POST:

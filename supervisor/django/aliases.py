@@ -21,8 +21,8 @@ from supervisor.db.statements import queue_schema
 from supervisor.django.database import LABEL, belongs, database_name, has_tenant_databases, queue_alias
 
 SHARING_REMEDY: Final = (
-    f"Give each tenant a database of its own. Or let allow_migrate keep the app {LABEL!r} in one alias, and carry the "
-    "tenant in a header (docs/tenants.md)"
+    f"Give each tenant a database of its own. Alternatively, make allow_migrate allow the app {LABEL!r} in only one "
+    "alias, and pass the tenant in a job header (docs/tenants.md)"
 )
 _AT_ONCE: Final = 32
 
@@ -77,8 +77,8 @@ def sharing(alias: str) -> str | None:
 
 def _problem(alias: str, other: str) -> str:
     return (
-        f"The aliases {alias!r} and {other!r} differ by search_path, but lead to one database and so share one queue. "
-        "A worker would run the jobs of both on the tables of one"
+        f"The aliases {alias!r} and {other!r} differ by search_path, but point to the same database and so share one "
+        "queue. A worker would run the jobs of both aliases against the tables of only one"
     )
 
 

@@ -50,7 +50,7 @@ from supervisor.model.payload import encode
 
 
 class Backend(BaseTaskBackend):
-    """Runs Django's tasks on pg-supervisor. `OPTIONS` has the options of all its tasks."""
+    """A backend that runs Django tasks on pg-supervisor. `OPTIONS` sets default options for all of its tasks."""
 
     task_class = Task
     supports_defer = True
@@ -59,7 +59,7 @@ class Backend(BaseTaskBackend):
     supports_priority = True
 
     def validate_task(self, task: AnyTask[..., Any]) -> None:
-        """Raise InvalidTask if *task* cannot be enqueued. Django calls this where a task is defined, too."""
+        """Raise InvalidTask if *task* cannot be enqueued. Django also calls this when a task is defined."""
         try:
             super().validate_task(task)
         except InvalidTask as error:
@@ -70,13 +70,14 @@ class Backend(BaseTaskBackend):
             raise backport.error(InvalidTask, f"{task.module_path}: {error.field}: {error.reason}") from None
 
     def enqueue(self, task: AnyTask[..., Any], args: Any, kwargs: Any) -> Any:
-        """Add a job for *task*, in the surrounding transaction.
+        """Enqueue a job for *task* in the current transaction.
 
-        If another job holds its unique key, the result is that of the other job.
+        If another job holds the task's unique key, this returns the result of that job.
 
-        In transactions of several databases, the caller's own `atomic()` comes before ATOMIC_REQUESTS, and one of
-        another database before that of the default one. Among the others the innermost block wins, whatever the router
-        says. A replica takes no task, and one that is enqueued in `on_commit` goes to the database that has committed.
+        If transactions are open on several databases, your own `atomic()` blocks take precedence over ATOMIC_REQUESTS,
+        and blocks on other databases take precedence over blocks on the default database. Among the blocks on other
+        databases, the innermost one is used, regardless of the router. A task is never enqueued on a replica. A task
+        that you enqueue in `on_commit` goes to the database that just committed.
         """
         self.validate_task(task)
         if task_of(task.module_path) is None:
@@ -104,11 +105,12 @@ class Backend(BaseTaskBackend):
         return result
 
     def get_result(self, result_id: str) -> TaskResult[..., Any]:
-        """Read the result of a task, in the state that the caller's transaction sees.
+        """Fetch the result of a task, as seen by your current transaction.
 
         Raises:
-            TaskResultDoesNotExist: There is no such job, or the history no longer has it, or it belongs to no task.
-                Or the id is a bare number, and both the router's database and the default one have such a task.
+            TaskResultDoesNotExist: The job does not exist, is no longer in the history, or is not a Django task. Also
+                raised if the id is a plain number that matches a task in both the router's database and the default
+                database.
         """
         found = {}
         for database, job_id in jobs_of(result_id):
@@ -116,13 +118,13 @@ class Backend(BaseTaskBackend):
                 found[f"{database}:{job_id}"] = self._result(database, job_id)
         if len(found) > 1:
             either = " or ".join(map(repr, found))
-            raise backport.error(TaskResultDoesNotExist, f"{result_id} names tasks of two databases: ask for {either}")
+            raise backport.error(TaskResultDoesNotExist, f"{result_id} matches tasks in two databases: use {either}")
         if not found:
             raise backport.error(TaskResultDoesNotExist, result_id)
         return found.popitem()[1]
 
     def check(self, **kwargs: Any) -> list[Any]:
-        """The system checks of this backend."""
+        """Run the system checks for this backend."""
         from supervisor.django.checks import check_backend
 
         return check_backend(self.alias, self.options)
@@ -153,7 +155,7 @@ def _check_parents(task: AnyTask[..., Any], database: str) -> None:
     """Raise InvalidJob if *task* is to run after one of another database."""
     for one in options_of(task).get("after") or ():
         if isinstance(one, TaskResult) and one.id != result_id(database, _number(one)):
-            raise InvalidJob("after", f"names the task {one.id}, which is not in the database {database!r}")
+            raise InvalidJob("after", f"refers to the task {one.id}, which is not in the database {database!r}")
 
 
 @cache

@@ -7,7 +7,7 @@
     supervisor.E005   django_tasks is not an installed app
     supervisor.E006   the aliases of tenants share one queue, and differ by search_path
     supervisor.W002   a setting SUPERVISOR_... does not exist
-    supervisor.W003   a cron entry is in UTC by default, and the project has another TIME_ZONE
+    supervisor.W003   a schedule is in UTC by default, and the project has another TIME_ZONE
     supervisor.W004   SUPERVISOR_DATABASE_URL names another database than the project's
     supervisor.W005   job_atomic is used at another isolation level than READ COMMITTED
     supervisor.W006   psycopg2 is installed, but Django uses psycopg 3
@@ -135,8 +135,8 @@ def _check_zones() -> list[CheckMessage]:
         return []
     return [
         Warning(
-            f"The cron entry {entry.expression!r} of {kind} is in UTC, and TIME_ZONE is {zone}.",
-            hint='Give it tz=settings.TIME_ZONE, or tz="UTC" if you mean that.',
+            f"The schedule {entry.expression!r} of {kind} runs in UTC, but TIME_ZONE is {zone}.",
+            hint='Set tz=settings.TIME_ZONE on the schedule, or tz="UTC" if UTC is intended.',
             id="supervisor.W003",
         )
         for kind, handler in sorted(registry().items())
@@ -187,9 +187,9 @@ def _check_level(level: str | None) -> list[CheckMessage]:
         return []
     return [
         Warning(
-            f"The database {queue_alias()!r} has the isolation level {level}, at which job_atomic refuses its block.",
-            hint="If the block is right at READ COMMITTED, use job_atomic(job, read_committed=True), and silence this "
-            "check.",
+            f"The database {queue_alias()!r} has the isolation level {level}, which job_atomic does not support.",
+            hint="If your code is correct at READ COMMITTED, use job_atomic(job, read_committed=True), and silence "
+            "this check.",
             id="supervisor.W005",
         )
     ]
@@ -211,7 +211,7 @@ def check_backend(alias: str, options: Iterable[str]) -> list[CheckMessage]:
     if not IN_DJANGO and find_spec("django_tasks") is not None and not apps.is_installed("django_tasks"):
         found.append(
             Error(
-                "TASKS is set, and django_tasks is not an installed app.",
+                "TASKS is set, but django_tasks is not an installed app.",
                 hint="Add 'django_tasks' to INSTALLED_APPS.",
                 id="supervisor.E005",
             )

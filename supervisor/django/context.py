@@ -16,10 +16,12 @@ else:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class TaskContext(PlainContext):  # type: ignore[misc]  # Django's is frozen too, but not in its stubs
-    """What a task with `takes_context=True` gets. `job` offers what handlers have: steps, progress, cancellation.
+    """The context passed to a task with `takes_context=True`.
+
+    Use `job` for the features that handlers have, such as steps, progress and cancellation.
 
     Attributes:
-        job: The job that runs the task.
+        job: The job that is running the task.
     """
 
     job: Job

@@ -43,9 +43,10 @@ def database_name(alias: str) -> str:
 
 
 def worker_database() -> str | None:
-    """The alias of the database whose jobs this process runs, for your router. None in other processes.
+    """Return the alias of the database whose jobs this process runs, or None in any other process.
 
-    A supervisor has one if it was started with `--database ALIAS`. In `drain` it is that of the drain's connection.
+    Call this from your database router. The alias is the one passed to the supervisor with `--database ALIAS`. During
+    `drain`, it is the alias of the connection passed to `drain`.
     """
     alias = drained_alias.get() or os.environ.get(NAME_VARIABLE)
     if not alias or alias in connections:

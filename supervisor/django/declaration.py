@@ -131,7 +131,7 @@ class Task(Plain[P, R]):
         backend: str | None = None,
         **options: Unpack[UsingOptions],
     ) -> Task[P, R]:
-        """Return this task with other settings. Further *options* are those of an enqueue."""
+        """Return a copy of this task with different settings. Additional *options* are those of `enqueue`."""
         check_names(options, FOR_JOBS, "using()")
         given = {"priority": priority, "queue_name": queue_name, "run_after": run_after, "backend": backend}
         chosen: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
@@ -206,17 +206,17 @@ def task(
     **options: Unpack[TaskOptions],
 ) -> Decorator: ...
 def task(function: Callable[..., Any] | None = None, /, **options: Any) -> Any:
-    """Declare a function at the level of a module as a task: Django's `task`, with the options of jobs.
+    """Declare a module-level function as a task, like Django's `task` but with job options.
 
-    The kind of its jobs is its path. `QUEUES` of the backend lists the queues that tasks may use; `[]` allows all.
-    `django.tasks.task` works too, but in Django 6.0 it takes no options of jobs.
+    The job kind is the function's import path. The backend's `QUEUES` setting lists the queues that tasks may use, and
+    `[]` allows any queue. `django.tasks.task` also works, but in Django 6.0 it does not accept job options.
 
     Args:
-        options: priority, queue_name, backend and takes_context as Django describes them, and those of TaskOptions.
+        options: Django's priority, queue_name, backend and takes_context, plus the options in TaskOptions.
 
     Raises:
-        TypeError: An option does not exist.
-        InvalidTask: An option, or the function, cannot be used.
+        TypeError: An option is unknown.
+        InvalidTask: An option or the function is invalid.
     """
     if "run_after" in options:
         raise TypeError(

@@ -48,7 +48,7 @@ def import_tasks() -> None:
         except HandlersFailed as error:
             if not _is_installed(app) or not isinstance(error.__cause__, ImportError):
                 raise
-            log.warning("tasks.skipped", module=name, reason=str(error.__cause__), did="went on without its tasks")
+            log.warning("tasks.skipped", module=name, reason=str(error.__cause__), did="continued without its tasks")
 
 
 def import_urls() -> None:
@@ -57,7 +57,7 @@ def import_urls() -> None:
         try:
             import_module(urls)
         except Exception as error:  # workers may lack what only the web servers need
-            log.warning("tasks.skipped", module=urls, reason=repr(error), did="went on without its tasks")
+            log.warning("tasks.skipped", module=urls, reason=repr(error), did="continued without its tasks")
 
 
 def found_tasks() -> Iterator[Any]:
@@ -108,7 +108,7 @@ def _declare_late(kind: str) -> None:
         if issubclass(type(found), Task) and found is not None and found.module_path == kind and declare(found).entries:
             log.warning("tasks.not_scheduled", kind=kind, remedy=f"import {module} in the tasks.py of an app")
     except (Exception, SystemExit) as error:
-        log.error("tasks.skipped", module=module, reason=repr(error), did="put its jobs back", exc_info=error)
+        log.error("tasks.skipped", module=module, reason=repr(error), did="requeued its jobs", exc_info=error)
 
 
 def _may_define(module: str, name: str) -> bool:

@@ -18,15 +18,16 @@ SERVER: Final = EmbeddedPostgres(quiet=True)
 
 
 def embedded_database(project: str | Path) -> dict[str, Any]:
-    """Start the embedded PostgreSQL, or join it, and return an entry for DATABASES. It is for development.
+    """Return a DATABASES entry for the embedded PostgreSQL server, starting the server if necessary.
 
-    The server stops when the last process that uses it ends, and keeps its data. Its only extension is `vector`.
+    Use this for development only. The server stops when the last process that uses it exits, and its data is kept. The
+    only available extension is `vector`.
 
     Args:
-        project: The project's directory, such as BASE_DIR. Each project has its own database.
+        project: The project's directory, such as BASE_DIR. Each project gets its own database.
 
     Raises:
-        SettingsInvalid: The extra `embedded` is not installed.
+        SettingsInvalid: The `embedded` extra is not installed.
     """
     with redirect_stdout(sys.stderr):  # no log line may get into the output of dumpdata
         address = urlsplit(SERVER.start(project=root_of(Path(project).resolve())))

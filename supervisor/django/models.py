@@ -74,7 +74,7 @@ class Job(_Row):
     kind = models.TextField()
     queue = models.TextField()
     status = models.TextField(choices=Status.choices)
-    priority = models.SmallIntegerField(help_text="A smaller one runs sooner.")
+    priority = models.SmallIntegerField(help_text="Jobs with a lower number run first.")
     attempts = models.IntegerField()
     max_attempts = models.IntegerField()
     crashes = models.IntegerField()

@@ -54,7 +54,7 @@ def enqueue_alias() -> str:
     alias = _surrounding(usual)
     if alias != usual and not has_tenant_databases() and not was_served(alias):
         warnings.warn(
-            f"a task that is enqueued in a transaction of {alias!r} waits in the queue of {alias!r}, which no service "
+            f"a task enqueued in a transaction on {alias!r} waits in the queue of {alias!r}, where no supervisor "
             f"has ever run. Start `manage.py supervisor run --database {alias}`, or call "
             f"`drain(connections[{alias!r}])` in a test. To send such tasks to {usual!r}, let a router's allow_migrate "
             f"keep the app {LABEL!r} out of {alias!r}",
@@ -140,8 +140,8 @@ def _takes_tasks(alias: str, usual: str, *, warn: bool) -> bool:
         divert(alias, usual)
     if warn:
         warnings.warn(
-            f"a task that is enqueued in a transaction of {alias!r} goes to another database, and a rollback does not "
-            f"undo it: no service has ever run the queue of {alias!r}. Start `manage.py supervisor run --database "
+            f"a task enqueued in a transaction on {alias!r} goes to another database, and a rollback does not "
+            f"undo it, because no supervisor has ever run on {alias!r}. Start `manage.py supervisor run --database "
             f"{alias}`, or let allow_migrate keep the app {LABEL!r} out of it",
             RuntimeWarning,
             stacklevel=2,

@@ -31,5 +31,5 @@ def why_no_tasks() -> str | None:
         return None
     return (
         f"the tasks of supervisor.django need {needed}, and {release} is installed: upgrade it. If another package "
-        "holds it back, keep your backend in TASKS, and write jobs with supervisor.handler"
+        "pins the old version, keep your backend in TASKS, and write jobs with supervisor.handler"
     )

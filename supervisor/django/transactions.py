@@ -32,20 +32,22 @@ from supervisor.patches.sql_text import ends_transaction, text_of, writes
 
 @contextmanager
 def job_atomic(job: Job, *, read_committed: bool = False) -> Iterator[None]:
-    """A `transaction.atomic()` that also finishes *job*: what the ORM writes in it happens exactly once.
+    """Open a `transaction.atomic()` block that also finishes *job*, so that its ORM writes happen exactly once.
 
-    It is on Django's connection to the database that has the queue. In an async handler, call a function that uses it
-    through `sync_to_async`. In the function of a step, it commits with that step instead, and the job goes on
-    (`Job.transaction`). An async handler writes ``await job.step("book", sync_to_async(book), job)``.
+    The block uses Django's connection to the database that contains the queue. In an async handler, put the block in a
+    function and call that function with `sync_to_async`.
+
+    Inside a step's function, the block commits together with that step instead, and the job continues (see
+    `Job.transaction`). In an async handler, write ``await job.step("book", sync_to_async(book), job)``.
 
     Args:
-        read_committed: Run at READ COMMITTED, although the connection has a stricter level.
+        read_committed: Run at READ COMMITTED even if the connection has a stricter isolation level.
 
     Raises:
-        LeaseLost: at the end of the block, if this run no longer holds the job. Everything is rolled back.
-        NotExactlyOnce: The block writes to another database, or its transaction could not end the job.
-            That is so at a stricter isolation level, after `set_rollback(True)`, and with AUTOCOMMIT off.
-        RuntimeError: The caller is in `atomic()` already.
+        LeaseLost: This run no longer holds the job's lease when the block ends. Everything is rolled back.
+        NotExactlyOnce: The block writes to another database, or its transaction could not finish the job. The latter
+            happens at a stricter isolation level, after `set_rollback(True)`, and when AUTOCOMMIT is off.
+        RuntimeError: The caller is already inside `atomic()`.
     """
     if job.services is None:
         raise RuntimeError(f"job {job.id} runs outside a worker: there is no transaction to finish it in")
@@ -89,7 +91,7 @@ def _refuse_end(job: Job, send: Callable[..., Any], text: Any, *more: Any) -> An
     if ends_transaction(text_of(text, more[-1]["connection"].connection)) and not may_end_early(job.kind):
         raise NotExactlyOnce(
             job.id,
-            "a statement in job_atomic would end its transaction before the job has ended",
+            "a statement in job_atomic would end its transaction before the job has finished",
             "Remove the statement: the end of the block commits, and an error rolls back",
         )
     return send(text, *more)

@@ -136,7 +136,7 @@ def choose_database(words: list[str]) -> list[str]:
         return words
     if given.database not in connections or not belongs(given.database):
         known = ", ".join(filter(belongs, connections)) or "none"
-        raise CommandError(f"--database {given.database!r} names no database with a queue. These have one: {known}")
+        raise CommandError(f"--database {given.database!r} is not a database with a queue. Choose from: {known}")
     if given.database != DEFAULT_DB_ALIAS and (problem := sharing(given.database)):
         raise CommandError(f"--database {given.database}: {problem}. {SHARING_REMEDY}.")
     os.environ[NAME_VARIABLE] = database_name(given.database)
@@ -157,7 +157,7 @@ def choose_all(words: list[str]) -> None:
     keeps_form = "--json" in options and not has_tenant_databases()
     if command in _ON_ONE or keeps_form or names_database() or f"{_LISTEN}_FILE" in os.environ:
         if not any(f"SUPERVISOR_DATABASES{end}" in os.environ for end in ("", "_FILE")):
-            say(f"this leaves out the queues of {', '.join(others)}: choose one with --database ALIAS")
+            say(f"this command skips the queues in {', '.join(others)}: choose one with --database ALIAS")
         return
     os.environ["SUPERVISOR_DATABASES"] = json.dumps({database_name(one): address(connections[one]) for one in found})
     note_copied_from(_DATABASES)
