@@ -34,7 +34,7 @@ class CheckFailed(SupervisorError):
     """The check could not be made."""
 
     def __str__(self) -> str:
-        return f"no check: {self.args[0]}"
+        return f"the check could not run: {self.args[0]}"
 
 
 def check(url: str, settings: Settings, wanted: preflight_sql.Wanted, *, limit_s: float) -> Findings:
@@ -83,11 +83,11 @@ def _collect(process: subprocess.Popen[bytes], answers: IO[bytes], until: float,
     """Add what *process* finds to *findings*. Return why it has not checked all of its share, if so."""
     try:
         code = process.wait(max(0.0, until - time.monotonic()))
-        cause = f"the check's process has ended with {f'signal {-code}' if code < 0 else f'code {code}'}"
+        cause = f"the check's process exited with {f'signal {-code}' if code < 0 else f'code {code}'}"
     except subprocess.TimeoutExpired:
         process.kill()
         process.wait()
-        cause = "the time limit has passed"
+        cause = "the check timed out"
     answers.seek(0)
     for line in answers:
         answer = json.loads(line) if line.endswith(b"\n") else {}

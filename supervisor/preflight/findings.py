@@ -24,52 +24,58 @@ RULES: Final = {
     "kind": Rule(
         "problem",
         "would find no handler",
-        "keep the handler, or name the kind in `aliases` of its successor. If another service runs it: --ignore-kind",
+        "keep the handler, or add the kind to the `aliases` of its replacement. If another application runs this kind, "
+        "pass --ignore-kind",
     ),
     "payload": Rule(
         "problem",
-        "would not fit the handler",
+        "would fail payload validation",
         "give new parameters a default, and keep the old ones until these jobs are done",
     ),
     "key": Rule("problem", "could not be decrypted", "keep that key in SUPERVISOR_PAYLOAD_KEYS, also for the check"),
-    "step": Rule("problem", "would be dead at a stored step", "keep the old form until these jobs are done"),
+    "step": Rule("problem", "would fail permanently at a recorded step", "keep the old code until these jobs are done"),
     "order": Rule(
         "problem",
-        "would begin a step that comes instead of a stored one, or before it",
-        "give a renamed step formerly=. Keep older jobs on their old way, also for a signal, by job.version",
+        "would run a new step before, or instead of, a recorded step",
+        "add formerly= to a renamed step. For other changes, including signals, branch on job.version so that older "
+        "jobs follow the old code",
     ),
     "error": Rule(
         "problem",
-        "would fail before they are back where they were",
-        "let the code between the steps take the values that are stored",
+        "would fail during replay",
+        "make the code between the steps accept the recorded results",
     ),
     "workflow": Rule("problem", "would lose or repeat an effect", "change the workflow as described above"),
-    "unchecked": Rule("problem", "were not checked", "mend what has ended the process, or raise --time-limit"),
+    "unchecked": Rule("problem", "could not be checked", "fix the error that stopped the check, or raise --time-limit"),
     "unknown": Rule(
         "warning",
-        "could not be followed to their last step",
-        "move what the handler does between its steps into steps, and open clients at their first use",
+        "could not be replayed to the last recorded step",
+        "move the handler's I/O and slow work into steps, and connect clients on first use",
     ),
     "shared": Rule(
         "warning",
-        "would be dead if they came to both of two steps",
-        "give no step a name that another step has had, unless both have the same oldest name",
+        "would fail permanently on reaching two steps that share a name",
+        "do not reuse the current or former name of another step, unless both steps have the same original name",
     ),
     "agent": Rule(
         "warning",
-        "could not be judged, because release 0.2.0 has begun an agent in them",
+        "could not be checked, because an agent run was started under release 0.2.0",
         "keep the agent's name, its tools and the steps after it as they are until these jobs are done",
     ),
-    "strict": Rule("warning", "would not do as strict", 'change that line, or give the handler replay="inferred"'),
+    "strict": Rule(
+        "warning", "would not work with strict replay", 'change that line, or give the handler replay="inferred"'
+    ),
     "refused": Rule("problem", "of Celery would not work", "change it before you move the tasks"),
     "ignored": Rule(
         "warning",
         "of Celery would have no effect",
         "follow the advice above, or remove it once no Celery worker needs it",
     ),
-    "differs": Rule("note", "of Celery works differently here", "nothing, if you accept the difference"),
-    "former": Rule("note", "would show their follow-up the former name of a step", "let the follow-up know both names"),
-    "skipped": Rule("note", "would pass over a stored step", "nothing, if the step was removed on purpose"),
+    "differs": Rule("note", "of Celery would behave differently", "nothing, if you accept the difference"),
+    "former": Rule(
+        "note", "would pass a step's former name to the failure handler", "make the failure handler accept both names"
+    ),
+    "skipped": Rule("note", "would skip a recorded step", "nothing, if the step was removed on purpose"),
 }
 
 

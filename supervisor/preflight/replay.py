@@ -120,7 +120,7 @@ class Replay(Performance):
         new = [call for call in conductor.pending.loose if call.is_action and call.step is None]
         for call in new if self._instead is None else ():
             if (stored := next((one for one in self._left_out() if _comes_after(one, call)), None)) is not None:
-                self._instead = Misfit("order", f"{call.name!r} would begin, and {stored.name!r} is stored")
+                self._instead = Misfit("order", f"the code calls {call.name!r}, but {stored.name!r} was recorded")
                 if call.in_series and stored.origin is None:  # the first step of an agent's run is newer than 0.2.0
                     self._instead = Misfit("agent", "")
                 return
@@ -143,7 +143,7 @@ class Replay(Performance):
         conductor = self._conductor
         if error is not None and not is_wait(error):
             if conductor is not None and any(call.name == TIMER and call.handled for call in conductor.failed):
-                return Misfit("order", f"{left_out[0].name!r} was cut off by a time limit, and is not asked for again")
+                return Misfit("order", f"{left_out[0].name!r} was interrupted by a timeout, and is not called again")
             return self.failure(error)
         if conductor is not None and conductor.loaded and conductor.pending.ready and conductor.journal.wanted:
             return None  # a step that has failed runs first, and may lead to the others
@@ -163,7 +163,11 @@ class Replay(Performance):
             isinstance(one, OSError) or speaks_of_refusal(str(one)) or "read-only transaction" in str(one)
             for one in with_causes(error, lambda one: one.__cause__ or one.__context__, members=True)
         )
-        return Misfit("unknown", f"a check calls and changes nothing ({text})") if refused else Misfit("error", text)
+        return (
+            Misfit("unknown", f"the check blocks network calls and writes ({text})")
+            if refused
+            else Misfit("error", text)
+        )
 
     def _general(self, text: str) -> str:
         """*text* as it is the same for other jobs."""

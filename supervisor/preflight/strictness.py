@@ -24,10 +24,11 @@ _LIMITS: Final = {"timeout", "timeout_at", "wait_for", "fail_after", "move_on_af
 
 
 def why_not_strict(handler: Handler[...]) -> list[str]:
-    """Return what *handler* must change for `replay="strict"`, each with its file and line. Empty if nothing is found.
+    """Return the changes that *handler* needs for `replay="strict"`, each with its file and line number.
 
-    This reads the handler, and the functions and classes of your application that it names. It runs nothing. For what
-    the source does not show, run your tests with `SUPERVISOR_REPLAY=strict`.
+    The list is empty if no problem is found. This function inspects the source of the handler, and of the functions and
+    classes in your application that the handler refers to. It does not run any of that code. To find problems that the
+    source does not reveal, run your tests with `SUPERVISOR_REPLAY=strict`.
     """
     if not handler.expects_steps:
         return []
@@ -88,14 +89,17 @@ def _findings(tree: ast.AST, function: FunctionType, steps: _Steps, is_workflow:
             continue
         name = name_of(call.func)
         if steps.is_block(call):
-            yield call.lineno, "a transaction is a block: write job.step_transaction(name, function, *args)"
+            yield (
+                call.lineno,
+                "step_transaction is used as a with block: write job.step_transaction(name, function, *args)",
+            )
         elif is_workflow and steps.is_of_job(call.func) and name.startswith("step") and _has_lambda(call):
             yield call.lineno, "a step of a workflow cannot be a lambda: write functools.partial(function, ...)"
         elif agents is not None and getattr(named_by(call.func, function), "__module__", "") == agents.__name__:
-            yield call.lineno, 'an agent makes steps in tasks of its own: keep replay="inferred"'
+            yield call.lineno, 'an agent runs steps in its own tasks: keep replay="inferred"'
         elif steps.is_of_job(call.func) or (name == "map" and isinstance(call.func, ast.Name)):
             continue
         elif name in _BRANCHES and steps.are_in([*call.args, *call.keywords]):
             yield call.lineno, f"{name} runs steps in another task or thread: write job.spawn and job.wait_all"
         elif name in _LIMITS and steps.are_in([*call.args, *bodies.get(call, ())]):
-            yield call.lineno, f"{name} limits steps or waits: write job.timeout"
+            yield call.lineno, f"{name} puts a timeout on steps or waits: write job.timeout"

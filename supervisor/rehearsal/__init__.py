@@ -1,6 +1,6 @@
-"""Rehearse retries: find out how dead jobs would end, without a trace in the database.
+"""Dry runs of retries: find out what would happen to dead jobs, without changing the database.
 
-This is the public path. The code is in rehearsal/caller.py.
+This is the public import path. The code is in rehearsal/caller.py.
 """
 
 from supervisor.rehearsal.caller import (

@@ -28,57 +28,58 @@ from supervisor.runtime.package import interpreter
 from supervisor.runtime.platform.windows import refuse_on_windows
 
 _START_S: Final = 120.0
-_UNGUARDED: Final = "This kernel has no Landlock, so their C libraries and programs may have changed files"
+_UNGUARDED: Final = "This kernel has no Landlock, so their C libraries and subprocesses may have changed files"
 
 ENDS: Final = {
-    "done": "would be done",
-    "waits": "would go on, up to a step that waits",
-    "partly": "went on after the rehearsal had refused them something, so a real run may differ",
-    "unknown": "got through, but it is unknown what their programs were refused or have changed",
-    "snoozes": "would snooze, which says nothing about how they end",
+    "done": "would succeed",
+    "waits": "would run until a step that waits",
+    "partly": "continued after the dry run blocked an operation, so a real run may differ",
+    "unknown": "ran without an error, but started subprocesses that the dry run cannot observe",
+    "snoozes": "would snooze, so the final outcome is unknown",
     "fails": "would fail again",
-    "lacks": "would wait, because a provider that they need is unavailable",
-    "outside": "need a call outside of this database, which a rehearsal refuses",
-    "files": "need to change a file, which a rehearsal refuses",
-    "killed": "killed their process",
-    "stuck": "did not end in time",
-    "refused": "could not be rehearsed",
-    "gone": "were not dead any more",
+    "lacks": "would wait, because a dependency is unavailable",
+    "outside": "tried to make a network call, which a dry run blocks",
+    "files": "tried to change a file, which a dry run blocks",
+    "killed": "crashed the process",
+    "stuck": "timed out",
+    "refused": "could not be run",
+    "gone": "skipped, no longer dead",
 }
-"""What a rehearsal can say about a job, in the order in which people read it."""
+"""The possible outcomes of a dry run and their descriptions, in the order in which they are reported."""
 GOOD: Final = ("done", "waits", "gone")
-"""The words of ENDS that do not speak against a retry."""
-BLIND_SPOT: Final = "a rehearsal cannot see blocked calls that a C library hides, nor file modes or times that it sets"
-"""What a rehearsal cannot see, as a line for its report."""
+"""The outcomes in ENDS that give no reason to avoid a real retry."""
+BLIND_SPOT: Final = "a dry run cannot detect a C library that hides a blocked call, or that sets file modes or times"
+"""A line for the report that describes what a dry run cannot detect."""
 
 
 class RehearsalFailed(SupervisorError):
-    """The rehearsal could not begin: no job was run."""
+    """The dry run could not start, so no job was run."""
 
     exit_code = FAILED
 
     def __str__(self) -> str:
-        return f"no rehearsal: {self.args[0]}"
+        return f"the dry run could not start: {self.args[0]}"
 
 
 @dataclass(frozen=True, slots=True)
 class Rehearsed:
-    """How one job would end.
+    """The result of one job's dry run.
 
     Attributes:
-        id, kind: Those of the job.
-        error, failure: The error of the run, and the id of the failure under which such errors are grouped.
-        took_s: How many seconds the run took.
-        end: A word of ENDS.
-        status: The job's state after the run: done, queued, dead or cancelled.
-        calls: Where it wanted to connect to.
-        files: The files that it wanted to change.
-        files_guarded: False if the kernel could not keep its C libraries and programs from changing files.
-        refusals: The first error by which a library has reported a refusal of the kernel.
-        programs: The programs that it has started.
-        written: The files that it has written because they were open already.
-        may_call: Whether its handler has `rehearse=True`.
-        may_write, changed: Whether it could change files, as in release 0.2.0, and those that it has changed.
+        id, kind: The job's id and kind.
+        error, failure: The error from the run, and the id of the failure group that the error belongs to.
+        took_s: The duration of the run in seconds.
+        end: The outcome, which is a key of ENDS.
+        status: The job's status after the run: done, queued, dead or cancelled.
+        calls: The network addresses that the job tried to connect to.
+        files: The files that the job tried to change.
+        files_guarded: False if the kernel could not prevent C libraries and subprocesses from changing files.
+        refusals: The first error with which a library reported an operation that the kernel blocked.
+        programs: The subprocesses that the job started.
+        written: The files that the job was able to write because they were already open.
+        may_call: Whether the job's handler has `rehearse=True`.
+        may_write, changed: Whether the job was allowed to change files (as in release 0.2.0), and the files that it
+            changed.
     """
 
     id: int
@@ -100,7 +101,7 @@ class Rehearsed:
 
     @property
     def why(self) -> str:
-        """The first line of the error, or what the rehearsal has refused."""
+        """The first line of the error, or the operations that the dry run blocked."""
         partly = self.calls + self.files or self.refusals
         refused = {"outside": self.calls, "files": self.files, "partly": partly, "unknown": self.programs}.get(self.end)
         if refused:
@@ -110,12 +111,12 @@ class Rehearsed:
 
 @dataclass(frozen=True, slots=True)
 class Alike:
-    """Rehearsed jobs that would end alike, with one of them as an example.
+    """A group of jobs whose dry runs had the same outcome.
 
     Attributes:
-        end: A word of ENDS.
-        count: How many jobs would end so.
-        example: One of them.
+        end: The outcome, which is a key of ENDS.
+        count: The number of jobs in the group.
+        example: One job from the group.
     """
 
     end: str
@@ -124,19 +125,19 @@ class Alike:
 
     @property
     def text(self) -> str:
-        """How many jobs would end in this way, and why."""
+        """A sentence with the number of jobs, their outcome and its cause."""
         why = f": {self.example.why}" if self.example.why and self.end not in GOOD else ""
         risk = "" if self.example.files_guarded or self.example.may_write else f". {_UNGUARDED}"
         return f"{self.count:,} {ENDS[self.end]}{why} (job {self.example.id}, {self.example.kind}){risk}"
 
     def document(self) -> dict[str, Any]:
-        """The group as data for programs."""
+        """Return the group as JSON data."""
         example = {name: value for name, value in asdict(self.example).items() if name != "end"}
         return {"end": self.end, "jobs": self.count, "example": {**example, "why": self.example.why}}
 
 
 def grouped(found: Iterable[Rehearsed]) -> list[Alike]:
-    """Group *found* by end and by failure. Within each end, the largest groups come first."""
+    """Group dry run results by outcome and failure. Within each outcome, the largest groups come first."""
     counts: Counter[tuple[str, str]] = Counter()
     examples: dict[tuple[str, str], Rehearsed] = {}
     for one in found:
@@ -152,15 +153,15 @@ def grouped(found: Iterable[Rehearsed]) -> list[Alike]:
 
 
 def traces(found: Sequence[Rehearsed]) -> str:
-    """What the rehearsal of *found* has changed, or may have changed."""
+    """Describe the side effects that the dry runs in *found* had, or may have had."""
     written = sorted({path for one in found for path in one.written})
     doubts = {
-        "their programs": any(one.programs for one in found),
+        "their subprocesses": any(one.programs for one in found),
         "their C libraries": not all(one.files_guarded for one in found),
         "handlers with rehearse=True": any(one.may_call for one in found),
-        "runs that did not end": any(one.end in ("killed", "stuck") for one in found),
+        "runs that did not finish": any(one.end in ("killed", "stuck") for one in found),
     }
-    said = [f"files that were open already were written: {', '.join(written[:5])}"] if written else []
+    said = [f"they wrote to files that were already open: {', '.join(written[:5])}"] if written else []
     if changed := sorted({path for one in found for path in one.changed}):
         said.append(f"files were changed: {', '.join(changed[:5])}")
     if unknown := [who for who, applies in doubts.items() if applies]:
@@ -169,7 +170,7 @@ def traces(found: Sequence[Rehearsed]) -> str:
 
 
 def sample(ids: Sequence[int], count: int) -> list[int]:
-    """At most *count* of *ids*, spread evenly."""
+    """Return an evenly spaced sample of at most *count* of the *ids*."""
     if len(ids) <= count:
         return list(ids)
     return [ids[number * len(ids) // count] for number in range(count)]
@@ -184,17 +185,19 @@ def rehearse(
     statement_timeout_s: float,
     after_job: Callable[[], object] = lambda: None,
 ) -> list[Rehearsed]:
-    """Run *jobs* (id and kind) in transactions that are rolled back. Return how each would end, in their order.
+    """Run dead jobs in transactions that are rolled back, and return their outcomes in the same order.
 
     Args:
-        handlers: The modules with the handlers.
-        after_job: Called after each job.
+        jobs: The jobs to run, as pairs of id and kind.
+        handlers: The names of the modules that define the handlers.
+        after_job: A function to call after each job.
 
     Raises:
-        RehearsalFailed: The handlers cannot be imported, the database cannot be reached, or calls cannot be refused.
-        PlatformUnsupported: This is Windows.
+        RehearsalFailed: The handlers cannot be imported, the database is unreachable, or network calls cannot be
+            blocked on this machine.
+        PlatformUnsupported: Dry runs are not supported on Windows.
     """
-    refuse_on_windows("a rehearsal")
+    refuse_on_windows("a dry run (--rehearse)")
     found: dict[int, Rehearsed] = {}
     asked = {"url": url, "schema": schema, "handlers": list(handlers), "statement_timeout_s": statement_timeout_s}
     kinds = dict(jobs)

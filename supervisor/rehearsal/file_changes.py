@@ -84,7 +84,7 @@ def _audit(scratch: Path, on_change: Callable[[Path], None], event: str, argumen
 def _deny(path: Path) -> NoReturn:
     if str(path) not in file_changes:
         file_changes.append(str(path))
-    raise PermissionError(errno.EACCES, "a rehearsal changes no file", str(path))
+    raise PermissionError(errno.EACCES, "a dry run cannot change files", str(path))
 
 
 def _changes_nothing(event: str, path: Path) -> bool:

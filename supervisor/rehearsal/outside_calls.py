@@ -29,10 +29,10 @@ class CannotRefuse(SupervisorError):
     """This machine cannot refuse network connections to a process."""
 
     def __str__(self) -> str:
-        return f"outside calls cannot be refused here: {self.args[0]}. {self.args[1]}"
+        return f"network calls cannot be blocked on this machine: {self.args[0]}. {self.args[1]}"
 
 
-def refuse_outside_calls(remedy: str = "Rehearse on Linux, or retry with --canary") -> None:
+def refuse_outside_calls(remedy: str = "Use --rehearse on Linux, or retry with --canary") -> None:
     """Let every attempt of this process to open a connection fail. Raises CannotRefuse, with *remedy*."""
     if (obstacle := sandbox.refuse_connections()) is not None:
         raise CannotRefuse(obstacle, remedy)
