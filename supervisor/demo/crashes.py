@@ -86,17 +86,19 @@ class Deaths:
         began = time.monotonic()
         session, ids = asyncio.run(self._claim_and_die())
         claimed = time.monotonic()
-        self._screen.note(f"abandoned a session with {len(ids)} jobs")
-        self._setup.until(lambda: not self._db.held_by(session, ids), "the abandoned session's jobs are queued again")
+        self._screen.note(f"simulated a lost worker with {len(ids)} jobs")
+        self._setup.until(lambda: not self._db.held_by(session, ids), "the lost worker's jobs are queued again")
         back = time.monotonic()
-        self._setup.ended(ids, "the abandoned session's jobs are done")
+        self._setup.ended(ids, "the lost worker's jobs are done")
         report = self._report
-        report.equal(4, "abandoned_held", "jobs that the abandoned session held", BATCH, len(ids))
+        report.equal(4, "abandoned_held", "jobs that the lost worker held", BATCH, len(ids))
         # The lease runs from a moment between `began` and `claimed`. So the jobs must stay for a whole lease after
         # `began`, and must be queued again soon after a lease from `claimed`.
-        report.within(4, "abandoned_kept_s", "time it kept them (its lease is 400 ms)", back - began, least=LEASE_S)
+        report.within(
+            4, "abandoned_kept_s", "time they stayed claimed (the lease is 400 ms)", back - began, least=LEASE_S
+        )
         most = LEASE_S + 2 * REAP_EVERY_S + SLACK_S
-        report.within(4, "abandoned_back_s", "time until the reaper queued them again", back - claimed, most=most)
+        report.within(4, "abandoned_back_s", "time until they were queued again", back - claimed, most=most)
         ended = self._db.outcomes(ids)
         charged = sum((job.status, job.attempts, job.crashes) == ("done", 1, 1) for job in ended)
         report.equal(4, "abandoned_done", "its jobs done at attempt 1, each with one crash", BATCH, charged)

@@ -18,12 +18,12 @@ from rich.text import Text
 from supervisor.demo.figures import DemoReport
 
 TITLES: Final = (
-    "start the service: a parent, 4 workers, batches of 10, lease 400 ms",
+    "start a supervisor: a parent process, 4 workers, batches of 10, lease 400 ms",
     "enqueue 500 jobs of four kinds in one batch",
-    "run them: 10 fail once, 4 fail always, one takes 900 ms",
+    "run them: 10 fail once, 4 always fail, one takes 900 ms",
     "check the retries, the dead jobs and the slow job",
-    "kill a worker that holds a batch; abandon a session",
-    "stop the service with SIGTERM while slow jobs run",
+    "kill a worker that holds a batch; let another worker's lease expire",
+    "stop the supervisor with SIGTERM while slow jobs run",
 )
 _EVERY_S: Final = 0.08
 

@@ -86,9 +86,9 @@ class Setup:
             if found:
                 return found
             if alive and (code := self.service.exit_code) is not None:
-                raise DemoFailed(f"the service ended with code {code} before {what}: {self.service.last_words()}")
+                raise DemoFailed(f"the supervisor exited with code {code} before {what}: {self.service.last_words()}")
             if time.monotonic() > deadline:
-                raise DemoFailed(f"waited {DEADLINE_S:g} s in vain until {what}: {self.service.last_words()}")
+                raise DemoFailed(f"timed out after {DEADLINE_S:g} s waiting until {what}: {self.service.last_words()}")
             self.screen.draw()
             time.sleep(_LOOK_EVERY_S)
 

@@ -32,7 +32,7 @@ class Stages:
 
     def start(self) -> None:
         """Wait until all workers are ready."""
-        self._setup.until(lambda: self._service.ready, "the service is ready")
+        self._setup.until(lambda: self._service.ready, "the supervisor is ready")
 
     def enqueue(self) -> None:
         """Stage 1: add the jobs."""
@@ -55,11 +55,11 @@ class Stages:
             self._screen.note(f"{JOBS - left} of {JOBS}", JOBS - left, JOBS)
             return left == 0
 
-        self._setup.until(cleared, f"{JOBS} jobs have ended")
+        self._setup.until(cleared, f"{JOBS} jobs have finished")
         took = time.monotonic() - began
         statuses, calls = self._db.statuses(), self._db.calls(self._all)
         report = self._report
-        report.within(2, "cleared_s", "time until all had ended (the slow one takes 900 ms)", took, most=DEADLINE_S)
+        report.within(2, "cleared_s", "time until all had finished (the slow one takes 900 ms)", took, most=DEADLINE_S)
         report.equal(2, "done", "jobs done", JOBS - KINDS["broken"], statuses.get("done", 0))
         report.equal(2, "dead", "jobs dead", KINDS["broken"], statuses.get("dead", 0))
         report.equal(
@@ -99,7 +99,7 @@ class Stages:
         rest = max(0.0, SLOW_S - self._db.since_last_first_call_s(ids))
         began = time.monotonic()
         self._service.terminate()
-        self._setup.until(lambda: self._service.exit_code is not None, "the service has exited", alive=False)
+        self._setup.until(lambda: self._service.exit_code is not None, "the supervisor has exited", alive=False)
         took = time.monotonic() - began
         report, ended = self._report, self._db.outcomes(ids)
         report.within(

@@ -179,7 +179,7 @@ def _refused(error: DatabaseError) -> Verdict:
     if error.sqlstate == "42501":
         return note(
             f"could not be checked: {reason}",
-            "run the doctor as a role with that right, such as the owner of the schema",
+            "run the doctor as a role with that privilege, such as the owner of the schema",
         )
     if error.sqlstate in ("57014", "55P03"):
         return warning(

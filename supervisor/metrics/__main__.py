@@ -9,43 +9,47 @@ from supervisor.metrics.labels import MAX_LABELS
 
 _HEAD = f"""# Metrics
 
-A running supervisor shows its metrics to Prometheus on `SUPERVISOR_HEALTH_PORT`:
+A running supervisor serves Prometheus metrics on `SUPERVISOR_HEALTH_PORT`:
 
 ```sh
 curl http://127.0.0.1:9090/metrics
 ```
 
-The page covers all processes of the supervisor: the parent and its workers. A scrape sends no query to the database
-and does not disturb the workers. Alert rules and a dashboard for Grafana are in `deploy/prometheus` and
-`deploy/grafana`.
+The endpoint covers the parent process and all of its workers. A scrape does not query the database or interrupt the
+workers. You can find alert rules in `deploy/prometheus` and a Grafana dashboard in `deploy/grafana`.
 
-* **Your own metrics** in handlers are included. Create them with prometheus_client when the module is imported.
-* **Labels are bounded.** `queue` and `kind` take the names that appear in handlers and settings, at most {MAX_LABELS}
-  each. All other names become `other`.
-* **A [named database](fleet.md)** adds the label `database` to every series.
-* **Counters** start at 0 with the supervisor, and keep their value when workers die or are replaced. A run that a
-  worker had stored is counted even if the worker was killed at that moment. The count of steps may then miss one.
+* **Your own metrics** are included. Create them with prometheus_client at the top level of a handler module.
+* **Label cardinality is limited.** The `queue` and `kind` labels only use names that appear in your handlers and
+  settings, up to {MAX_LABELS} each. All other names are reported as `other`.
+* **A [named database](fleet.md)** adds a `database` label to every series.
+* **Counters** start at 0 when the supervisor starts, and keep their values when a worker crashes or is recycled. Once a
+  worker has stored the result of a run, the run is counted even if the worker is killed at that moment. In that case,
+  the step counter can miss one step.
 
 <!-- `make docs` writes this page. Do not edit it. -->
 
 ## Several supervisors on one database
 
-| metrics | each supervisor shows | in a query |
+Some metrics describe a single supervisor, and others describe the database that all supervisors share. Do not sum the
+shared metrics, or you will count each job once per supervisor.
+
+| metrics | each supervisor reports | how to aggregate |
 |---|---|---|
 | [processes](#processes) | its own values | `sum` |
-| [supervisor](#supervisor-queues-and-database) | its own values | one series per supervisor |
+| [supervisor](#supervisor-queues-and-database) | its own values | keep one series per supervisor |
 | [queues, database](#supervisor-queues-and-database) | the same values | `max by (queue) (supervisor_queue_paused)` |
 
-The supervisor reads the figures of the queues every `SUPERVISOR_WATCH_EVERY_S`, and those of tables and gates six times
-less often. If the database does not answer, the page omits these metrics after three intervals instead of showing old
-values. `supervisor_refresh_age_seconds` keeps growing.
+The supervisor refreshes queue statistics every `SUPERVISOR_WATCH_EVERY_S`. Statistics about tables and blocked jobs are
+refreshed at six times that interval. If the database does not respond for three intervals, the endpoint omits these
+metrics rather than report stale values, and `supervisor_refresh_age_seconds` keeps growing.
 
 ## Throughput without Prometheus
 
-The table `tally` keeps the number of ended runs for a week, by minute, queue and event: done, failed, dead, crashed,
-cancelled, expired, snoozed, waiting, unavailable, and released (put back without a charge). Supervisors add their
-counts every `SUPERVISOR_WATCH_EVERY_S`, and no run is counted twice. While the database is down, they keep the counts
-in memory. A supervisor that is killed loses those of its last interval.
+The `tally` table holds one week of run counts by minute, queue and event. The events are done, failed, dead, crashed,
+cancelled, expired, snoozed, waiting, unavailable and released (returned to the queue without using an attempt).
+
+Each supervisor adds its counts every `SUPERVISOR_WATCH_EVERY_S`, and no run is counted twice. While the database is
+down, supervisors keep their counts in memory. If a supervisor is killed, the counts of its last interval are lost.
 """
 
 

@@ -43,25 +43,24 @@ class Metrics:
 
         self.jobs = counter(
             "jobs_total",
-            "Runs that ended, by what happened to the job. done, dead, cancelled: the job has ended. failed, "
-            "snoozed: it runs again later. waiting: it waits in a step. crashed: its worker died while it ran alone. "
-            "suspect: its worker died while it ran several jobs. interrupted: a drain stopped it. The last three are "
-            "queued again. unavailable: it waits for a provider that it needs. expired: it was cancelled because it "
-            "had not started in time. A run is counted when the database has stored its end. Jobs whose lease expired "
-            "have the kind other.",
+            "Completed runs, by outcome. done, dead, cancelled: the job reached that final status. failed, snoozed: "
+            "the job will run again later. waiting: a workflow is waiting in a step. crashed: the worker died while "
+            "running only this job. suspect: the worker died while running several jobs. interrupted: a graceful "
+            "shutdown (drain) stopped the run. Crashed, suspect and interrupted jobs are queued again. unavailable: "
+            "the job is waiting for an unavailable dependency. expired: the job was cancelled because it did not start "
+            "in time. A run is counted once its outcome is stored in the database. Jobs whose lease expired are "
+            "counted under the kind other.",
             "queue",
             "kind",
             "outcome",
         )
-        self.retries = counter(
-            "retries_total", "Started runs that were not the first attempt of their job.", "queue", "kind"
-        )
+        self.retries = counter("retries_total", "Runs started for any attempt after a job's first.", "queue", "kind")
         self.steps = counter(
             "steps_total",
-            "Steps of durable jobs that ended: step (a function), transaction, sleep, signal or message (a wait for "
-            "one), jobs (a wait for gathered jobs). failed: a try of the function or transaction raised an error, the "
-            "signal or message did not come in time, or a gathered job failed. A stored value that is used again is "
-            "not counted.",
+            "Finished workflow steps. step_kind is step (a function call), transaction, sleep, signal or message (a "
+            "wait for one), or jobs (a wait for child jobs). The outcome is failed if an attempt of the function or "
+            "transaction raised an error, the wait timed out, or a child job failed. Steps that return a recorded "
+            "result during a replay are not counted.",
             "step_kind",
             "outcome",
         )
@@ -77,52 +76,55 @@ class Metrics:
         )
         self.wake_seconds = histogram(
             "wake_seconds",
-            "Time from when a wake-up reached a worker until the first job that it found started.",
+            "Time from a worker being woken until it started the first job that it found.",
             TRIP_SECONDS,
         )
-        self.unknown_kinds = counter("unknown_kinds_total", "Jobs put back because the worker has no handler for them.")
-        self.claims = counter("claims_total", "Statements that claim jobs.")
+        self.unknown_kinds = counter(
+            "unknown_kinds_total", "Jobs returned to the queue because the worker has no handler for their kind."
+        )
+        self.claims = counter("claims_total", "SQL statements sent to claim jobs.")
         self.claim_batch = histogram("claim_batch", "Jobs per claim.", BATCH_SIZES)
         self.claim_seconds = histogram(
             "claim_seconds",
-            "Round trip of a statement that claims jobs. It may also store results.",
+            "Round-trip time of a statement that claims jobs. The same statement can also store results.",
             TRIP_SECONDS,
         )
         self.ack_batch = histogram("ack_batch", "Results stored per statement.", BATCH_SIZES)
         self.ack_seconds = histogram(
             "ack_seconds", "Time from the end of a run until its result was stored.", TRIP_SECONDS
         )
-        self.leases_lost = counter("leases_lost_total", "Results dropped because the run had lost its lease.")
+        self.leases_lost = counter("leases_lost_total", "Results discarded because the job's lease had expired.")
         self.released = counter(
             "released_total",
-            "Jobs returned to the queue before they started, by reason. This costs them no attempt.",
+            "Jobs returned to the queue before they started, by reason. This does not count as an attempt.",
             "queue",
             "reason",
         )
         self.reaped = counter(
             "reaped_total",
-            "Jobs charged with a crash because their lease expired: their supervisor or machine was lost.",
+            "Jobs whose lease expired because their supervisor or machine was lost. This counts as a crash of the job.",
         )
         self.crashes = counter(
-            "crashes_total", "Workers that died by themselves, by name of the signal or exit code.", "signal"
+            "crashes_total", "Workers that died unexpectedly, by signal name or exit code.", "signal"
         )
         self.restarts = counter(
-            "restarts_total", "Workers started to replace another one, by the reason why that one ended.", "reason"
+            "restarts_total", "Worker restarts, by the reason why the previous worker exited.", "reason"
         )
         self.workers = gauge("workers", "Workers by state: starting, ready, draining, killed.", "state")
-        self.slots = gauge("slots", "How many jobs can run at the same time.")
-        self.slots_busy = gauge("slots_busy", "Jobs that run now.")
+        self.slots = gauge("slots", "Number of jobs that can run at the same time.")
+        self.slots_busy = gauge("slots_busy", "Number of jobs that are running.")
         self.pool_connections = gauge(
             "pool_connections",
-            "Connections for the transactions of handlers. open: all; idle: unused; waiting: callers that wait for "
-            "one.",
+            "Pooled connections for the transactions of handlers. open: all connections. idle: connections not in use. "
+            "waiting: callers waiting for a connection.",
             "state",
         )
         self.listening = gauge("listening", "1 while LISTEN works, 0 while the supervisor polls for jobs.")
         self.notices = counter("notices_total", "Notifications received.")
         self.polls = counter("polls_total", "Polls for due jobs that were not caused by a notification.")
         self.poll_interval_seconds = gauge(
-            "poll_interval_seconds", "Current time between two polls. It is shorter while LISTEN does not work."
+            "poll_interval_seconds",
+            "Current interval between polls. The interval is shorter while LISTEN is not working.",
         )
         self.wakes = counter("wakes_total", "Workers woken, by reason.", "reason")
         self.loop_lag_seconds = histogram(
@@ -132,55 +134,55 @@ class Metrics:
         )
         self.outbox_events = counter(
             "outbox_events_total",
-            "Events sent to the broker, by its answer: published; refused, to be tried again; parked, refused too "
-            "often.",
+            "Outbox events sent to the broker, by outcome. published: accepted. refused: rejected, and will be "
+            "retried. parked: rejected too many times.",
             "outcome",
         )
         self.consumed_events = counter(
             "consumed_events_total",
-            "Events consumed from a broker. received: became a job; duplicate: dropped; parked: cannot become a job.",
+            "Events consumed from a broker, by outcome. received: a job was enqueued. duplicate: the event was "
+            "dropped. parked: the event could not be turned into a job.",
             "outcome",
         )
         self.consumers = gauge(
             "consumers", "Consumers of events in this supervisor, by state of their broker: up or down.", "broker"
         )
-        self.schedule_fired = counter(
-            "schedule_fired_total", "Ticks of cron entries that this supervisor has fired.", "kind"
-        )
+        self.schedule_fired = counter("schedule_fired_total", "Scheduled times that this supervisor has fired.", "kind")
         self.schedule_skipped = counter(
             "schedule_skipped_total",
-            "Ticks of cron entries that added no job: they were missed, or another job had the entry's unique key.",
+            "Scheduled times for which no job was enqueued, because the run was missed or another job held the "
+            "schedule's unique key.",
             "kind",
         )
         self.schedule_late_seconds = histogram(
             "schedule_late_seconds",
-            "Time from a tick of a cron entry until its job was added, by the database's clock.",
+            "Delay from a scheduled time until its job was enqueued, by the database's clock.",
             WAIT_SECONDS,
         )
         self.vacuums = counter(
             "vacuums_total",
-            "Vacuums by this supervisor. done: dead rows were removed; in_vain: something, such as an old snapshot, "
-            "keeps them.",
+            "Vacuums run by this supervisor. done: dead rows were removed. in_vain: the dead rows could not be "
+            "removed, for example because of an old snapshot.",
             "outcome",
         )
         self.rebuilds = counter(
             "index_rebuilds_total",
-            "Rebuilds of bloated indexes by this supervisor: done, failed, or gave_way because another session "
-            "waited for a lock. The last two are tried again.",
+            "Rebuilds of bloated indexes by this supervisor, by outcome: done, failed, or gave_way (abandoned because "
+            "another session was waiting for a lock). Failed and abandoned rebuilds are retried.",
             "outcome",
         )
         self.upkeep_late = gauge(
             "upkeep_late_seconds",
-            "How long this supervisor has worked or failed at a chore without catching up. The chore gates admits "
-            "waiting jobs, and each other one removes a kind of old rows.",
+            "How long a maintenance task of this supervisor has been behind, because it fails or has too much work. "
+            "The task named gates unblocks waiting jobs. Each of the other tasks deletes one type of old rows.",
             "chore",
         )
         self.set_aside = counter(
-            "upkeep_set_aside_total", "Times that upkeep has failed on one job or key, and has gone on without it."
+            "upkeep_set_aside_total", "Times that a maintenance task failed on one job or key and skipped it."
         )
-        self.errors = counter("errors_total", "Errors of the supervisor itself, by where they occurred.", "where")
+        self.errors = counter("errors_total", "Internal errors of the supervisor, by where they occurred.", "where")
         self.log_lines_dropped = counter(
-            "log_lines_dropped_total", "Log lines dropped because their reader was too slow."
+            "log_lines_dropped_total", "Log lines dropped because the process that reads the log was too slow."
         )
 
 

@@ -28,34 +28,35 @@ Values = Mapping[str, Mapping[tuple[str, ...], float]]
 
 _OF_SERVICE: Final = (
     ("build_info", "Always 1. The label is the running version.", ("version",)),
-    ("ready", "1 while /readyz succeeds: jobs can be run."),
-    ("degraded", "1 while something does not work as it should. The reasons are those of /readyz.", ("reason",)),
+    ("ready", "1 while /readyz succeeds, which means that the supervisor can run jobs."),
+    ("degraded", "1 while the supervisor is degraded for this reason. /readyz reports the same reasons.", ("reason",)),
     ("database_up", "1 while the supervisor's statements reach the database."),
     ("lease_renewal_age_seconds", "Time since the workers' leases were last renewed."),
     (
         "part_success_age_seconds",
-        "Time since this part of the supervisor last succeeded. It also grows while the part has nothing to do.",
+        "Time since this component of the supervisor last succeeded. The value also grows while the component is idle.",
         ("part",),
     ),
     (
         "part_trying_seconds",
-        "How long this part of the supervisor has been trying without success. 0 while it succeeds or has nothing "
-        "to do. docs/operations.md lists the parts.",
+        "How long this component of the supervisor has been trying without success. 0 while it is succeeding or idle. "
+        "docs/operations.md lists the components.",
         ("part",),
     ),
     (
         "refresh_age_seconds",
-        "Time since the figures of the queues or tables were last read. A relay's own page has it for the "
-        "figures of the outbox.",
+        "Time since the queue or table statistics were last refreshed. A standalone relay reports this for the outbox "
+        "statistics.",
         ("figures",),
     ),
 )
 _OF_DATABASE: Final = (
     (
         "queue_jobs",
-        "Jobs by queue and status: due (can run now), scheduled (due later), waiting (in a step, at a gate, or for a "
-        "need), running, dead. Counting stops at a limit: see supervisor_queue_jobs_at_least. Queues that neither "
-        "handlers nor settings name are added up as other.",
+        "Jobs by queue and status: due (ready to run), scheduled (due later), waiting (in a workflow step, blocked by "
+        "a key or by prerequisite jobs, or waiting for an unavailable dependency), running, dead. Counts are capped: "
+        "see supervisor_queue_jobs_at_least. Queues that appear in no handler or setting are summed under the name "
+        "other.",
         ("queue", "status"),
     ),
     (
@@ -70,133 +71,153 @@ _OF_DATABASE: Final = (
     ),
     (
         "stuck_jobs",
-        "Running jobs that have shown no progress for far longer than their kind usually runs. docs/operations.md has "
-        "the rule, under SupervisorJobStuck.",
+        "Running jobs that have shown no progress for far longer than the usual run time of their kind. For the exact "
+        "rule, see SupervisorJobStuck in docs/operations.md.",
         ("kind",),
     ),
     (
         "workers_wanted",
-        "How many workers the queue needs for its running jobs, and so that its due jobs wait no longer than "
-        "SUPERVISOR_TARGET_AGE_S. Missing without this setting.",
+        "Number of workers that the queue needs to keep its running jobs going and to start its due jobs within "
+        "SUPERVISOR_TARGET_AGE_S. Absent unless that setting is set.",
         ("queue",),
     ),
     ("queue_paused", "1 while the queue is paused: nothing is claimed from it.", ("queue",)),
     ("queue_paused_seconds", "How long the queue has been paused. 0 while it is not.", ("queue",)),
     (
         "queue_running_limit",
-        "The max_running of the queue: how many of its jobs may run in the whole cluster. Missing without a limit.",
+        "The queue's max_running: how many of its jobs can run at once across all supervisors. Absent if there is no "
+        "limit.",
         ("queue",),
     ),
     (
         "queue_rate_limit",
-        "The rate of the queue, in starts per second, averaged over its period. Missing without a rate.",
+        "The queue's rate limit in job starts per second, averaged over its period. Absent if there is no limit.",
         ("queue",),
     ),
     (
         "queue_held_jobs",
-        "Due jobs that cannot start now because of a setting of their queue: paused; max_running (no permit is "
-        "free, or the running jobs are not counted yet); rate (the next start is not due yet).",
+        "Due jobs that cannot start because of a queue setting. paused: the queue is paused. max_running: the "
+        "concurrency limit is reached, or the running jobs have not been counted yet. rate: the rate limit is reached.",
         ("queue", "reason"),
     ),
     (
         "gate_jobs",
-        "Jobs that wait at a gate: parents (for other jobs), order (for their turn in an ordering key), "
-        "concurrency (for a permit of a concurrency key), rate (for their time in a rate key). Counting stops at "
-        "10,000 for each gate. Missing while counting takes longer than a second.",
+        "Blocked jobs, by what blocks them: parents (prerequisite jobs), order (an earlier job with the same ordering "
+        "key), concurrency (the limit of a concurrency key), rate (the limit of a rate key). Each count is capped at "
+        "10,000. Absent if counting takes longer than a second.",
         ("gate",),
     ),
     (
         "gate_oldest_seconds",
-        "How long the first job at the gate has been due: without the gate it would have run then. 0 if there is none.",
+        "How long the first blocked job has been due, by what blocks it. 0 if no job is blocked.",
         ("gate",),
     ),
     (
         "gate_late_seconds",
-        "How long a gate has been waiting for a supervisor to look at it and let jobs pass. 0 if none is overdue.",
+        "How far behind the supervisors are in checking whether blocked jobs can run. 0 if no check is overdue.",
     ),
     (
         "need_closed_seconds",
-        "How long something that jobs need, such as a payment provider, has been unavailable, or closed by an "
-        "operator. Missing while it works. At most 20 are named, those with the longest outages.",
+        "How long a dependency (needs=), such as a payment provider, has been unavailable or closed by an operator. "
+        "Absent while the dependency is available. Only the 20 longest outages are reported by name.",
         ("need",),
     ),
-    ("need_jobs", "Jobs that wait until this need is available again.", ("need",)),
+    ("need_jobs", "Jobs waiting for this dependency to become available.", ("need",)),
     (
         "failed_jobs",
-        "Jobs by the class of their last error, and what became of them: dead, or retried within a week. The first 20 "
-        "classes that the supervisor meets have series of their own. Counting stops at 10,000 for each failure.",
+        "Failed jobs, by the class of their last error and by status: dead, or retried within the last week. Only the "
+        "first 20 error classes that the supervisor sees get their own series. The count for each distinct failure is "
+        "capped at 10,000.",
         ("error", "status"),
     ),
     (
         "failures",
-        "Distinct failures, by when they happened: new (first within the last hour), recent (again within the last "
-        "hour), past. The page Failures of the dashboard lists them.",
+        "Distinct failures, by when they were seen: new (first seen within the last hour), recent (seen again within "
+        "the last hour), past. The dashboard's Failures page lists them.",
         ("seen",),
     ),
     (
         "waiting_jobs",
-        "Jobs that wait in a step, by what they wait for: sleep (a time), signal, message, jobs. A job that waits for "
-        "several things is counted for each. Counting stops at 10,000 for each. Missing while counting takes longer "
-        "than a second.",
+        "Workflows waiting in a step, by what they are waiting for: sleep, signal, message, jobs (child jobs). A "
+        "workflow that waits for several things is counted under each. Each count is capped at 10,000. Absent if "
+        "counting takes longer than a second.",
         ("waits_for",),
     ),
     (
         "waiting_oldest_seconds",
-        "How long the first job has waited for a signal, a message, or other jobs. 0 if none waits.",
+        "How long the first waiting workflow has been waiting for a signal, a message or child jobs. 0 if none is "
+        "waiting.",
         ("waits_for",),
     ),
     (
         "schedules_late",
-        "Cron entries that are more than a minute late.",
+        "Schedules that are more than a minute late.",
     ),
     (
         "schedules",
-        "Cron entries by state: open, paused, broken (their next tick cannot be computed), retired (no running "
-        "supervisor declares them).",
+        "Schedules by state: open (active), paused, broken (the next scheduled time cannot be computed), retired (no "
+        "running supervisor declares the schedule).",
         ("state",),
     ),
-    ("schedule_overdue_seconds", "Delay of the most overdue cron entry. 0 if none is late."),
+    ("schedule_overdue_seconds", "Delay of the most overdue schedule. 0 if none is late."),
     (
         "outbox_pending",
-        "Events in the outbox that are not published yet. Counting stops at 2,000 in each of the 64 parts.",
+        "Outbox events that have not been published yet. The count is capped at 2,000 for each of the 64 partitions.",
     ),
     (
         "outbox_oldest_seconds",
-        "Age of the first event that is not published yet: the relay's lag. 0 if there is none. With Debezium, the age "
-        "of its last confirmed heartbeat.",
+        "The relay's lag: the age of the first unpublished event, or 0 if there is none. With Debezium, the age of the "
+        "last confirmed heartbeat.",
     ),
-    ("outbox_retrying", "Pending events that a broker has refused at least once."),
+    ("outbox_retrying", "Pending events that a broker has rejected at least once."),
     (
         "outbox_parked",
-        "Events that a broker has refused too often. Each holds back later events of its key, unless "
-        "SUPERVISOR_OUTBOX_AFTER_PARKING is pass.",
+        "Events that are parked because the broker rejected them too many times. Each one blocks later events with the "
+        "same key, unless SUPERVISOR_OUTBOX_AFTER_PARKING is pass.",
     ),
-    ("outbox_unled_parts", "Parts of the outbox without a running relay. Their events are not published."),
+    ("outbox_unled_parts", "Outbox partitions that have no running relay. Their events are not being published."),
     ("outbox_relays", "Running relays, by state of their broker: up or down.", ("broker",)),
-    ("inbox_parked", "Events from a broker that could not become a job."),
+    ("inbox_parked", "Events from a broker that could not be turned into jobs."),
     (
         "queue_jobs_limit",
-        "Where counting stops in supervisor_queue_jobs, for due and for scheduled jobs of each queue and priority.",
+        "The cap on the counts of due and scheduled jobs in supervisor_queue_jobs. It applies to each combination of "
+        "queue and priority.",
     ),
-    ("queue_lanes", "Lanes in use: pairs of queue and priority. Jobs that run alone after a crash have their own."),
-    ("table_rows", "Rows of a table, estimated by the server's statistics. history: all days together.", ("table",)),
+    (
+        "queue_lanes",
+        "Combinations of queue and priority (lanes) in use. Jobs that run in isolation after a crash have separate "
+        "lanes.",
+    ),
+    (
+        "table_rows",
+        "Rows of a table, estimated by the server's statistics. The value for history covers all daily partitions.",
+        ("table",),
+    ),
     ("table_dead_rows", "Dead rows that vacuum has not removed yet, estimated by the server's statistics.", ("table",)),
     ("table_bytes", "Size of a table with its indexes.", ("table",)),
-    ("table_bloat_bytes", "Estimated size of a table, without indexes, beyond what its rows need.", ("table",)),
-    ("table_vacuum_age_seconds", "Time since a table was last vacuumed. Missing if it never was.", ("table",)),
+    (
+        "table_bloat_bytes",
+        "Estimated bloat of a table, excluding indexes: the space beyond what its rows need.",
+        ("table",),
+    ),
+    (
+        "table_vacuum_age_seconds",
+        "Time since a table was last vacuumed. Absent if it has never been vacuumed.",
+        ("table",),
+    ),
     ("index_bytes", "Size of an index.", ("index",)),
-    ("index_bloat_bytes", "Estimated size of an index beyond what its entries need.", ("index",)),
+    ("index_bloat_bytes", "Estimated bloat of an index: the space beyond what its entries need.", ("index",)),
     (
         "oldest_snapshot_seconds",
-        "Age of the oldest transaction that keeps vacuum from removing dead rows, by owner: supervisor (this "
-        "one), session, standby, prepared. 0 if there is none. supervisor doctor and the log name the "
+        "Age of the oldest transaction that prevents vacuum from removing dead rows, by owner: supervisor (this "
+        "supervisor), session, standby, prepared. 0 if there is none. supervisor doctor and the log identify the "
         "transaction.",
         ("owner",),
     ),
     (
         "oldest_snapshot_transactions",
-        "Like supervisor_oldest_snapshot_seconds, but measured in transactions that have begun since. It also covers "
-        "replication slots, and needs no right to see other sessions.",
+        "Like supervisor_oldest_snapshot_seconds, but measured as the number of transactions started since the "
+        "snapshot. This metric also covers replication slots, and does not need the privilege to see other sessions.",
         ("owner",),
     ),
     (
@@ -210,10 +231,10 @@ _OF_DATABASE: Final = (
     ),
     (
         "notification_queue_ratio",
-        "Share of the server's notification queue that is in use. At 1, commits that notify fail.",
+        "Fraction of the server's notification queue that is in use. At 1, any commit that sends a notification fails.",
     ),
-    ("database_connections", "Connections of the server in use."),
-    ("database_connections_limit", "How many connections the server accepts."),
+    ("database_connections", "Connections in use on the database server."),
+    ("database_connections_limit", "Maximum number of connections that the database server accepts."),
 )
 FACTS: Final[Mapping[str, Described]] = {
     name: Described(f"supervisor_{name}", "gauge", text, rest[0] if rest else ())

@@ -31,21 +31,21 @@ def parse_databases(text: str) -> dict[str, str]:
     found: dict[str, str] = {}
     for number, (name, address) in enumerate(_entries(plain(text)), 1):
         if name in secrets.KEYWORDS and not re.search(r"=|://", address.split(" ")[0]):
-            raise ValueError(f"entry {number} is an address without a name: {_FORM}")
+            raise ValueError(f"entry {number} is a connection string without a name: {_FORM}")
         try:
             check_database_name(name)
         except ValueError as error:
             raise ValueError(f"entry {number} does not begin with a name; {error}: {_FORM}") from None
         if len(_SCHEME.findall(address)) > 1:
-            raise ValueError(f"entry {number} has two addresses, and each needs a name: {_FORM}")
+            raise ValueError(f"entry {number} has two connection strings, and each needs a name: {_FORM}")
         try:
             checked = secrets.parse(address).text
         except ValueError as error:
-            raise ValueError(f"the address of entry {number} {error}") from None
+            raise ValueError(f"the connection string of entry {number} {error}") from None
         if name in found:
             raise ValueError(f"the database {name!r} is named twice")
         if other := next((other for other, known in found.items() if known == checked), None):
-            raise ValueError(f"{other!r} and {name!r} have the same address: list each database once")
+            raise ValueError(f"{other!r} and {name!r} have the same connection string: list each database once")
         found[name] = checked
     if not found:
         raise ValueError(f"names no database: {_FORM}")
@@ -74,5 +74,5 @@ def _of_object(text: str) -> list[tuple[str, str]]:
         except (ValueError, SyntaxError, AttributeError, TypeError):
             raise ValueError(f"is in braces but is not JSON; a shell may have removed its quotes: {_FORM}") from None
     if not all(isinstance(word, str) for pair in pairs for word in pair):
-        raise ValueError(f"has a name or an address that is not a text: {_FORM}")
+        raise ValueError(f"has a name or a connection string that is not a string: {_FORM}")
     return list(pairs)

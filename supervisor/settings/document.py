@@ -19,7 +19,7 @@ SUPERVISOR_DATABASE_URL=postgresql://app@db/shop SUPERVISOR_PROCESSES=4 supervis
 ```
 
 * Settings whose names end in `_S` are in seconds.
-* A secret can be in a file instead. Set one of these variables to the path of the file:
+* To read a secret from a file, set one of these variables to the file's path:
 {_FILES}
 * If a setting is invalid, the supervisor does not start, and prints one line for each problem.
 * `--env-file .env` reads variables [from a file](commands.md#read-variables-from-a-file).

@@ -86,7 +86,9 @@ def text_of(path: Path) -> str:
     except UnicodeDecodeError:
         text = "\0"
     if "\0" in text:
-        raise SettingsInvalid([f"{path} mixes encodings, as after >> in PowerShell, or is no text: save it as UTF-8"])
+        raise SettingsInvalid(
+            [f"{path} mixes encodings, as after >> in PowerShell, or is not a text file: save it as UTF-8"]
+        )
     return re.sub(r"\r+\n?", "\n", text.removesuffix("\x1a")) + "\n"
 
 
@@ -112,9 +114,7 @@ def _value(text: str, at: int, known: Mapping[str, str]) -> tuple[str, int]:
         quoted = _QUOTED[quote[1]].match(text, quote.end())
         rest = quoted and _NOTHING.match(text, quoted.end())
         if quoted is None or rest is None:
-            raise ValueError(
-                "does not end with the quote that it begins with: close it, or use the other kind of quotes"
-            )
+            raise ValueError("has no matching closing quote at its end: add one, or use the other kind of quotes")
         written = quoted[0]
         value = quoted[1] if quoted[1] is not None else _filled(quoted[2], _IN_QUOTES, known)
     else:
@@ -136,7 +136,7 @@ def _filled(written: str, special: re.Pattern[str], known: Mapping[str, str]) ->
         if match["braced"] is not None:
             name, has_default, default = match["braced"].partition(":-")
             if not has_default and name not in known:
-                raise ValueError(f"has a ${{...}} that names no variable that is set: set it, or {_AS_IT_IS}")
+                raise ValueError(f"has a ${{...}} that refers to an unset variable: set the variable, or {_AS_IT_IS}")
             if "${" in default:
                 raise ValueError("has a ${...} inside of another: give the inner one a line of its own")
             return known.get(name) or default

@@ -89,7 +89,7 @@ def strangers(environ: Mapping[str, str], fields: Collection[str]) -> list[str]:
                 continue
         else:
             continue
-        hint = f"is {near[0]} meant?" if near else "docs/settings.md lists all settings"
+        hint = f"did you mean {near[0]}?" if near else "docs/settings.md lists all settings"
         lines.append(f"{name if name.isprintable() else ascii(name)} is not a setting and has no effect: {hint}")
     return lines
 
@@ -108,7 +108,7 @@ def read_secret_files(given: dict[str, Any], files: dict[str, str]) -> Iterator[
         direct, by_file = variable(field), variable(field) + "_FILE"
         path = given.pop(field + "_file", None) or (os.environ.get(by_file) if field not in given else None)
         if field not in given and direct in os.environ and not meant(field, os.environ[direct]):
-            yield f"{direct} is set but empty: unset it or give {'an address' if field not in WORDS else 'a value'}"
+            yield f"{direct} is set but empty: unset it or give {'a URL' if field not in WORDS else 'a value'}"
         if not path:
             continue
         if field in given or os.environ.get(direct):

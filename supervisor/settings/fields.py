@@ -101,235 +101,273 @@ class Fields(BaseSettings):
 
     # Database
     database_url: SecretStr | None = _setting(
-        "Address of the database: a `postgresql://` URL or the `key=value` form. It may name several hosts.",
+        "Connection string of the database, as a `postgresql://` URL or in the `key=value` form. It can list several "
+        "hosts.",
         None,
         says="an embedded PostgreSQL",
     )
     listen_database_url: SecretStr | None = _setting(
-        "Direct address of the server for `LISTEN`. Set it if `SUPERVISOR_DATABASE_URL` leads through a pooler in "
-        "transaction mode.",
+        "Connection string for `LISTEN`, which needs a direct connection to the server. Set it if "
+        "`SUPERVISOR_DATABASE_URL` points to a connection pooler in transaction mode, such as PgBouncer.",
         None,
         says="`SUPERVISOR_DATABASE_URL`",
     )
     databases: SecretStr | None = _setting(
-        "[Several databases](fleet.md), in place of `SUPERVISOR_DATABASE_URL`: "
-        "`eu=postgresql://db1/shop,us=postgresql://db2/shop`, or one on each line.",
+        "Connection strings of [several named databases](fleet.md), to use instead of `SUPERVISOR_DATABASE_URL`. "
+        "Separate the entries with commas or line breaks: `eu=postgresql://db1/shop,us=postgresql://db2/shop`.",
         None,
         says="none",
     )
     listen_databases: SecretStr | None = _setting(
-        "Direct addresses for `LISTEN`, in the same form, for those of `SUPERVISOR_DATABASES` behind a pooler.",
+        "Direct connection strings for `LISTEN`, for the databases in `SUPERVISOR_DATABASES` that are behind a "
+        "connection pooler. The format is the same.",
         None,
         says="none",
     )
     database_name: str | None = _setting(
-        "Chooses one of `SUPERVISOR_DATABASES`, or names the only database. Metrics and logs carry the name, and "
-        "`migrate` gives it a range of job ids. The option is `--database`.",
+        "Selects one database from `SUPERVISOR_DATABASES`, or gives a name to your only database. The name appears in "
+        "metrics and logs, and `supervisor migrate` assigns it a range of job ids. Same as `--database`.",
         None,
         says="none",
     )
     direct_hosts: Annotated[tuple[str, ...], NoDecode, BeforeValidator(read_names)] = _setting(
-        "Hosts of these addresses that look like a pooler, but give each connection a session of its own: "
-        "`db.internal,proxy:6432`. Never name a pooler in transaction mode.",
+        "Database hosts to treat as direct connections even though they look like a connection pooler: "
+        "`db.internal,proxy:6432`. Use it for a proxy that gives each connection its own session. Never list a pooler "
+        "in transaction mode.",
         (),
         says="none",
     )
     schema_: str = _setting(
-        "Schema that contains the tables and functions.",
+        "PostgreSQL schema that contains the queue's tables and functions.",
         "supervisor",
         validation_alias="SUPERVISOR_SCHEMA",
         pattern=r"^[a-z_][a-z0-9_]{0,47}$",
     )
     pool_size: int = _setting(
-        "Database connections of each worker for the transactions of handlers. Each worker has one more for itself, "
-        "one for steps and one for log lines.",
+        "Size of each worker's connection pool for the transactions of handlers. A worker also opens up to three other "
+        "connections: for claiming jobs, for workflow steps and for log lines.",
         2,
         ge=1,
         le=10,
     )
-    connect_timeout_s: Patience = _setting("How long opening a connection may take.", 5.0)
-    statement_timeout_s: Patience = _setting("How long one statement of the supervisor may take.", 15.0)
+    connect_timeout_s: Patience = _setting("Timeout for opening a database connection.", 5.0)
+    statement_timeout_s: Patience = _setting("Timeout for each of the supervisor's own SQL statements.", 15.0)
     wake: bool = _setting(
-        "Wake workers by `LISTEN` and `NOTIFY`. If off, the supervisor polls for jobs. If off in all supervisors, "
-        "enqueueing sends no notifications.",
+        "Use `LISTEN` and `NOTIFY` to wake workers when a job is enqueued. If this is off, the supervisor polls for "
+        "jobs. If it is off in every supervisor, enqueueing sends no notifications.",
         True,
     )
-    poll_every_s: SecondsSetting = _setting("Longest time between two polls for jobs while `LISTEN` works.", 5.0)
+    poll_every_s: SecondsSetting = _setting("Maximum interval between polls for jobs while `LISTEN` is working.", 5.0)
     poll_without_listen_s: SecondsSetting = _setting(
-        "Longest time between two polls for jobs while `LISTEN` does not work.", 1.0
+        "Maximum interval between polls for jobs while `LISTEN` is not working.", 1.0
     )
 
     # Jobs
     handlers: Annotated[tuple[str, ...], NoDecode, BeforeValidator(read_names)] = _setting(
-        "Modules that contain your handlers, separated by commas. Each is normally imported once, before the workers "
+        "Comma-separated modules that contain your handlers. Each module is normally imported once, before the workers "
         "are forked.",
         ("handlers",),
     )
     celery: str | None = _setting(
-        "A [Celery application](from-celery.md) whose tasks run as jobs, as for `celery -A`: `proj.celery:app`. With "
-        "it, `SUPERVISOR_HANDLERS` has no default.",
+        "A [Celery application](from-celery.md) whose tasks should run as jobs, written as for `celery -A`: "
+        "`proj.celery:app`. If this is set, the default of `SUPERVISOR_HANDLERS` is not imported.",
         None,
         says="none",
     )
     celery_threads: int | None = _setting(
-        "Run Celery's tasks [in threads](from-celery.md#run-tasks-in-threads), this many in each worker. It overrides "
-        "`SUPERVISOR_CONCURRENCY`.",
+        "Run Celery tasks [in threads](from-celery.md#run-tasks-in-threads), with this many threads per worker. "
+        "Overrides `SUPERVISOR_CONCURRENCY`.",
         None,
         says="one task at a time, in the main thread",
         ge=1,
         le=1000,
     )
     patches_off: Annotated[tuple[str, ...], NoDecode, BeforeValidator(read_names)] = _setting(
-        "[Patches](patches.md) of Python and of libraries to switch off, separated by commas, or `all`.",
+        "Comma-separated [patches](patches.md) to disable, or `all`. A patch is a change that pg-supervisor makes to "
+        "Python or to a library at run time.",
         (),
         says="none",
     )
     replay: Literal["inferred", "strict"] = _setting(
-        "How [jobs of many steps](durable.md) are replayed, unless their handler has `replay=`. "
-        "It also applies in tests.",
+        "Replay mode for [steps in a `@handler`](legacy-steps.md) that does not set `replay=`: `inferred` or `strict`. "
+        "Also applies in tests.",
         "inferred",
     )
     queues: Queues = _setting(
-        "Queues to work on, with their weights: `critical*4,default*2,bulk`. `*` stands for all other queues.",
+        "Queues to run jobs from, with optional weights: `critical*4,default*2,bulk`. A `*` on its own matches all "
+        "queues that are not listed.",
         (QueueWeight(ALL_QUEUES, 1),),
     )
     processes: int = _computed(
-        "Number of worker processes.", usable_cpus, "the number of processors that this process may use", ge=1, le=1024
+        "Number of worker processes.", usable_cpus, "the number of CPUs available to the process", ge=1, le=1024
     )
-    concurrency: int = _setting("How many jobs one worker runs at the same time.", 10, ge=1, le=1000)
+    concurrency: int = _setting("Number of jobs that each worker runs at the same time.", 10, ge=1, le=1000)
     prefetch: int | None = _setting(
-        "How many jobs one worker may claim in advance, beyond those that it runs.",
+        "Number of jobs that each worker can claim in advance, in addition to the jobs that it is running.",
         None,
-        says=f"{PREFETCH}; for short jobs as many as start within 50 ms, at most {PREFETCH_SHORT}",
+        says=f"{PREFETCH}; for short jobs, as many as can start within 50 ms, up to {PREFETCH_SHORT}",
         ge=0,
         le=1000,
     )
     max_unacked: int = _setting(
-        "A worker stops claiming when this many results wait to be stored.", 1000, ge=1, le=100_000
+        "A worker stops claiming jobs while this many results are waiting to be written to the database.",
+        1000,
+        ge=1,
+        le=100_000,
     )
     ageing_s: SecondsOrZero = _setting(
-        "In every tenth claim, jobs that have waited for longer than this come before all others, the oldest "
-        "first. `0` turns this off.",
+        "Prevents starvation of low-priority jobs. Every tenth claim first takes the jobs that have waited longer than "
+        "this, oldest first. `0` disables this.",
         300.0,
     )
     kill_after_s: SecondsOrZero = _setting(
-        "A worker that still runs a job this long after the job's timeout is killed.", 5.0
+        "Time that a job has to stop after its timeout. If the job is still running after that, its worker is killed.",
+        5.0,
     )
     retry_base_s: RetryDelay = _setting(
-        "The first retry of a job waits about twice this long. The wait doubles with each retry.", 1.0
+        "Base of the exponential backoff between attempts. The first retry waits about twice this long, and the delay "
+        "doubles with each further retry.",
+        1.0,
     )
     retry_cap_s: RetryDelay = _setting(
-        "Longest wait between two attempts of a job, before the random factor of 0.5 to 1.5.", 3600.0
+        "Maximum backoff between two attempts of a job. The backoff is then multiplied by a random factor between 0.5 "
+        "and 1.5 (jitter).",
+        3600.0,
     )
     unknown_kind_limit_s: SecondsOrZero = _setting(
-        "A job that no worker has a handler for is dead after this time.", 86400.0
+        "How long a job can wait for a worker that has a handler for its kind. After this time, the job is marked "
+        "dead.",
+        86400.0,
     )
 
     # Leases
-    lease_s: LeaseSetting = _setting("How long a worker keeps its jobs if its lease is not renewed.", 30.0)
+    lease_s: LeaseSetting = _setting(
+        "Duration of a worker's lease on its jobs. If the lease is not renewed within this time, the jobs are queued "
+        "again for other workers.",
+        30.0,
+    )
     renew_every_s: Annotated[float, Field(ge=0.01, le=122 * 86400, allow_inf_nan=False)] = _computed(
         "How often leases are renewed.", lambda data: data.get("lease_s", 30.0) / 3, "a third of `SUPERVISOR_LEASE_S`"
     )
-    reap_every_s: SecondsSetting = _setting("How often the supervisor looks for expired leases.", 1.0)
+    reap_every_s: SecondsSetting = _setting("How often the supervisor checks for expired leases.", 1.0)
     fence: bool = _setting(
-        "If a lease cannot be renewed, stop its running jobs before another worker may take them.", True
+        "If a lease cannot be renewed, interrupt its running jobs before it expires, so that no job runs in two "
+        "workers at once.",
+        True,
     )
 
     # Processes
     drain_timeout_s: SecondsOrZero = _setting(
-        "How long running jobs may continue after SIGTERM. The grace period of your platform must be longer.", 25.0
+        "Time that running jobs have to finish during a graceful shutdown (drain) after SIGTERM. Your platform's grace "
+        "period must be longer than this.",
+        25.0,
     )
     application_service: bool = _setting(
-        "Whether [`supervisor_service`](fastapi.md#a-supervisor-in-the-lifespan) starts a supervisor in an "
-        "application. Turn it off for tests, and where `supervisor run` runs the jobs.",
+        "Whether [`supervisor_service`](fastapi.md#a-supervisor-in-the-lifespan) starts a supervisor inside your "
+        "application. Turn it off in tests, and wherever a separate `supervisor run` runs the jobs.",
         True,
     )
     until_idle_s: SecondsSetting | None = _setting(
-        "Exit with code 0 after this long in which [no job was running and none could be claimed]"
-        "(service.md#run-until-there-is-nothing-to-do).",
+        "Exit with code 0 after being [idle](service.md#run-until-there-is-nothing-to-do) for this long. Idle means "
+        "that no job is running and none can be claimed.",
         None,
         says="never",
     )
     termination_grace_s: SecondsSetting | None = _setting(
-        "Grace period of your platform: the time between its stop signal and its kill. If it is set and too short, "
-        "the supervisor warns at its start.",
+        "Your platform's grace period: the time between its stop signal and SIGKILL. If you set this, the supervisor "
+        "warns at startup when the period is too short for a graceful shutdown.",
         None,
         says="not known",
     )
     restart_backoff_s: SecondsOrZero = _setting(
-        "Delay before a worker is restarted when `SUPERVISOR_RESTART_BUDGET` is used up. It doubles with each crash.",
+        "Delay before restarting a crashed worker once `SUPERVISOR_RESTART_BUDGET` is exhausted. The delay doubles "
+        "with each further crash.",
         0.1,
     )
-    restart_backoff_cap_s: SecondsOrZero = _setting("Longest delay before a worker is restarted.", 5.0)
+    restart_backoff_cap_s: SecondsOrZero = _setting("Maximum delay before restarting a crashed worker.", 5.0)
     restart_budget: int = _setting(
-        "How many crashes of a worker within a minute are followed by an immediate restart.", 20, ge=0, le=10_000
+        "Number of crashes per minute after which a worker is still restarted immediately. Further restarts are "
+        "delayed.",
+        20,
+        ge=0,
+        le=10_000,
     )
     max_jobs: int | None = _setting(
         "Recycle a worker after exactly this many jobs.", None, says="never", ge=1, le=1_000_000_000
     )
     max_rss_mb: int | None = _setting(
-        "Replace a worker when its memory has grown by this many MiB since its start.",
+        "Recycle a worker when its memory use has grown by this many MiB since it started.",
         None,
         says="never",
         ge=1,
         le=1_000_000_000,
     )
-    max_age_s: SecondsSetting | None = _setting("Replace a worker at this age.", None, says="never")
+    max_age_s: SecondsSetting | None = _setting(
+        "Recycle a worker after it has been running for this long.", None, says="never"
+    )
 
     # Storage
     keep_history_days: int = _setting(
-        "How many days finished jobs stay in the history. `0` keeps no history.", 7, ge=0, le=36500
+        "Number of days that successful jobs are kept in the history. `0` disables the history.", 7, ge=0, le=36500
     )
-    keep_dead_days: int = _setting("How many days dead jobs are kept, so that you can retry them.", 30, ge=1, le=36500)
+    keep_dead_days: int = _setting(
+        "Number of days that dead jobs are kept. You can retry a dead job until it is deleted.", 30, ge=1, le=36500
+    )
     keep_cancelled_days: int | None = _setting(
-        "How many days cancelled jobs are kept, expired ones included.",
+        "Number of days that cancelled jobs are kept. This includes expired jobs.",
         None,
-        says="as `SUPERVISOR_KEEP_DEAD_DAYS`",
+        says="same as `SUPERVISOR_KEEP_DEAD_DAYS`",
         ge=1,
         le=36500,
     )
     keep_history_by: RetentionRules = _setting(
-        "Shorter or longer times for the finished jobs of some kinds and queues: `kind:ping=1h,queue:billing=365d`. "
-        "A kind goes before a queue. A job may stay a quarter of its time longer, or ten minutes; one with the longest "
-        "time a day.",
+        "Overrides `SUPERVISOR_KEEP_HISTORY_DAYS` for particular kinds and queues: `kind:ping=1h,queue:billing=365d`. "
+        "If a job matches both a kind and a queue, the rule for the kind applies. Deletion can be late by a quarter of "
+        "the retention period or by ten minutes. Jobs with the longest retention period can stay an extra day.",
         (),
         says="none",
     )
     keep_dead_by: RetentionRules = _setting(
-        "Shorter or longer times for dead and cancelled jobs, in the form of `SUPERVISOR_KEEP_HISTORY_BY`.",
+        "Overrides the retention of dead and cancelled jobs for particular kinds and queues. The format is the same as "
+        "for `SUPERVISOR_KEEP_HISTORY_BY`.",
         (),
         says="none",
     )
     keep_log_days: int = _setting(
-        "How many days the database keeps what handlers log. `0` stores nothing. See "
+        "Number of days that the log lines of handlers are kept in the database. With `0`, they are not stored. See "
         "[logs.md](logs.md#lines-kept-with-the-job).",
         7,
         ge=0,
         le=36500,
     )
     payload_keys: SecretStr | None = _setting(
-        "Keys that encrypt payloads, results and steps, separated by commas. The first one encrypts, and all of them "
-        "decrypt. Set it for every program that adds jobs or reads results too. See [encryption.md](encryption.md).",
+        "Comma-separated keys for encrypting payloads, results and steps. The first key is used to encrypt, and any of "
+        "the keys can decrypt. Also set this in every application that enqueues jobs or reads results. See "
+        "[encryption.md](encryption.md).",
         None,
         says="nothing is encrypted",
     )
     as_release: Annotated[str, AfterValidator(release_of)] | None = _setting(
-        "The release whose behaviour your handlers expect, such as `0.2`. It also applies in tests. "
-        "See [upgrades.md](upgrades.md).",
+        "Keep the behaviour of an earlier release, such as `0.2`, for handlers that were written for it. Also applies "
+        "in tests. See [upgrades.md](upgrades.md).",
         None,
-        says="what the database has stored",
+        says="the release stored in the database",
     )
-    keep_payload: bool = _setting("Keep the payloads of jobs in the history. A `@workflow` decides that itself.", False)
+    keep_payload: bool = _setting(
+        "Keep the payloads of successful jobs in the history. A `@workflow` uses its own `keep_payload` option "
+        "instead.",
+        False,
+    )
     vacuum_rows: int = _setting(
-        "The supervisor vacuums a table when its dead rows exceed this number plus a tenth of its live rows, at most "
-        "every ten seconds. `0` leaves this to autovacuum.",
+        "The supervisor vacuums a table when its dead rows exceed this number plus a tenth of its live rows, but no "
+        "more than once every ten seconds. `0` leaves vacuuming to autovacuum.",
         100_000,
         ge=0,
         le=1_000_000_000,
     )
     rebuild_indexes_mb: int = _setting(
-        "The supervisor rebuilds an index of its own tables when the index is larger than this and more than half of "
-        "it is bloat. It rebuilds one index at a time, while jobs run. `0` turns this off.",
+        "The supervisor rebuilds one of the queue's indexes when the index is larger than this many MiB and more than "
+        "half of it is bloat. Indexes are rebuilt one at a time, while jobs keep running. `0` disables this.",
         64,
         ge=0,
         le=1_000_000,
@@ -337,35 +375,44 @@ class Fields(BaseSettings):
 
     # Events
     outbox_url: SecretStr | None = _setting(
-        "Broker to which the events of the outbox are sent: `nats://`, `amqp://` or `kafka://`. If it is set, "
-        "`supervisor run` includes a relay.",
+        "URL of the message broker that outbox events are published to: `nats://`, `amqp://` or `kafka://`. If this is "
+        "set, `supervisor run` also runs a relay, which publishes the events.",
         None,
         says="none",
     )
     outbox_source: str = _setting(
-        "The attribute `source` of published events. Consumers identify an event by its source and id, so change "
-        "it only while the outbox is empty.",
+        "The `source` attribute of published events. Consumers identify an event by its source and id, so change it "
+        "only while the outbox is empty.",
         "/pg-supervisor",
         min_length=1,
     )
     outbox_batch: int = _setting(
-        "The most events that one relay has sent and the broker has not yet confirmed.", 500, ge=1, le=10_000
+        "Maximum number of events that a relay can have in flight: sent, but not yet confirmed by the broker.",
+        500,
+        ge=1,
+        le=10_000,
     )
     outbox_max_attempts: int = _setting(
-        "An event is parked after the broker has refused it this often.", 10, ge=1, le=32_767
+        "Number of times that the broker can reject an event before the event is parked. A parked event is not sent "
+        "again until you replay it.",
+        10,
+        ge=1,
+        le=32_767,
     )
     outbox_after_parking: Literal["hold", "pass"] = _setting(
-        "What happens to later events with the key of a parked event: `hold` keeps them until the parked event is "
-        "replayed or dropped, `pass` sends them.",
+        "What to do with later events that have the same key as a parked event. `hold` delays them until the parked "
+        "event is replayed or dropped. `pass` publishes them.",
         "hold",
     )
     outbox_lease_s: LeaseSetting = _setting(
-        "How long a relay keeps its parts of the outbox if its lease is not renewed.", 5.0
+        "Duration of a relay's lease on its partitions of the outbox. If the lease is not renewed within this time, "
+        "other relays take over.",
+        5.0,
     )
-    publish_timeout_s: Patience = _setting("How long the broker may take to confirm one event.", 10.0)
+    publish_timeout_s: Patience = _setting("Timeout for the broker to confirm an event.", 10.0)
     consume_url: SecretStr | None = _setting(
-        "Broker whose events become jobs. If it is set together with `SUPERVISOR_CONSUME`, `supervisor run` "
-        "includes a consumer.",
+        "URL of the message broker to consume events from. If this and `SUPERVISOR_CONSUME` are set, `supervisor run` "
+        "also runs a consumer, which enqueues a job for each event.",
         None,
         says="none",
     )
@@ -374,22 +421,26 @@ class Fields(BaseSettings):
         NoDecode,
         BeforeValidator(lambda v: parse_topics(v) if isinstance(v, str) else v),
     ] = _setting(
-        "Topics, each with the kind of its jobs: `orders.created=order.created,payments.>=payment`.", (), says="none"
+        "Topics to consume, each mapped to the kind of job to enqueue: "
+        "`orders.created=order.created,payments.>=payment`.",
+        (),
+        says="none",
     )
     consume_in_order: bool = _setting(
         "Run the jobs of events with the same key one at a time, [in order](outbox.md#keep-the-order).",
         False,
     )
     consumer: str = _setting(
-        "Name of the consumer. Consumers with the same name share the events, and the record of handled ones.",
+        "Name of the consumer. Consumers with the same name divide the events among themselves, and share one record "
+        "of which events have been handled.",
         "pg-supervisor",
     )
     keep_sent_days: int = _setting(
-        "How many days a record of published events is kept. `0` keeps none.", 1, ge=0, le=36500
+        "Number of days that a record of each published event is kept. With `0`, no record is kept.", 1, ge=0, le=36500
     )
     keep_inbox_days: int = _setting(
-        "How many days the inbox remembers an event as handled. Set it longer than the broker may take to deliver "
-        "an event again.",
+        "Number of days that the inbox remembers a handled event, in order to drop duplicates. Make this longer than "
+        "the time within which the broker can redeliver an event.",
         7,
         ge=1,
         le=36500,
@@ -397,85 +448,89 @@ class Fields(BaseSettings):
 
     # Monitoring
     name: str = _computed(
-        "Name of this supervisor in logs and views. `supervisor slots --name` selects supervisors by it.",
+        "Name of this supervisor in logs and status views. `supervisor slots --name` selects supervisors by this name.",
         socket.gethostname,
-        "the host's name",
+        "the host name",
     )
     health_host: str = _setting(
         "Address on which the supervisor serves `/metrics`, `/livez` and `/readyz`.", "127.0.0.1", min_length=1
     )
     health_port: Annotated[int, Field(ge=0, le=65535)] | None = _setting(
-        "Port of `/metrics`, `/livez` and `/readyz`. `0` or `off` turns them off; `auto` picks a free port and "
-        "logs it.",
+        "Port for `/metrics`, `/livez` and `/readyz`. `0` or `off` disables these endpoints. `auto` picks a free port "
+        "and logs it.",
         9090,
     )
     dashboard_host: str = _setting(
-        "Address of the dashboard. If others can reach it, you must set a token, or a user and a password.",
+        "Address that the dashboard listens on. Unless this is a loopback address, you must also set a token, or a "
+        "user name and password.",
         "127.0.0.1",
         min_length=1,
     )
     dashboard_port: Annotated[int, Field(ge=0, le=65535)] | None = _setting(
-        "Port of the dashboard. If it is set, `supervisor run` serves the dashboard too. `auto` picks a free port "
-        "and logs it. `supervisor dashboard` uses 9180 if it is not set.",
+        "Port that the dashboard listens on. If this is set, `supervisor run` also serves the dashboard. `auto` picks "
+        "a free port and logs it. `supervisor dashboard` defaults to 9180.",
         None,
         says="off",
     )
     dashboard_token: SecretStr | None = _setting(
-        "Token for the dashboard, at least 16 characters. Enter it on the login page, or send it as "
-        "`Authorization: Bearer`.",
+        "Access token for the dashboard, at least 16 characters long. Enter it on the login page, or send it in an "
+        "`Authorization: Bearer` header.",
         None,
         says="none",
     )
     dashboard_user: str | None = _setting(
-        "User name for basic authentication at the dashboard.", None, says="none", min_length=1, pattern=r"^[^:]*$"
+        "User name for the dashboard's HTTP basic authentication.", None, says="none", min_length=1, pattern=r"^[^:]*$"
     )
     dashboard_password: SecretStr | None = _setting(
-        "Password for basic authentication at the dashboard.", None, says="none"
+        "Password for the dashboard's HTTP basic authentication.", None, says="none"
     )
-    dashboard_read_only: bool = _setting("The dashboard only shows data and offers no commands.", False)
+    dashboard_read_only: bool = _setting(
+        "Make the dashboard read-only, so that it cannot be used to change anything.", False
+    )
     dashboard_allowed_hosts: Annotated[tuple[str, ...], NoDecode, BeforeValidator(read_names)] = _setting(
-        "Host names, besides localhost, under which a dashboard without authentication answers. Name the hosts of "
-        "a proxy in front of it.",
+        "Host names, in addition to localhost, that a dashboard without authentication accepts in requests. If the "
+        "dashboard is behind a reverse proxy, list the proxy's host names.",
         (),
         says="none",
     )
     dashboard_root_path: str = _setting(
-        "Path under which a proxy serves the dashboard, such as `/ops/jobs`. The proxy may strip this path or not.",
+        "URL prefix under which a reverse proxy serves the dashboard, such as `/ops/jobs`. It works whether or not the "
+        "proxy strips the prefix.",
         "",
         says="none",
         pattern=r"^(/[A-Za-z0-9._~-]+)*$",
     )
     watch_every_s: SecondsSetting = _setting(
-        "How often the supervisor reads the queues' figures for `/metrics`. It reads the figures of tables six times "
-        "less often.",
+        "How often the supervisor refreshes the queue statistics for `/metrics`. Table statistics are refreshed at six "
+        "times this interval.",
         10.0,
     )
     target_age_s: SecondsSetting | None = _setting(
-        "How long due jobs may wait. If it is set, `/metrics` says how many workers each queue needs for that "
-        "(`supervisor_workers_wanted`).",
+        "Target for how long a due job waits before it starts, for autoscaling. If this is set, the metric "
+        "`supervisor_workers_wanted` reports how many workers each queue needs to meet the target.",
         None,
         says="off",
     )
     log_format: Literal["auto", "short", "console", "json"] = _setting(
-        "[Format of the log](logs.md): `short`, `console` (every event), `json`, or `auto`, which is `short` on a "
-        "terminal and `json` elsewhere.",
+        "[Log format](logs.md): `short`, `console` (shows every event), `json` or `auto`. `auto` uses `short` on a "
+        "terminal and `json` otherwise.",
         "auto",
     )
     log_level: Literal["debug", "info", "warning", "error"] = _setting(
-        "Lowest level that is logged: `debug`, `info`, `warning` or `error`.", "info"
+        "Minimum log level: `debug`, `info`, `warning` or `error`.", "info"
     )
     traces: str = _setting(
-        "OpenTelemetry spans of jobs, with the extra `otel`. `on` sets up a provider from the `OTEL_*` variables. "
-        "`module:function` names your own function, which sets up a provider in each worker. See "
-        "[traces.md](traces.md).",
+        "Create OpenTelemetry spans for jobs. Requires the `otel` extra. `on` configures a tracer provider from the "
+        "`OTEL_*` variables. To configure the provider yourself, set this to `module:function`, and each worker calls "
+        "that function. See [traces.md](traces.md).",
         "off",
         pattern=r"^(off|on|[A-Za-z_]\w*(\.[A-Za-z_]\w*)*:[A-Za-z_]\w*)$",
     )
     trace_relation: Literal["link", "parent"] = _setting(
-        "How the spans of a job's runs refer to the span that enqueued the job: `link` or `parent`.", "link"
+        "How the span of each run is related to the span that enqueued the job: `link` or `parent`.", "link"
     )
     run_dir: Path = _computed(
         "Directory for the sockets and metric files of the running supervisor.",
         runtime_dir,
-        "`$XDG_RUNTIME_DIR/supervisor`, or a directory in the temporary directory",
+        "`$XDG_RUNTIME_DIR/supervisor`, or a subdirectory of the system's temporary directory",
     )

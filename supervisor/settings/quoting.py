@@ -83,7 +83,7 @@ def _item(one: object, joint: str) -> str:
             return one
         case [str() as name, int() | float() | str() as value] if joint and not isinstance(value, bool):
             return f"{name}{joint}{value}"
-    raise ValueError(f"has an item that is not a text: {json.dumps(one, default=str)[:40]}")
+    raise ValueError(f"has an item that is not a string: {json.dumps(one, default=str)[:40]}")
 
 
 def parts(text: str, joint: str = "") -> list[str]:
@@ -125,5 +125,5 @@ def amount(text: str, field: str) -> str:
         return text
     if (total := sum_of(text, units)) is None:
         known = "64 or 64MB" if unit == "mb" else "7 or 7d" if unit == "days" else "5, 5s, 500ms, 2m, 1h"
-        raise ValueError(f"is not a number with a unit that fits: write {known}")
+        raise ValueError(f"is not a number with a valid unit: write {known}")
     return f"{total / 86400 if unit == 'days' else total:.12g}"

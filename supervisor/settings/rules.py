@@ -173,7 +173,7 @@ class Settings(Fields):
             raise ValueError("names no module")
         for module in value:
             if not all(part.isidentifier() for part in module.split(".")):
-                raise ValueError(f"{module!r} is not a module's name such as handlers or shop.jobs")
+                raise ValueError(f"{module!r} is not a module name such as handlers or shop.jobs")
         return value
 
     @model_validator(mode="after")
@@ -213,7 +213,7 @@ class Settings(Fields):
         for single, several in zip(SECRETS, LISTS, strict=True):
             if names and getattr(self, single):
                 raise ValueError(
-                    f"{variable(single)} and SUPERVISOR_DATABASES are both set: put that address into "
+                    f"{variable(single)} and SUPERVISOR_DATABASES are both set: move that connection string to "
                     f"{variable(several)}, or unset one of them"
                 )
         if strange := [name for name in _addresses(self.listen_databases) if name not in names]:
@@ -244,8 +244,8 @@ class Settings(Fields):
         if names := self.database_names:
             raise SettingsInvalid(
                 [
-                    f"SUPERVISOR_DATABASES lists {', '.join(names)}, and this works on one database: choose it with "
-                    "--database NAME or SUPERVISOR_DATABASE_NAME"
+                    f"SUPERVISOR_DATABASES lists {', '.join(names)}, but only one database can be used here: choose "
+                    "one with --database NAME or SUPERVISOR_DATABASE_NAME"
                 ]
             )
 
@@ -288,8 +288,8 @@ class Settings(Fields):
     def odd_words(self) -> list[str]:
         """One line for each password with spaces or quotes around it. They are part of it, perhaps by mistake."""
         return [
-            f"{variable(field)} has spaces or quotes around it, which count as part of it: remove them if they are not "
-            "meant"
+            f"{variable(field)} has spaces or quotes around it, which count as part of it: remove them if that is a "
+            "mistake"
             for field in WORDS
             if (value := getattr(self, field)) and surrounded(value.get_secret_value())
         ]

@@ -44,7 +44,7 @@ def parse_queues(text: str) -> tuple[QueueWeight, ...]:
     found: list[QueueWeight] = []
     for part in parts(text, "*"):
         if not part:
-            raise ValueError("has an empty queue's name: is there a comma too many?")
+            raise ValueError("has an empty queue name: remove the extra comma")
         name, star, digits = part.rpartition("*")
         if not (star and name and _NUMBER.fullmatch(digits)):
             name, digits = part, "1"
@@ -94,7 +94,9 @@ def read_retention(value: object) -> object:
         jobs, _, time = (word.strip() for word in part.rpartition("="))
         by, _, name = (word.strip() for word in jobs.partition(":"))
         if by not in ("kind", "queue"):
-            raise ValueError(f"{part!r} is no rule: write kind:NAME=TIME or queue:NAME=TIME, as in kind:ping=1h")
+            raise ValueError(
+                f"{part!r} is not a retention rule: write kind:NAME=TIME or queue:NAME=TIME, as in kind:ping=1h"
+            )
         try:
             check_name(by, name)
         except InvalidJob as refused:

@@ -23,8 +23,8 @@ async def cluster(context: Context) -> Iterable[Verdict]:
         return await _without_queue(context, facts)
     found = [
         warning(
-            f"table {table} has a foreign key to the queue. If it also gets one to a reference table, Citus takes "
-            "over the queue's table for good, and no job ends any more",
+            f"table {table} has a foreign key to the queue. If it also gets a foreign key to a reference table, Citus "
+            "permanently takes over the queue's table, and no job can finish after that",
             f"`alter table {table} drop constraint {key}`",
         )
         for table, key in await context.db.citus_referring()
@@ -34,14 +34,16 @@ async def cluster(context: Context) -> Iterable[Verdict]:
     elif facts.place == "node":
         found += await _node(context)
     else:
-        found.append(note("this Citus server is in no cluster yet", "when it is in one, run `supervisor migrate`"))
+        found.append(
+            note("this Citus server is not part of a cluster yet", "after it joins a cluster, run `supervisor migrate`")
+        )
     return found or [ok(f"the queue is local to this Citus {facts.place}")]
 
 
 async def _without_queue(context: Context, facts: CitusFacts) -> list[Verdict]:
     if facts.place != "node":
         return []
-    what = "this Citus node has no queue, and it cannot add jobs to a queue on the coordinator"
+    what = "this Citus node has no queue, and it cannot enqueue jobs in a queue on the coordinator"
     if await context.db.citus_copies():
         return [
             problem(
@@ -65,9 +67,10 @@ async def _coordinator(context: Context, facts: CitusFacts) -> list[Verdict]:
     if facts.others:
         found.append(
             warning(
-                "the queue is on a Citus coordinator: after a fault of a node, a job can run before its rows there "
+                "the queue is on a Citus coordinator: after a node fails, a job can run before its rows on that node "
                 "are visible",
-                "let handlers fail if a row is missing, or give each node a queue of its own (docs/shards.md)",
+                "make handlers raise an error if a row is missing, or give each node a queue of its own "
+                "(docs/shards.md)",
             )
         )
     if copies := await context.db.citus_copies():
@@ -91,7 +94,7 @@ async def _node(context: Context) -> list[Verdict]:
                 warning(
                     f"sessions of this node have used rows on {server} ({names}). If they enqueue or run jobs, they "
                     "are on the wrong node: a crash can lose a job, or repeat what job.transaction() has written",
-                    "connect to the node that node_of() names, and drain a tenant before its shard moves",
+                    "connect to the node that node_of() returns, and drain a tenant before its shard moves",
                 )
             )
     return found

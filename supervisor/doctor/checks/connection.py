@@ -12,28 +12,28 @@ from supervisor.runtime.address_setting import address_setting
 async def pooler(context: Context) -> Iterable[Verdict]:
     """Checks whether SUPERVISOR_DATABASE_URL leads through a connection pooler."""
     if not await context.pooled():
-        return [ok("the address leads directly to the server")]
+        return [ok("connected directly to the server")]
     if await _keeps_sessions(context):
         return [
             warning(
-                "the address leads through a proxy that keeps each connection's session, but the service takes it for "
-                "a pooler in transaction mode: statements have no time limit and are not prepared, and indexes are "
-                "not rebuilt",
+                "connected through a proxy that gives each connection its own session, but the supervisor treats it as "
+                "a pooler in transaction mode: statements have no timeout and are not prepared, and indexes are not "
+                "rebuilt",
                 f"set SUPERVISOR_DIRECT_HOSTS={context.db.host}",
             )
         ]
     found = [
         note(
-            "the address leads through a pooler: jobs run, but statements are not prepared, which costs time",
-            "set SUPERVISOR_DATABASE_URL to the server's own address if it allows enough connections",
+            "connected through a pooler: jobs run, but statements are not prepared, which is slower",
+            "set SUPERVISOR_DATABASE_URL to a direct URL of the server if it allows enough connections",
         )
     ]
     if context.settings.wake and context.settings.listen_database_url is None:
         found.append(
             warning(
-                "the address leads through a pooler, and LISTEN uses it too: notifications do not pass a "
-                "pooler in transaction mode",
-                "set SUPERVISOR_LISTEN_DATABASE_URL to the server's own address, or SUPERVISOR_WAKE=false to poll",
+                "LISTEN also connects through the pooler, and a pooler in transaction mode does not deliver "
+                "notifications",
+                "set SUPERVISOR_LISTEN_DATABASE_URL to a direct URL of the server, or SUPERVISOR_WAKE=false to poll",
             )
         )
     return found
@@ -62,18 +62,21 @@ async def listening(context: Context) -> Iterable[Verdict]:
         return [
             problem(
                 f"LISTEN cannot be tested on {named}: {error.reason}",
-                f"correct {named}: it must lead to a server that takes writes",
+                f"correct {named}: it must point to a server that accepts writes",
             )
         ]
     if elsewhere:
-        late = f"The service finds jobs by polling, up to {context.settings.poll_without_listen_s:g} s late"
-        return [problem(f"the address for LISTEN {elsewhere}. {late}", CORRECT_THE_ADDRESS)]
+        late = (
+            f"The supervisor polls for jobs instead, so they start up to {context.settings.poll_without_listen_s:g} s "
+            "late"
+        )
+        return [problem(f"the URL for LISTEN {elsewhere}. {late}", CORRECT_THE_ADDRESS)]
     if heard:
         return [ok(f"a test notification arrived on {named}")]
     return [
         warning(
-            f"a test notification did not arrive on {named}: the address leads through a pooler in transaction mode. "
-            f"The service finds jobs by polling, up to {context.settings.poll_without_listen_s:g} s late",
-            "set SUPERVISOR_LISTEN_DATABASE_URL to the server's own address, or SUPERVISOR_WAKE=false to poll",
+            f"a test notification did not arrive on {named}: it points to a pooler in transaction mode. The supervisor "
+            f"polls for jobs instead, so they start up to {context.settings.poll_without_listen_s:g} s late",
+            "set SUPERVISOR_LISTEN_DATABASE_URL to a direct URL of the server, or SUPERVISOR_WAKE=false to poll",
         )
     ]

@@ -19,7 +19,7 @@ async def blocking(context: Context) -> Iterable[Verdict]:
     found = await context.db.blocking_follow_ups(older_s=context.limits.late_s, limit=context.limits.gates)
     verdicts = [
         (warning if one.is_failing else note)(
-            f"job {one.id} ({one.kind}), a when_dead handler that was added {length(one.age_s)} ago, "
+            f"job {one.id} ({one.kind}), a when_dead handler that was enqueued {length(one.age_s)} ago, "
             f"{'keeps failing' if one.is_failing else 'has not finished'} and blocks job {one.blocked}",
             f"`supervisor jobs show {one.id}` says why. If it only sends a notification, cancel it, and declare its "
             "handler with on_failure= instead of when_dead=, so that it blocks nothing. For code that was written for "

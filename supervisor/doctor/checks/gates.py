@@ -34,7 +34,7 @@ async def queues(context: Context) -> Iterable[Verdict]:
     found += [
         problem(
             f"nothing is claimed from queue {one.name}: its limit of {one.max_running} was set "
-            f"{length(one.uncounted_s)} ago, and the jobs that ran then have not been counted",
+            f"{length(one.uncounted_s)} ago, and the jobs that were running at that time have not been counted",
             "run a supervisor, which counts them, or "
             f"`supervisor queues set {shlex.quote(one.name)} --max-running {one.max_running}`",
         )
@@ -58,8 +58,8 @@ async def keys(context: Context) -> Iterable[Verdict]:
     return [
         warning(
             f"dead jobs hold {count(len(blocking))} ordering keys that jobs wait for: {named}{more}",
-            f"fix why they died, then `supervisor jobs retry {ids}`; or let the next jobs run without them: "
-            f"`supervisor jobs release-order {ids}`",
+            f"fix the cause, then `supervisor jobs retry {ids}`; or let the next jobs run without them: `supervisor "
+            f"jobs release-order {ids}`",
         )
     ]
 
@@ -75,11 +75,11 @@ async def parents(context: Context) -> Iterable[Verdict]:
     more = f" and {count(len(dead) - _NAMES)} more" if len(dead) > _NAMES else ""
     return [
         warning(
-            f"{count(len(children))} jobs (ids {', '.join(map(str, children[:_NAMES]))}"
-            f"{', ...' if len(children) > _NAMES else ''}) wait for jobs that did not finish: {named}{more}",
-            f"fix why those did not finish, then `supervisor jobs retry {_ids(list(dead))}`; or cancel the waiting "
-            f"jobs: `supervisor jobs cancel {_ids(children)}`. They are also cancelled when the jobs they wait for are "
-            "deleted",
+            f"{count(len(children))} jobs (ids "
+            f"{', '.join(map(str, children[:_NAMES]))}{', ...' if len(children) > _NAMES else ''}) wait for "
+            f"prerequisite jobs that did not succeed: {named}{more}",
+            f"fix the cause, then `supervisor jobs retry {_ids(list(dead))}`; or cancel the waiting jobs: `supervisor "
+            f"jobs cancel {_ids(children)}`. They are also cancelled when their prerequisite jobs are deleted",
         )
     ]
 
@@ -107,12 +107,12 @@ async def odd(context: Context) -> Iterable[Verdict]:
     if stuck := found["stuck"]:
         verdicts.append(
             problem(
-                f"{count(len(stuck))} jobs wait without a reason, and no supervisor will admit them (ids "
+                f"{count(len(stuck))} jobs are blocked without a reason, and no supervisor will unblock them (ids "
                 f"{', '.join(map(str, stuck[:_NAMES]))}{', ...' if stuck[_NAMES:] else ''})",
                 f"`supervisor jobs reschedule {_ids(stuck)}`, which makes them due now",
             )
         )
-    return verdicts or [ok("every job that waits at a gate has a reason (checked on a sample)")]
+    return verdicts or [ok("no job is blocked without a reason (checked on a sample)")]
 
 
 def _key(text: str) -> str:

@@ -38,8 +38,8 @@ async def presence(context: Context) -> Iterable[Verdict]:
         table = f"{identifier(context.schema)}.waiting"
         found.append(
             warning(
-                f"{count(facts.wishes)} supervisors have ended but are still registered for notifications: every "
-                "enqueue sends one, although none of them receives it",
+                f"{count(facts.wishes)} supervisors have exited but are still registered for notifications, so every "
+                "enqueue sends a notification that they cannot receive",
                 "run a supervisor, which removes these entries within a minute, or "
                 f"`delete from {table} w where not exists "
                 f"(select from {identifier(context.schema)}.parent p where p.id = w.parent and p.expires_at > now())`",
@@ -50,7 +50,7 @@ async def presence(context: Context) -> Iterable[Verdict]:
     if others and facts.living:
         found.append(
             note(
-                f"jobs are due in {_some(others)}, which these settings leave to other supervisors",
+                f"jobs are due in {_some(others)}, which a supervisor with these settings does not run",
                 "if no other supervisor runs these queues, add them, or *, to SUPERVISOR_QUEUES",
             )
         )
@@ -62,7 +62,7 @@ async def leases(context: Context) -> Iterable[Verdict]:
     limits = context.limits
     strays, examples = await context.db.stray_leases(late_s=limits.late_s, limit=limits.sample * 10)
     if not strays:
-        return [ok("every running job belongs to a living worker")]
+        return [ok("every running job belongs to a live worker")]
     return [
         problem(
             f"{count(strays)} jobs have been leased to dead workers for more than {length(limits.late_s)} (ids "
@@ -86,17 +86,17 @@ async def kinds(context: Context) -> Iterable[Verdict]:
     if lacked := sorted({key for *_, keys in found for key in keys}):
         verdicts.append(
             problem(
-                f"jobs were put back because a worker lacks the key that decrypts them: {_some(lacked)}",
-                "add the key to SUPERVISOR_PAYLOAD_KEYS of every service, and restart them; after "
-                f"{length(context.settings.unknown_kind_limit_s)} such a job is dead",
+                f"jobs were returned to the queue because a worker lacks the key that decrypts them: {_some(lacked)}",
+                "add the key to SUPERVISOR_PAYLOAD_KEYS of every supervisor, and restart them; the jobs are marked "
+                f"dead after {length(context.settings.unknown_kind_limit_s)}",
             )
         )
     if put_back:
         verdicts.append(
             warning(
-                f"jobs of kind {_some(put_back)} were put back by workers that have no handler for them",
-                "deploy the handlers, or name their module in SUPERVISOR_HANDLERS; after "
-                f"{length(context.settings.unknown_kind_limit_s)} such a job is dead",
+                f"jobs of kind {_some(put_back)} were returned to the queue by workers that have no handler for them",
+                "deploy the handlers, or add their module to SUPERVISOR_HANDLERS; the jobs are marked dead after "
+                f"{length(context.settings.unknown_kind_limit_s)}",
             )
         )
     if strange:
@@ -110,8 +110,13 @@ async def kinds(context: Context) -> Iterable[Verdict]:
     if verdicts:
         return verdicts
     if context.kinds is None:
-        return [ok("no waiting job was put back for want of a handler (checked on a sample of each lane)")]
-    return [ok("every waiting job has a handler here (checked on a sample of each lane)")]
+        return [
+            ok(
+                "no waiting job was returned to the queue because of a missing handler (checked on a sample of each "
+                "queue and priority)"
+            )
+        ]
+    return [ok("every waiting job has a handler here (checked on a sample of each queue and priority)")]
 
 
 def _some(names: list[str]) -> str:

@@ -35,7 +35,8 @@ async def settings(context: Context) -> Iterable[Verdict]:
     if chosen.database_url is None:
         found.append(
             note(
-                "SUPERVISOR_DATABASE_URL is not set: the service uses the embedded PostgreSQL, meant for development",
+                "SUPERVISOR_DATABASE_URL is not set: the supervisor uses the embedded PostgreSQL, which is meant for "
+                "development",
                 "set SUPERVISOR_DATABASE_URL in production",
             )
         )
@@ -46,7 +47,7 @@ async def settings(context: Context) -> Iterable[Verdict]:
                 "set SUPERVISOR_WAKE=true so that jobs start within milliseconds",
             )
         )
-    return found or [ok("the settings fit together")]
+    return found or [ok("the settings are consistent")]
 
 
 async def drain(context: Context) -> Iterable[Verdict]:
@@ -56,8 +57,8 @@ async def drain(context: Context) -> Iterable[Verdict]:
     if chosen.termination_grace_s is None:
         return [
             note(
-                f"stopping the service may take {needed:g} s, of which the drain takes {chosen.drain_timeout_s:g} s. "
-                "The platform's grace period is not known here",
+                f"stopping the supervisor may take {needed:g} s, of which the drain takes {chosen.drain_timeout_s:g} "
+                "s. The platform's grace period is not known here",
                 f"set SUPERVISOR_TERMINATION_GRACE_S to the platform's grace period, which must be at least {needed:g}",
             )
         ]
@@ -77,7 +78,7 @@ async def memory(context: Context) -> Iterable[Verdict]:
         return [
             note(
                 f"this container may use {limit} MiB, and SUPERVISOR_MAX_RSS_MB is not set: the kernel kills a worker "
-                "that leaks memory, and the job it runs is charged with a crash",
+                "that leaks memory, which counts as a crash of the job that it is running",
                 f"set SUPERVISOR_MAX_RSS_MB to at most {max(1, limit // (chosen.processes + 1))}",
             )
         ]
@@ -86,7 +87,7 @@ async def memory(context: Context) -> Iterable[Verdict]:
         return [
             warning(
                 f"{chosen.processes} workers may each grow by {chosen.max_rss_mb} MiB, {growth} MiB in all, and this "
-                f"container may use {limit} MiB: the kernel kills a worker before the supervisor replaces it",
+                f"container may use {limit} MiB: the kernel kills a worker before the supervisor recycles it",
                 f"set SUPERVISOR_MAX_RSS_MB to at most {max(1, limit // (chosen.processes + 1))}, lower "
                 "SUPERVISOR_PROCESSES, or raise the container's memory limit",
             )
@@ -98,4 +99,8 @@ async def patches(context: Context) -> Iterable[Verdict]:
     """Shows which patches are switched on."""
     off = [name for name in declared() if {name, "all"} & set(context.settings.patches_off)]
     found = [ok(f"on, where they are needed: {', '.join(name for name in declared() if name not in off) or 'none'}")]
-    return [*found, note(f"off: {', '.join(off)}", "docs/patches.md says what is lost")] if off else found
+    return (
+        [*found, note(f"off: {', '.join(off)}", "docs/patches.md explains the effect of turning them off")]
+        if off
+        else found
+    )

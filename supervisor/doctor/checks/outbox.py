@@ -21,7 +21,7 @@ async def outbox(context: Context) -> Iterable[Verdict]:
         found.append(
             problem(
                 f"{count(state.pending)} events wait to be published, the oldest for {length(late)}, and no relay runs",
-                "set SUPERVISOR_OUTBOX_URL for the service, or start a relay: `supervisor relay`",
+                "set SUPERVISOR_OUTBOX_URL for a supervisor, or start a relay: `supervisor relay`",
             )
         )
     elif state.down:
@@ -35,7 +35,7 @@ async def outbox(context: Context) -> Iterable[Verdict]:
     elif state.unled and state.pending and not by_debezium:
         found.append(
             warning(
-                f"{state.unled} of the outbox's 64 parts have no relay at this moment",
+                f"{state.unled} of the outbox's 64 partitions have no relay at this moment",
                 "check again in a few seconds; if they still have none, see the relays' logs and "
                 "`supervisor outbox status`",
             )
@@ -50,9 +50,9 @@ async def outbox(context: Context) -> Iterable[Verdict]:
     if state.parked:
         found.append(
             problem(
-                f"{count(state.parked)} events were refused by the broker and are parked, the oldest for "
-                f"{length(state.parked_oldest_s)}; later events of their keys wait if SUPERVISOR_OUTBOX_AFTER_PARKING "
-                "is hold",
+                f"{count(state.parked)} events were rejected by the broker and are parked, the oldest for "
+                f"{length(state.parked_oldest_s)}; later events with the same keys wait if "
+                "SUPERVISOR_OUTBOX_AFTER_PARKING is hold",
                 "see why: `supervisor outbox list`; then `supervisor outbox replay --all`, or drop them",
             )
         )

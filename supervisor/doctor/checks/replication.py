@@ -13,7 +13,7 @@ from supervisor.runtime.formatting import count, length, size
 async def slots(context: Context) -> Iterable[Verdict]:
     """Finds replication slots that keep much write-ahead log, which can fill the disk."""
     found = [_slot(slot) for slot in (await context.health()).slots if _too_much(slot, context.limits.slot_bytes)]
-    return found or [ok("no replication slot keeps much write-ahead log")]
+    return found or [ok("no replication slot retains a large amount of write-ahead log")]
 
 
 async def publications(context: Context) -> Iterable[Verdict]:
@@ -78,7 +78,9 @@ def _setup_fault(state: DebeziumState, schema: str) -> tuple[str, str] | None:
         )
     if state.problem or not state.heartbeats_published:
         return (
-            state.problem or f"publication {state.name} lacks the heartbeats, so an idle slot may keep all log",
+            state.problem
+            or f"publication {state.name} does not include the heartbeats, so an idle slot may retain write-ahead log "
+            "without limit",
             f"`{' '.join(publication(schema, state.name).split())}`",
         )
     return None
@@ -97,7 +99,8 @@ def _connector_fault(state: DebeziumState, context: Context) -> tuple[str, str] 
         )
     if (state.lag_s or 0.0) > context.limits.late_s:
         return (
-            f"connector {state.name} runs, but has confirmed nothing of the last {length(state.lag_s)}, and {kept}",
+            f"connector {state.name} runs, but has not confirmed anything from the last {length(state.lag_s)}, and "
+            f"{kept}",
             f"see its log: Kafka may be down, or lack the topic of an event or __debezium-heartbeat.{state.name}",
         )
     return None
@@ -116,8 +119,8 @@ def _slot(slot: Slot) -> Verdict:
         + (f"; its log is {slot.wal_status}" if slot.wal_status in ("lost", "unreserved") else "")
         + ": if the disk is full, no job can be stored",
         "see whether its client keeps up and sends heartbeats (heartbeat.interval.ms of Debezium), and whether a "
-        "transaction has been open for long"
+        "transaction has been open for a long time"
         if slot.active
-        else "start the client that reads the slot, or drop the slot with all that it has not delivered: "
-        f"`select pg_drop_replication_slot({literal(slot.name)})`",
+        else "start the client that reads the slot, or drop the slot, which discards everything that it has not "
+        f"delivered: `select pg_drop_replication_slot({literal(slot.name)})`",
     )

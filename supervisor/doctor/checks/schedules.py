@@ -77,7 +77,7 @@ async def schedules(context: Context) -> Iterable[Verdict]:
             )
         )
     if not found:
-        found.append(ok(f"{count(len(live))} cron entries, none overdue"))
+        found.append(ok(f"{count(len(live))} schedules, none overdue"))
     return found
 
 

@@ -33,9 +33,9 @@ async def version(context: Context) -> Iterable[Verdict]:
     if server.standby:
         found.append(
             problem(
-                f"this server is a standby and takes no writes ({named})",
-                f"name all hosts in {address_setting()} (host1,host2) without target_session_attrs: the service "
-                "then finds the one that takes writes",
+                f"this server is a standby and does not accept writes ({named})",
+                f"list all hosts in {address_setting()} (host1,host2) without target_session_attrs, so that the "
+                "supervisor finds the host that accepts writes",
             )
         )
     return [*found, *_encoding(server)] or [ok(f"{named}, database {server.database}")]
@@ -45,15 +45,15 @@ def _encoding(server: ServerFacts) -> Iterable[Verdict]:
     encoding = server.settings.get("server_encoding", "UTF8")
     if encoding == "SQL_ASCII":
         yield note(
-            f"database {server.database} has no encoding (SQL_ASCII): if a client adds a job with text that is not "
+            f"database {server.database} has no encoding (SQL_ASCII): if a client enqueues a job with text that is not "
             "UTF-8, the job is dead as soon as it is claimed",
-            f"`alter database {identifier(server.database)} set client_encoding = 'UTF8'`: the server then refuses "
+            f"`alter database {identifier(server.database)} set client_encoding = 'UTF8'`: the server then rejects "
             "such text, unless the client sets another encoding",
         )
     elif encoding != "UTF8":
         yield note(
-            f"database {server.database} is encoded in {encoding}: it refuses a job whose text has a character that "
-            "this encoding lacks, and that aborts the transaction that adds the job",
+            f"database {server.database} is encoded in {encoding}: enqueueing a job that contains a character outside "
+            "this encoding fails, and aborts the producer's transaction",
             "keep the jobs in a database that is encoded in UTF8, or encode such text as ASCII, for example in base64",
         )
 
@@ -90,7 +90,7 @@ async def role(context: Context) -> Iterable[Verdict]:
     def overridden(name: str, what: str, value: str) -> None:
         remedy = f"`alter {where} set {name} = {value}`"
         found.append(
-            problem(what, remedy) if pooled else note(f"{what}; the service's own sessions override it", remedy)
+            problem(what, remedy) if pooled else note(f"{what}; the supervisor's own sessions override it", remedy)
         )
 
     level = server.settings.get("default_transaction_isolation", "read committed")
@@ -102,8 +102,8 @@ async def role(context: Context) -> Iterable[Verdict]:
         # The service does not override this setting: it leaves a server that forbids writes and looks for another.
         found.append(
             problem(
-                f"role {server.role} begins read-only transactions: the service does not connect, because it needs a "
-                "server that takes writes",
+                f"role {server.role} begins read-only transactions: the supervisor does not connect, because it needs "
+                "a server that accepts writes",
                 f"`alter {where} set default_transaction_read_only = off`",
             )
         )
@@ -114,8 +114,8 @@ async def role(context: Context) -> Iterable[Verdict]:
     if pooled and idle > 0:  # without a pooler the service overrides it, and for other sessions it is useful
         found.append(
             warning(
-                f"role {server.role} has an idle_in_transaction_session_timeout of {idle:g} s, which also applies "
-                "to the handlers' transactions, because the address leads through a pooler",
+                f"role {server.role} has an idle_in_transaction_session_timeout of {idle:g} s, which also applies to "
+                "the handlers' transactions, because they connect through a pooler",
                 f"`alter {where} set idle_in_transaction_session_timeout = 0`",
             )
         )
@@ -129,15 +129,19 @@ async def role(context: Context) -> Iterable[Verdict]:
             found.append(
                 warning(f"{length_s}: {what}", remedy)
                 if pooled
-                else note(f"{length_s}; the service's own sessions override it", remedy)
+                else note(f"{length_s}; the supervisor's own sessions override it", remedy)
             )
     if server.superuser:
         found.append(
-            note(f"role {server.role} is a superuser", "`supervisor migrate --roles` makes roles with fewer rights")
+            note(
+                f"role {server.role} is a superuser", "`supervisor migrate --roles` creates roles with fewer privileges"
+            )
         )
     if server.remote and not server.encrypted:
-        found.append(note("the connection to the server is not encrypted", "add sslmode=verify-full to the address"))
-    return found or [ok(f"the session defaults of role {server.role} fit the service")]
+        found.append(
+            note("the connection to the server is not encrypted", "add sslmode=verify-full to the connection string")
+        )
+    return found or [ok(f"the session defaults of role {server.role} are suitable for a supervisor")]
 
 
 async def connections(context: Context) -> Iterable[Verdict]:
@@ -147,7 +151,7 @@ async def connections(context: Context) -> Iterable[Verdict]:
     needed = PARENT_CONNECTIONS + chosen.processes * (own + chosen.pool_size)
     sum_ = f"{PARENT_CONNECTIONS} + {chosen.processes} workers x ({own} + SUPERVISOR_POOL_SIZE={chosen.pool_size})"
     if await context.pooled():
-        return [ok(f"this service opens up to {needed} connections ({sum_}), to a pooler")]
+        return [ok(f"this supervisor opens up to {needed} connections ({sum_}), to a pooler")]
     limits = {
         f"the server allows {server.max_connections - server.reserved} (max_connections minus the reserved ones)": (
             server.max_connections - server.reserved,
@@ -164,7 +168,7 @@ async def connections(context: Context) -> Iterable[Verdict]:
     }
     found = [
         problem(
-            f"this service may open {needed} connections ({sum_}), and {allowed}",
+            f"this supervisor may open {needed} connections ({sum_}), and {allowed}",
             f"lower SUPERVISOR_PROCESSES or SUPERVISOR_POOL_SIZE, connect through a pooler, or {remedy}",
         )
         for allowed, (limit, remedy) in limits.items()
@@ -177,13 +181,13 @@ async def connections(context: Context) -> Iterable[Verdict]:
     if health.connections and free < needed // 4:
         return [
             warning(
-                f"{health.connections} of {server.max_connections} connections are in use, by this service and "
-                f"others; this service may open {needed} ({sum_})",
+                f"{health.connections} of {server.max_connections} connections are in use, by this supervisor and "
+                f"others; this supervisor may open {needed} ({sum_})",
                 "raise max_connections, let the other clients connect through a pooler, or lower SUPERVISOR_PROCESSES",
             )
         ]
     used = f"{health.connections} of {server.max_connections} are in use"
-    return [ok(f"this service opens up to {needed} connections, {used}")]
+    return [ok(f"this supervisor opens up to {needed} connections, {used}")]
 
 
 async def notifications(context: Context) -> Iterable[Verdict]:
@@ -192,8 +196,8 @@ async def notifications(context: Context) -> Iterable[Verdict]:
     if used < context.limits.notices:
         return [ok(f"the notification queue is {used:.0%} full")]
     what = (
-        f"the notification queue is {used:.0%} full: a session that uses LISTEN has had a transaction open for long, "
-        "and reads no notifications meanwhile"
+        f"the notification queue is {used:.0%} full: a session that uses LISTEN is in a long-running transaction, and "
+        "is not reading its notifications"
     )
     remedy = (
         "end the oldest idle transaction: `select pg_terminate_backend(pid) from pg_stat_activity "
@@ -211,7 +215,7 @@ async def wraparound(context: Context) -> Iterable[Verdict]:
             warning(
                 f"the oldest transaction id of this database is {count(health.xid_age)} transactions old, and vacuum "
                 f"should have frozen it at {count(health.xid_limit)}: at 2 billion the server refuses all writes",
-                "end what holds back vacuum (see the check horizon), then `vacuum (freeze)`",
+                "remove whatever holds back vacuum (see the horizon check), then `vacuum (freeze)`",
             )
         ]
     return [
@@ -233,7 +237,7 @@ async def clock(context: Context) -> Iterable[Verdict]:
         return [
             warning(
                 f"{what} {within}: jobs use the database's clock and are not affected, but the log lines of this host "
-                "have wrong times, and so have times that applications compute here",
+                "have wrong times, and so do any times that applications compute on this host",
                 "run a time service (chrony, systemd-timesyncd) on this host and on the database's",
             )
         ]

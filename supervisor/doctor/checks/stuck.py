@@ -17,7 +17,7 @@ async def stuck(context: Context) -> Iterable[Verdict]:
         warning(
             f"job {one.id} ({one.kind}) may be stuck: it {one.words}",
             f"see which line it is at: `supervisor jobs stack {one.id}`. If it hangs, cancel it and give its handler a "
-            "timeout. If it is only slow, let the handler call job.progress()",
+            "timeout. If it is only slow, make the handler call job.progress()",
         )
         for one in found[:_NAMED]
     ]

@@ -40,8 +40,8 @@ async def schema(context: Context) -> Iterable[Verdict]:
     except SchemaTooNew as newer:
         return [
             note(
-                f"schema {context.schema} has version {newer.found}, and this release knows up to {newer.known}: this "
-                "release still works, but does not use what is new",
+                f"schema {context.schema} has version {newer.found}, and this release supports up to {newer.known}: "
+                "this release still works, but does not use the newer features",
                 "deploy the release that migrated the schema",
             )
         ]
@@ -49,7 +49,7 @@ async def schema(context: Context) -> Iterable[Verdict]:
         return [
             warning(
                 f"the functions of schema {context.schema} come from another build of release {found.functions_by}",
-                "`supervisor migrate` with the build that the service runs",
+                "`supervisor migrate` with the build that the supervisors run",
             )
         ]
     return [ok(f"schema {context.schema} is at version {found.version}")]
@@ -80,8 +80,11 @@ async def rights(context: Context) -> Iterable[Verdict]:
             what = f"role {server.role} has its rights, but logins with the role {group} lack {missing}"
             return [warning(what, f"`supervisor migrate --roles --role-prefix {prefix}` grants them again")]
         if prefix and await context.db.functions_are_open():
-            what = "PUBLIC may call every function, as after `pg_restore --no-acl`: so a reader can add and cancel jobs"
-            return [warning(what, f"`supervisor migrate --roles --role-prefix {prefix}` takes that right away")]
+            what = (
+                "PUBLIC may call every function, as after `pg_restore --no-acl`: so a reader can enqueue and cancel "
+                "jobs"
+            )
+            return [warning(what, f"`supervisor migrate --roles --role-prefix {prefix}` revokes that privilege")]
         return [ok(f"role {server.role} has the rights of the {context.purpose} role")]
     if prefix is None:
         granted = identifier(names(context.schema)[context.purpose])
@@ -156,7 +159,8 @@ async def indexes(context: Context) -> Iterable[Verdict]:
             found.append(
                 note(
                     f"index {one.name} of table {one.table} is being built, or will be dropped after a rebuild",
-                    "check again when the build has ended; if a supervisor does it, its log then says rebuild.done",
+                    "check again when the build has ended; if a supervisor is rebuilding it, wait for rebuild.done in "
+                    "its log",
                 )
             )
         elif not one.valid:
@@ -180,7 +184,7 @@ async def indexes(context: Context) -> Iterable[Verdict]:
         if measured.name in valid and bloat > limits.bloat_bytes and bloat > limits.bloat_share * measured.bytes:
             found.append(
                 warning(
-                    f"index {measured.name} has {size(measured.bytes)}, of which about {size(bloat)} are not needed",
+                    f"index {measured.name} has {size(measured.bytes)}, of which about {size(bloat)} is bloat",
                     "a supervisor rebuilds it automatically; if it cannot, its log says why (rebuild.waits, "
                     "rebuild.refused, rebuild.failed). To rebuild it yourself: "
                     f"`reindex index concurrently {where}.{identifier(measured.name)}`",
@@ -226,8 +230,8 @@ async def history(context: Context) -> Iterable[Verdict]:
 
 
 _NEW_NAME = (
-    "let the jobs finish, drop the queue's schema, and migrate under another name. Do not raise the sequence's end: "
-    "the next ids belong to another database"
+    "let the jobs finish, drop the queue's schema, and migrate under another name. Do not raise the sequence's "
+    "maximum: the next ids belong to another database"
 )
 
 
@@ -242,7 +246,7 @@ async def _name(context: Context) -> list[Verdict]:
         return [note(EARLIER_IDS.format(last=identity.earlier_ids), EARLIER_IDS_REMEDY)]
     if identity.name is not None or name in (None, id_ranges.DEFAULT):
         return []
-    what = f"the job ids are not those of the name {name}, so another database may have the same ones"
+    what = f"the job ids are not in the range for the name {name}, so another database may use the same ids"
     return [warning(what, f"`supervisor migrate --database {name}`")]
 
 
@@ -255,8 +259,8 @@ async def ids(context: Context) -> Iterable[Verdict]:
             has_range = name == "job_id_seq" and (await context.db.identity()).name is not None
             found.append(
                 problem(
-                    f"sequence {name} ({kind}) has used {share:.0%} of its numbers: after the last one no job "
-                    "can be added",
+                    f"sequence {name} ({kind}) has used {share:.0%} of its numbers: after the last one no job can be "
+                    "enqueued",
                     _NEW_NAME if has_range else f"`alter sequence {named} as bigint no maxvalue`",
                 )
             )

@@ -31,9 +31,9 @@ async def autovacuum(context: Context) -> Iterable[Verdict]:
             warning(
                 f"table {table.name} has {count(table.dead_rows)} dead rows and {count(table.rows)} live ones; last "
                 f"vacuum: {when}",
-                "check that nothing holds back vacuum (see the check horizon) and that the supervisors have the right "
-                "to vacuum (their log says vacuum.refused if not), then "
-                f"`vacuum (analyze) {identifier(context.schema)}.{identifier(table.name)}`",
+                "check that nothing holds back vacuum (see the horizon check) and that the supervisors have the right "
+                "to vacuum (their log says vacuum.refused if not), then `vacuum (analyze) "
+                f"{identifier(context.schema)}.{identifier(table.name)}`",
             )
         )
     return found or [ok("autovacuum is on and keeps up")]
@@ -46,8 +46,8 @@ async def horizon(context: Context) -> Iterable[Verdict]:
     if not server.sees_sessions:
         found.append(
             note(
-                f"role {server.role} does not see the transactions of others, so some that hold back vacuum may be "
-                "missing here",
+                f"role {server.role} cannot see the transactions of other roles, so this check may miss some that hold "
+                "back vacuum",
                 f"`grant pg_read_all_stats to {identifier(server.role)}`",
             )
         )
