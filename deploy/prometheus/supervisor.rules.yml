@@ -1,6 +1,6 @@
 # Alerts for pg-supervisor. docs/operations.md says what to do about each, under its name.
-# Counters are summed over all instances. Every instance shows the same figures of the database, so the rules use `max`.
-# Services of a named database have the label `database`, and each alert is about one database.
+# Counters are summed over all instances. Every instance reports the same database statistics, so those rules use `max`.
+# The metrics of a named database have a `database` label, and each alert is about one database.
 # Tests: promtool test rules deploy/prometheus/tests/*.yml
 groups:
   - name: supervisor.service
@@ -14,7 +14,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}Prometheus sees no supervisor.'
-          description: 'No supervisor runs, or Prometheus cannot reach the health port of any. Jobs may wait unnoticed.'
+          description: 'Either no supervisor is running, or Prometheus cannot reach the health port of any supervisor. Jobs may be piling up unnoticed.'
           runbook: docs/operations.md#supervisorabsent
       - alert: SupervisorNotReady
         expr: supervisor_ready == 0 unless on (job, database, instance) supervisor_degraded{reason="draining"} == 1
@@ -23,7 +23,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}{{ $labels.instance }} cannot run jobs.'
-          description: 'Its page /readyz has failed for 5 minutes, although the instance is not draining. The page gives the reasons.'
+          description: 'The /readyz endpoint has been failing for 5 minutes, and the instance is not shutting down. Request /readyz to see the reasons.'
           runbook: docs/operations.md#supervisornotready
       - alert: SupervisorNoWorker
         expr: sum by (job, database) (supervisor_workers{state="ready"}) == 0
@@ -32,7 +32,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}No worker is ready.'
-          description: 'None of the instances of {{ $labels.job }} has a ready worker. No jobs run.'
+          description: 'None of the instances of {{ $labels.job }} has a ready worker, so no jobs are running.'
           runbook: docs/operations.md#supervisornoworker
       - alert: SupervisorDatabaseAway
         expr: supervisor_database_up == 0
@@ -41,7 +41,7 @@ groups:
           severity: critical
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}{{ $labels.instance }} cannot reach the database.'
-          description: 'Its statements have failed for a minute. It cannot claim jobs or store results. Running jobs go on until shortly before their leases expire.'
+          description: 'Queries have been failing for a minute, so the supervisor cannot claim jobs or store results. Running jobs continue until shortly before their leases expire.'
           runbook: docs/operations.md#supervisordatabaseaway
       - alert: SupervisorFenced
         expr: supervisor_degraded{reason="fenced"} == 1
@@ -49,7 +49,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}{{ $labels.instance }} interrupted its jobs, because it could not renew their leases.'
-          description: 'It stopped them before the leases expired, so that no job runs twice at once. The jobs are queued again.'
+          description: 'The supervisor stopped the jobs before their leases expired, so that no job runs in two workers at once. The jobs are queued again.'
           runbook: docs/operations.md#supervisorfenced
       - alert: SupervisorFiguresStale
         expr: supervisor_refresh_age_seconds > 600
@@ -57,8 +57,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ with $labels.database }}{{ . }}: {{ end }}{{ $labels.instance }} has not read the figures of the {{ $labels.figures }} for {{ $value | humanizeDuration }}.'
-          description: 'Alerts on queue lengths, ages and tables do not work meanwhile. The database is down, too slow for the statement timeout, or refuses the statement. The log says which.'
+          summary: '{{ with $labels.database }}{{ . }}: {{ end }}{{ $labels.instance }} has not refreshed the statistics of the {{ $labels.figures }} for {{ $value | humanizeDuration }}.'
+          description: 'Alerts on queue length, job age and tables do not work until this is fixed. The database is down, or the query times out or is rejected. Check the log for the cause.'
           runbook: docs/operations.md#supervisorfiguresstale
       - alert: SupervisorPartFailing
         expr: >-
@@ -68,8 +68,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ with $labels.database }}{{ . }}: {{ end }}Part {{ $labels.part }} of {{ $labels.instance }} has not succeeded for {{ $value | humanizeDuration }}.'
-          description: 'It keeps trying, but fails or gets no answer. The log gives the reason, under the name of the part.'
+          summary: '{{ with $labels.database }}{{ . }}: {{ end }}Component {{ $labels.part }} of {{ $labels.instance }} has not succeeded for {{ $value | humanizeDuration }}.'
+          description: 'The component keeps retrying, but fails or gets no response. Search the log for the name of the component.'
           runbook: docs/operations.md#supervisorpartfailing
       - alert: SupervisorCeleryBeatFailing
         expr: supervisor_part_trying_seconds{part="celery_beat"} > 120
@@ -78,7 +78,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}Celery beat in {{ $labels.instance }} has not worked for {{ $value | humanizeDuration }}.'
-          description: 'Its scheduler keeps failing or is blocked, so scheduled tasks may not be sent. `supervisor doctor` gives the reason.'
+          description: 'The scheduler keeps failing or is blocked, so scheduled tasks may not be sent. `supervisor doctor` gives the reason.'
           runbook: docs/operations.md#supervisorcelerybeatfailing
       - alert: SupervisorPolling
         expr: supervisor_listening == 0
@@ -87,7 +87,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}{{ $labels.instance }} receives no notifications and polls for jobs.'
-          description: 'Jobs start late, by up to one poll interval. LISTEN goes through a transaction pooler, or its connection fails.'
+          description: 'Jobs start up to one poll interval late. Either LISTEN connects through a pooler in transaction mode, or its connection is failing.'
           runbook: docs/operations.md#supervisorpolling
       - alert: SupervisorLoopLate
         expr: histogram_quantile(0.99, sum by (job, database, instance, le) (rate(supervisor_loop_lag_seconds_bucket[5m]))) > 1
@@ -96,7 +96,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}The event loop of {{ $labels.instance }} runs {{ $value | humanizeDuration }} late.'
-          description: 'The process gets too little processor time, or its machine swaps. Leases may be renewed too late.'
+          description: 'The process is not getting enough CPU time, or its machine is swapping. Leases may be renewed too late.'
           runbook: docs/operations.md#supervisorlooplate
       - alert: SupervisorLogLinesDropped
         expr: increase(supervisor_log_lines_dropped_total[10m]) > 0
@@ -104,7 +104,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}{{ $labels.instance }} dropped log lines.'
-          description: 'The reader of its standard error is too slow. The service does not wait for it.'
+          description: 'The process that reads standard error is too slow. The supervisor drops log lines rather than wait for it.'
           runbook: docs/operations.md#supervisorloglinesdropped
   - name: supervisor.jobs
     rules:
@@ -117,7 +117,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}A job in queue {{ $labels.queue }} has waited for {{ $value | humanizeDuration }}.'
-          description: 'For 5 minutes, the oldest due job of the queue has always waited for more than 5 minutes. There are too few workers or slots, no service takes this queue, or its limit or rate holds the jobs back.'
+          description: 'The oldest due job in the queue is more than 5 minutes overdue, and this has lasted for 5 minutes. There may be too few workers or slots, no supervisor for this queue, or a concurrency or rate limit on the queue.'
           runbook: docs/operations.md#supervisorjobswaiting
       - alert: SupervisorQueuePaused
         expr: max by (job, database, queue) (supervisor_queue_paused_seconds) > 3600
@@ -126,7 +126,7 @@ groups:
           severity: info
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}Queue {{ $labels.queue }} has been paused for {{ $value | humanizeDuration }}.'
-          description: 'No job is claimed from it until you run `supervisor queues resume`. Its waiting jobs raise no alert meanwhile.'
+          description: 'Workers claim no jobs from this queue until you run `supervisor queues resume`. While it is paused, its backlog does not trigger SupervisorJobsWaiting.'
           runbook: docs/operations.md#supervisorqueuepaused
       - alert: SupervisorGateWaiting
         expr: max by (job, database, gate) (supervisor_gate_oldest_seconds) > 3600
@@ -134,8 +134,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ with $labels.database }}{{ . }}: {{ end }}A job has waited at a gate ({{ $labels.gate }}) for {{ $value | humanizeDuration }}.'
-          description: 'The job is due, but a job that must end first has not ended, a dead job holds its key, or its key has more jobs than its limit or rate allows. `supervisor doctor` names such keys and jobs. `supervisor jobs show` says what one job waits for.'
+          summary: '{{ with $labels.database }}{{ . }}: {{ end }}A job has been blocked ({{ $labels.gate }}) for {{ $value | humanizeDuration }}.'
+          description: 'The job is due, but is blocked by a prerequisite job, by an earlier or dead job with the same ordering key, or by a concurrency or rate limit. Run `supervisor doctor` to find the blocking keys and jobs, or `supervisor jobs show` to see what one job is waiting for.'
           runbook: docs/operations.md#supervisorgatewaiting
       - alert: SupervisorProviderAway
         expr: max by (job, database, need) (supervisor_need_closed_seconds) > 300
@@ -144,7 +144,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}Jobs have waited for {{ $labels.need }} for {{ $value | humanizeDuration }}.'
-          description: 'Jobs that need it fail for lack of it, or an operator has closed it. They wait, lose no attempts, and run when it is back. `supervisor needs list` gives the error.'
+          description: 'This dependency is unavailable, or an operator has closed it. Its jobs wait without using up attempts, and run when it recovers. `supervisor needs list` shows the error.'
           runbook: docs/operations.md#supervisorprovideraway
       - alert: SupervisorGatesUnlooked
         expr: max by (job, database) (supervisor_gate_late_seconds) > 60
@@ -152,8 +152,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: '{{ with $labels.database }}{{ . }}: {{ end }}No supervisor has admitted jobs at gates for {{ $value | humanizeDuration }}.'
-          description: 'Jobs wait although they could run. No supervisor checks the gates, or the check fails or is slow. The log gives the reason.'
+          summary: '{{ with $labels.database }}{{ . }}: {{ end }}No supervisor has checked blocked jobs for {{ $value | humanizeDuration }}.'
+          description: 'Jobs are still blocked even though they could run. The check that unblocks them is not running, is failing or is slow. The log gives the reason.'
           runbook: docs/operations.md#supervisorgatesunlooked
       - alert: SupervisorUpkeepLate
         expr: max by (job, database, chore) (supervisor_upkeep_late_seconds) > 1800
@@ -161,8 +161,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ with $labels.database }}{{ . }}: {{ end }}The chore {{ $labels.chore }} has not caught up for {{ $value | humanizeDuration }}.'
-          description: 'It fails, or its work comes faster than the database can do it. Tables grow, or jobs wait at gates.'
+          summary: '{{ with $labels.database }}{{ . }}: {{ end }}The maintenance task {{ $labels.chore }} has not caught up for {{ $value | humanizeDuration }}.'
+          description: 'The task is failing, or the database cannot keep up with it. As a result, tables grow or jobs stay blocked.'
           runbook: docs/operations.md#supervisorupkeeplate
       - alert: SupervisorItemSetAside
         expr: sum by (job, database) (increase(supervisor_upkeep_set_aside_total[20m])) > 0
@@ -170,8 +170,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ with $labels.database }}{{ . }}: {{ end }}Upkeep keeps failing on a job or a key.'
-          description: 'All others go on. The log line upkeep.set_aside names it, and gives the error.'
+          summary: '{{ with $labels.database }}{{ . }}: {{ end }}Maintenance keeps failing on a job or a key.'
+          description: 'Maintenance skips that job or key and continues with the rest. The upkeep.set_aside log event identifies it and gives the error.'
           runbook: docs/operations.md#supervisoritemsetaside
       - alert: SupervisorJobsInterrupted
         expr: >-
@@ -181,7 +181,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}Jobs of kind {{ $labels.kind }} have been interrupted in each of the last six hours.'
-          description: 'That uses no attempt, so a job that outlasts each of its supervisors starts again for ever.'
+          description: 'An interruption does not count as an attempt. If supervisors always stop before a job can finish, the job restarts forever.'
           runbook: docs/operations.md#supervisorjobsinterrupted
       - alert: SupervisorJobStuck
         expr: max by (job, database, kind) (supervisor_stuck_jobs) > 0
@@ -190,7 +190,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}Jobs of kind {{ $labels.kind }} may be stuck: {{ $value }}.'
-          description: 'They have shown no progress for far longer than this kind usually runs. `supervisor doctor` names the jobs, and `supervisor jobs stack` shows which line one is at.'
+          description: 'The jobs have shown no progress for far longer than the usual run time of their kind. `supervisor doctor` lists them, and `supervisor jobs stack` shows the stack trace of a job.'
           runbook: docs/operations.md#supervisorjobstuck
       - alert: SupervisorStepWaiting
         expr: max by (job, database, waits_for) (supervisor_waiting_oldest_seconds) > 604800
@@ -198,8 +198,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ with $labels.database }}{{ . }}: {{ end }}A job has waited in a step ({{ $labels.waits_for }}) for {{ $value | humanizeDuration }}.'
-          description: 'It goes on when its signal is sent, or when the jobs that it has started have ended. Perhaps the signal was forgotten or has another name, or one of those jobs cannot run. `supervisor jobs show` says what a job waits for.'
+          summary: '{{ with $labels.database }}{{ . }}: {{ end }}A workflow has waited in a step ({{ $labels.waits_for }}) for {{ $value | humanizeDuration }}.'
+          description: 'The workflow resumes when its signal or message arrives, or when its child jobs finish. The signal may never have been sent or may have a different name, or a child job may be unable to run. `supervisor jobs show` shows what the workflow is waiting for.'
           runbook: docs/operations.md#supervisorstepwaiting
       - alert: SupervisorJobsDead
         expr: sum by (job, database, queue, kind) (increase(supervisor_jobs_total{outcome="dead"}[15m])) > 0
@@ -207,7 +207,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}Jobs of kind {{ $labels.kind }} are dead.'
-          description: '{{ $value | humanize }} jobs died in 15 minutes. They do not run again by themselves. Look at their errors, then retry the jobs or leave them.'
+          description: '{{ $value | humanize }} jobs failed permanently in the last 15 minutes, and will not be retried automatically. Check their errors, fix the cause, and retry the jobs if they are still needed.'
           runbook: docs/operations.md#supervisorjobsdead
       - alert: SupervisorJobsFailing
         expr: >-
@@ -218,7 +218,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}{{ $value | humanizePercentage }} of the runs of {{ $labels.kind }} fail.'
-          description: 'The jobs are retried until their attempts are used up. Probably a system that they need is down.'
+          description: 'The jobs are retried until their attempts are used up. A service that they depend on is probably down.'
           runbook: docs/operations.md#supervisorjobsfailing
       - alert: SupervisorNewFailure
         expr: max by (job, database) (supervisor_failures{seen="new"}) > 0
@@ -226,7 +226,7 @@ groups:
           severity: info
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}New kinds of failure in the last hour: {{ $value }}.'
-          description: 'Jobs fail with an error that no kept job had before, perhaps since a release. `supervisor jobs failures` lists each failure with its first time.'
+          description: 'Jobs are failing with an error that no stored job had before, possibly because of a deploy. `supervisor jobs failures` shows when each failure first occurred.'
           runbook: docs/operations.md#supervisornewfailure
       - alert: SupervisorUnknownKinds
         expr: sum by (job, database) (increase(supervisor_unknown_kinds_total[15m])) > 0
@@ -235,7 +235,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}Jobs wait, but no worker has a handler for them.'
-          description: 'Workers put them back for others that have one. After SUPERVISOR_UNKNOWN_KIND_LIMIT_S they are dead. A deploy is not complete, or a handler was removed.'
+          description: 'A deploy is incomplete, or a handler was removed. The jobs are returned to the queue in case another worker has the handler, and are marked dead after SUPERVISOR_UNKNOWN_KIND_LIMIT_S.'
           runbook: docs/operations.md#supervisorunknownkinds
       - alert: SupervisorSlotsFull
         expr: sum by (job, database) (supervisor_slots_busy) / sum by (job, database) (supervisor_slots) > 0.95
@@ -254,7 +254,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}Workers of {{ $labels.instance }} crash: {{ $labels.signal }}.'
-          description: '{{ $value | humanize }} workers crashed in 10 minutes. The log names the job that each was running. After three crashes a job is dead.'
+          description: '{{ $value | humanize }} workers crashed in 10 minutes. The log shows which job each worker was running. By default, a job is marked dead after three crashes.'
           runbook: docs/operations.md#supervisorworkerscrash
       - alert: SupervisorReaperActive
         expr: sum by (job, database) (increase(supervisor_reaped_total[10m])) > 0
@@ -262,7 +262,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}Leases expired, and their jobs were queued again.'
-          description: 'This happened to {{ $value | humanize }} jobs in 10 minutes. Each was charged with a crash. A supervisor or its machine was lost, or could not reach the database for a whole lease.'
+          description: 'This happened to {{ $value | humanize }} jobs in 10 minutes. It counts as a crash for each job. A supervisor or its machine was lost, or could not reach the database for the duration of a lease.'
           runbook: docs/operations.md#supervisorreaperactive
       - alert: SupervisorLeasesLost
         expr: sum by (job, database) (increase(supervisor_leases_lost_total[10m])) > 0
@@ -281,7 +281,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}A transaction ({{ $labels.owner }}) is {{ $value | humanizeDuration }} old.'
-          description: 'Until it ends, vacuum cannot remove dead rows from any table of this database, and queries become slower. `supervisor doctor` and the log (snapshot.old) name the transaction.'
+          description: 'Until the transaction ends, vacuum cannot remove dead rows from any table of this database, and queries become slower. `supervisor doctor` and the log (snapshot.old) name the transaction.'
           runbook: docs/operations.md#supervisoroldsnapshot
       - alert: SupervisorReplicaHoldsBack
         expr: max by (job, database, owner) (supervisor_oldest_snapshot_transactions{owner=~"slot|standby"}) > 1e6
@@ -290,7 +290,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}A replica ({{ $labels.owner }}) holds back vacuum by {{ $value | humanize }} transactions.'
-          description: 'No client reads its replication slot, or a query on the replica is very old (hot_standby_feedback). Vacuum cannot remove dead rows meanwhile.'
+          description: 'Either no client is reading the replication slot, or the replica has a long-running query (hot_standby_feedback). Vacuum cannot remove dead rows until this is fixed.'
           runbook: docs/operations.md#supervisorreplicaholdsback
       - alert: SupervisorSlotKeepsLog
         expr: max by (job, database) (supervisor_replication_slot_bytes) > 10e9
@@ -317,7 +317,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}Table {{ $labels.table }} is {{ $value | humanize1024 }}B larger than its rows need.'
-          description: 'Usually a backlog or an old snapshot has caused this. New rows use the free space again. Only a rewrite (pg_repack, vacuum full) returns it to the disk.'
+          description: 'Usually a backlog or an old snapshot has caused this. New rows use the free space again. Only rewriting the table (pg_repack, vacuum full) returns the space to the operating system.'
           runbook: docs/operations.md#supervisortablebloat
       - alert: SupervisorIndexBloat
         expr: max by (job, database, index) (supervisor_index_bloat_bytes) > 1e9
@@ -326,7 +326,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}Index {{ $labels.index }} is {{ $value | humanize1024 }}B larger than its entries need.'
-          description: 'Supervisors rebuild such an index automatically, but could not. The log gives the reason (rebuild.waits, rebuild.refused, rebuild.failed).'
+          description: 'Supervisors normally rebuild bloated indexes automatically, but could not rebuild this one. The log gives the reason (rebuild.waits, rebuild.refused, rebuild.failed).'
           runbook: docs/operations.md#supervisorindexbloat
       - alert: SupervisorNotificationQueue
         expr: max by (job, database) (supervisor_notification_queue_ratio) > 0.25
@@ -354,8 +354,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: '{{ with $labels.database }}{{ . }}: {{ end }}A cron entry was due {{ $value | humanizeDuration }} ago and has not fired.'
-          description: 'A supervisor runs, but cannot write to the database, or the database refuses the job. `supervisor schedules list` shows which entry it is.'
+          summary: '{{ with $labels.database }}{{ . }}: {{ end }}A schedule was due {{ $value | humanizeDuration }} ago and has not fired.'
+          description: 'A supervisor is running, but it cannot write to the database, or the database rejects the job. `supervisor schedules list` shows which schedule is late.'
           runbook: docs/operations.md#supervisorschedulelate
       - alert: SupervisorScheduleBroken
         expr: max by (job, database) (supervisor_schedules{state="broken"}) > 0
@@ -363,7 +363,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ with $labels.database }}{{ . }}: {{ end }}{{ $value }} cron entries never fire.'
+          summary: '{{ with $labels.database }}{{ . }}: {{ end }}Schedules that cannot fire: {{ $value }}.'
           description: 'The running supervisors cannot use the cron expression or the time zone. `supervisor schedules list` gives the reasons.'
           runbook: docs/operations.md#supervisorschedulebroken
   - name: supervisor.events
@@ -375,7 +375,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}An event has waited {{ $value | humanizeDuration }} to be published.'
-          description: 'No relay runs, the relay is too slow, the broker is down, or the event waits behind a parked one with the same key. `supervisor outbox status` says which.'
+          description: 'No relay is running, the relay is too slow, the broker is down, or a parked event with the same key is blocking this event. `supervisor outbox status` shows the cause.'
           runbook: docs/operations.md#supervisoroutboxlag
       - alert: SupervisorOutboxUnled
         expr: max by (job, database) (supervisor_outbox_unled_parts) > 0 and max by (job, database) (supervisor_outbox_pending) > 0
@@ -383,8 +383,8 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: '{{ with $labels.database }}{{ . }}: {{ end }}{{ $value }} of the 64 parts of the outbox have no relay.'
-          description: 'Their events are not published. No relay runs, or none can reach the database.'
+          summary: '{{ with $labels.database }}{{ . }}: {{ end }}{{ $value }} of the 64 outbox partitions have no relay.'
+          description: 'Events in these partitions are not being published. No relay is running, or none can reach the database.'
           runbook: docs/operations.md#supervisoroutboxunled
       - alert: SupervisorOutboxParked
         expr: max by (job, database) (supervisor_outbox_parked) > 0
@@ -392,8 +392,8 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ with $labels.database }}{{ . }}: {{ end }}{{ $value }} events are parked, because the broker refused them.'
-          description: 'They are not published until you replay them, and later events with the same keys wait. `supervisor outbox list` gives the reasons.'
+          summary: '{{ with $labels.database }}{{ . }}: {{ end }}{{ $value }} events are parked, because the broker rejected them.'
+          description: 'Parked events are not published until you replay them, and later events with the same keys wait. `supervisor outbox list` gives the reasons.'
           runbook: docs/operations.md#supervisoroutboxparked
       - alert: SupervisorBrokerAway
         expr: max by (job, database) (supervisor_outbox_relays{broker="down"}) > 0
@@ -402,7 +402,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}{{ $value }} relays cannot reach their broker.'
-          description: 'Events wait in the outbox, which grows meanwhile. No event is lost or charged with an attempt. The relays continue when the broker is back.'
+          description: 'Events accumulate in the outbox. No event is lost, and the outage does not use up attempts. The relays resume when the broker is back.'
           runbook: docs/operations.md#supervisorbrokeraway
       - alert: SupervisorConsumerCutOff
         expr: sum by (job, database) (supervisor_consumers{broker="down"}) > 0
@@ -411,7 +411,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}{{ $value }} consumers cannot reach their broker.'
-          description: 'Events wait at the broker and do not become jobs. The consumers continue when the broker is back. Their log event broker.unreachable gives the reason.'
+          description: 'Events wait at the broker and do not become jobs. The consumers resume when the broker is back. The broker.unreachable log event gives the reason.'
           runbook: docs/operations.md#supervisorconsumercutoff
       - alert: SupervisorInboxParked
         expr: max by (job, database) (supervisor_inbox_parked) > 0
@@ -419,6 +419,6 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ with $labels.database }}{{ . }}: {{ end }}{{ $value }} events from a broker could not become jobs.'
-          description: 'The table inbox_parked contains them with the reason: not JSON, no kind for their topic, or refused as a job.'
+          summary: '{{ with $labels.database }}{{ . }}: {{ end }}{{ $value }} events from a broker could not be turned into jobs.'
+          description: 'The inbox_parked table holds each event with the reason: it is not JSON, its topic is not mapped to a kind, or the job was rejected.'
           runbook: docs/operations.md#supervisorinboxparked

@@ -18,8 +18,8 @@ from supervisor.cli.app import app
 from supervisor.cli.help_page import EXAMPLES
 
 _INTRODUCTION: Final = """\
-Every command with its arguments and options, as `--help` shows them. [Commands](commands.md) says how to use them, and
-what their exit codes mean."""
+This page lists every command with its arguments and options. `supervisor COMMAND --help` prints the same text. For
+common tasks and the meaning of exit codes, see [Commands](commands.md)."""
 _EVERYWHERE: Final = ("--database", "--env-file")
 
 
@@ -101,7 +101,7 @@ def document() -> str:
             ("option", "meaning"),
             [*(_row(one) for one in root.params if one.opts[0] in _EVERYWHERE), ("`--help`, `-h`", "Print the help.")],
         ),
-        "These options stand alone, without a command:",
+        "Use these options without a command:",
         markdown.table(("option", "meaning"), [_row(one) for one in root.params if one.opts[0] not in _EVERYWHERE]),
     ]
     for words, command in others:

@@ -56,8 +56,8 @@ from supervisor.runtime.secrets import mask
 
 _SECTIONS = {
     "Run jobs": ("run", "enqueue", "try", "demo"),
-    "Look at them": ("status", "jobs", "dashboard", "doctor", "mcp"),
-    "Control them": ("queues", "schedules", "needs", "signal", "slots", "drain"),
+    "Inspect jobs": ("status", "jobs", "dashboard", "doctor", "mcp"),
+    "Control jobs": ("queues", "schedules", "needs", "signal", "slots", "drain"),
     "Events and brokers": ("outbox", "relay", "consume"),
     "Database and installation": ("check", "migrate", "database", "keys", "files"),
 }
@@ -76,12 +76,12 @@ app = typer.Typer(
     pretty_exceptions_enable=False,
     context_settings={"help_option_names": ["-h", "--help"]},
 )
-jobs = typer.Typer(name="jobs", no_args_is_help=True, help="List and show jobs, and give commands for them.")
+jobs = typer.Typer(name="jobs", no_args_is_help=True, help="Inspect, retry, cancel, edit and delete jobs.")
 
 queues = typer.Typer(
     name="queues",
     no_args_is_help=True,
-    help="Pause queues; limit how many of their jobs run at once or start in a period.",
+    help="Pause and resume queues, and set their concurrency and rate limits.",
 )
 
 # The base of the parser's errors. It is click's in older releases of typer, and typer's own in newer ones.
@@ -107,7 +107,7 @@ def _root(
         bool, typer.Option("--version", callback=_version, is_eager=True, help="Print the version.")
     ] = False,
 ) -> None:
-    """Background jobs in PostgreSQL. They commit with your data, and a supervisor runs them."""
+    """A job queue and workflow engine on PostgreSQL. Jobs commit with your data, and a supervisor runs them."""
 
 
 _commands: tuple[Callable[..., None], ...] = (
@@ -124,7 +124,9 @@ for _kind in COMMANDS:
     jobs.command(_kind.name)(command(_kind))
 app.add_typer(jobs)
 outbox = typer.Typer(
-    name="outbox", no_args_is_help=True, help="List the events of the outbox; replay or drop parked ones; use Debezium."
+    name="outbox",
+    no_args_is_help=True,
+    help="Inspect outbox events, replay or drop parked events, and set up Debezium.",
 )
 outbox.command("list")(outbox_commands.list_)
 for _command in (outbox_commands.status, outbox_commands.replay, outbox_commands.drop):
@@ -133,7 +135,7 @@ for _command in (debezium_commands.debezium, debezium_commands.switch):
     outbox.command()(_command)
 app.add_typer(outbox)
 schedules = typer.Typer(
-    name="schedules", no_args_is_help=True, help="List cron entries; add, pause, run or change them."
+    name="schedules", no_args_is_help=True, help="List, add, pause, run and change the schedules of periodic jobs."
 )
 schedules.command("list")(schedule_commands.list_)
 schedules.command("set")(schedule_commands.set_)
@@ -149,13 +151,17 @@ for _command in _commands:
     queues.command()(_command)
 app.add_typer(queues)
 needs = typer.Typer(
-    name="needs", no_args_is_help=True, help="Show which providers are unavailable; hold the jobs that need them."
+    name="needs",
+    no_args_is_help=True,
+    help="List unavailable dependencies (needs=), and pause or resume the jobs that use them.",
 )
 needs.command("list")(need_commands.list_)
 needs.command("close")(need_commands.close)
 needs.command("open")(need_commands.open_)
 app.add_typer(needs)
-keys = typer.Typer(name="keys", no_args_is_help=True, help="Count what each key has encrypted; move it to a new key.")
+keys = typer.Typer(
+    name="keys", no_args_is_help=True, help="List encryption keys, and re-encrypt stored data with a new key."
+)
 keys.command("list")(key_commands.list_)
 keys.command()(key_commands.reencrypt)
 app.add_typer(keys)

@@ -49,7 +49,7 @@ class _Owner:
 
         def gone() -> None:  # the owner sends nothing more, so this is the end of the connection
             loop.remove_reader(self._link.fileno())
-            parent.leave("the application that started this service has ended, or wants it no more")
+            parent.leave("the application that started this supervisor has exited or asked it to stop")
 
         loop.add_reader(self._link.fileno(), gone)
         parent.on_ready.add(lambda: self.tell(None))

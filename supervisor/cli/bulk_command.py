@@ -33,7 +33,10 @@ from supervisor.control.selection import CONDITIONS, Selection
 from supervisor.runtime import exit_codes
 
 _NAMED = 10
-_IDS = Annotated[list[int] | None, typer.Argument(metavar="[ID]...", help="The jobs.", show_default=False)]
+_IDS = Annotated[
+    list[int] | None,
+    typer.Argument(metavar="[ID]...", help="Job ids. Give either ids or filter options.", show_default=False),
+]
 
 T = TypeVar("T")
 
@@ -77,7 +80,7 @@ def _made(part: type[T], options: Mapping[str, Any]) -> T:
 def _jobs(kind: type[JobCommand], options: Mapping[str, Any]) -> Selection | list[int]:
     """The ids that the options give, or their filter. Without --status, it reaches all that the command can change."""
     if any(options[name] not in (None, []) for name in CONDITIONS) == bool(options["ids"]):
-        raise wrong_use("[ID]...", f"or a filter ({', '.join(map(option_of, CONDITIONS))}) is needed, and not both")
+        raise wrong_use("[ID]...", f"or a filter ({', '.join(map(option_of, CONDITIONS))}) is required, but not both")
     if options["ids"]:
         return sorted(set(options["ids"]))
     return chosen(options, lambda values: kind.select({"status": kind.statuses, **values}), strict=kind is DeleteJobs)
@@ -120,7 +123,10 @@ def _give(form: CommandForm, jobs: Selection | list[int], how: How) -> None:
         if unfit := sorted(set(missing).difference(form.refused)):
             say(f"{given.unfit}{', or not in the plan' if unplanned else ''}: {_some(unfit)}")
     if answer.added:
-        say(f"added meanwhile, as follow-ups are: {_some(answer.added)}: {given.verb} again after the end")
+        say(
+            f"enqueued while the command ran, possibly as failure handlers: {_some(answer.added)}: {given.verb} again "
+            "when they have finished"
+        )
     if missing or answer.left:
         raise typer.Exit(exit_codes.FAILED)
 

@@ -22,57 +22,71 @@ _AT_ONCE: Final = 4
 def check(
     handlers: Annotated[
         str | None,
-        typer.Option(metavar="MODULES", help="The modules with the new handlers, as for run.", show_default=False),
+        typer.Option(
+            metavar="MODULES", help="Modules that contain the new handlers, as for `run`.", show_default=False
+        ),
     ] = None,
     celery: CeleryApp = None,
     queue: Annotated[
-        list[str] | None, typer.Option(metavar="NAME", help="Only this queue; repeatable.", show_default=False)
+        list[str] | None, typer.Option(metavar="NAME", help="Check only this queue. Repeatable.", show_default=False)
     ] = None,
     ignore_kind: Annotated[
         list[str] | None,
-        typer.Option(metavar="KIND", help="A kind that another supervisor runs; repeatable.", show_default=False),
+        typer.Option(
+            metavar="KIND",
+            help="Skip this kind, for example because another supervisor runs it. Repeatable.",
+            show_default=False,
+        ),
     ] = None,
     dead: Annotated[
-        bool, typer.Option("--dead", help="Check dead and cancelled jobs too, as a retry would find them.")
+        bool, typer.Option("--dead", help="Also check dead and cancelled jobs, as if they were retried.")
     ] = False,
     fail_on: Annotated[
-        FailOn, typer.Option(help="Exit with 3, or 4 for a problem, if a finding is this bad or worse.")
+        FailOn,
+        typer.Option(help="Lowest severity that fails the command. The exit code is 4 for a problem, otherwise 3."),
     ] = FailOn.WARNING,
     time_limit: Annotated[
-        float, typer.Option(min=1.0, metavar="SECONDS", help="Jobs that are not checked by then are a problem.")
+        float,
+        typer.Option(
+            min=1.0, metavar="SECONDS", help="Timeout for the check. Jobs left unchecked are reported as a problem."
+        ),
     ] = 600.0,
     if_migrated: Annotated[
-        bool, typer.Option("--if-migrated", help="Pass if the database has no queue yet, as before a first deploy.")
+        bool,
+        typer.Option("--if-migrated", help="Succeed if the schema does not exist yet, as before the first deploy."),
     ] = False,
     strict: Annotated[
-        bool, typer.Option("--strict", help="Check as with SUPERVISOR_REPLAY=strict: which handlers must change?")
+        bool, typer.Option("--strict", help="Show which handlers would have to change for SUPERVISOR_REPLAY=strict.")
     ] = False,
     skip_down: SkipDown = False,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Check new handlers against the jobs that wait. Changes nothing. Exit code: 0, 3 for warnings, 4 for problems.
+    """Check that new code can run the jobs that are already queued, before you deploy it.
 
-    With --json, the field `check` names the sort of each finding.
+    The command changes nothing. It exits with 0 if all is well, 3 for warnings and 4 for problems. With --json, the
+    `check` field gives the type of each finding.
 
-    Problems: `kind`, `payload` and `key` mean that the new code lacks the handler, does not take the arguments, or
-    lacks the key of encryption. With `step` it cannot read or match a stored step. With `order` it has renamed one, or
-    put a new one before it. With `error` it raises on its way through them. With `unchecked` it has ended the check's
-    process, or outlasted --time-limit.
+    Problems: `kind` means that the new code has no handler for a job. `payload` means that the handler does not accept
+    the job's arguments. `key` means that an encryption key is missing. `step` means that a recorded step cannot be read
+    or matched. `order` means that a recorded step was renamed, or a new step was inserted before it. `error` means that
+    the code raises an exception while it replays the recorded steps. `workflow` means that a workflow would lose or
+    repeat a side effect. `unchecked` means that the code ended the checking process or exceeded --time-limit.
 
-    Warnings: with `unknown` the code needs the network, changes a file or takes over 30 s, between its steps or in a
-    start hook. With `agent` release 0.2.0 has begun the run of an agent. Such jobs could not be judged. With `shared`
-    a step has a name that an unrelated step has had. With `strict` the source of a strict handler has a branch, a time
-    limit or a transaction that does not go through `job` as it must.
+    Warnings: `unknown` means that a job could not be checked, because code between its steps or in a start hook uses
+    the network, changes a file or takes more than 30 s. `agent` means that a job could not be checked, because release
+    0.2.0 started an agent run in it. `shared` means that a step uses a name that an unrelated step once had. `strict`
+    means that a strict handler has a parallel branch, a timeout or a transaction that does not use the methods of
+    `job`.
 
-    Notes: `skipped` is a stored step that the code no longer has. `former` is a renamed step that a follow-up will see
-    under its stored name.
+    Notes: `skipped` means that the code no longer has a recorded step. `former` means that a failure handler will see a
+    renamed step under its old name.
 
-    For a Celery application, `refused` is a problem: tasks cannot run. `ignored` is a warning: a setting or option has
-    no effect. `differs` is a note: it works differently, or is no longer needed.
+    For a Celery application, `refused` is a problem that prevents tasks from running. `ignored` is a warning about a
+    setting or option that has no effect. `differs` is a note about one that works differently or is no longer needed.
 
-    Error hooks are not called. Django's ORM can read.
+    During the check, error hooks are not called, and the Django ORM can read from the database.
     """
     from supervisor.cli import output
     from supervisor.cli.common import load
@@ -140,4 +154,4 @@ def _show(findings: Findings) -> None:
             line(("  e.g.", "dim"), ", ".join(map(str, group.examples)))
         line(("  do", "bold"), RULES[group.rule].remedy)
     checked = f"{findings.jobs:,} jobs ({findings.replayed:,} with steps) and {findings.schedules:,} schedules checked"
-    out.print(checked + ("" if findings.groups else ": all would go on"), soft_wrap=True)
+    out.print(checked + ("" if findings.groups else ": all are compatible"), soft_wrap=True)

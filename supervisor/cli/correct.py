@@ -14,25 +14,26 @@ from supervisor.cli.schedules import By, user_name
 def correct(
     job_id: JobId,
     arguments: Annotated[
-        str, typer.Argument(metavar="[ARGUMENTS-JSON]", help="New values by name; the others stay. - reads stdin.")
+        str,
+        typer.Argument(metavar="[ARGUMENTS-JSON]", help="Arguments to change, as a JSON object. Use - to read stdin."),
     ] = "{}",
-    remove: Annotated[
-        list[str] | None, typer.Option(metavar="NAME", help="An argument to take out; repeatable.")
-    ] = None,
+    remove: Annotated[list[str] | None, typer.Option(metavar="NAME", help="Remove this argument. Repeatable.")] = None,
     queue: Annotated[str | None, typer.Option(help="Move the job to this queue.")] = None,
-    priority: Annotated[int | None, typer.Option(help="-100 to 100; a smaller number runs sooner.")] = None,
-    retry: Annotated[bool, typer.Option("--retry", help="Put a dead or cancelled job back, or end a backoff.")] = False,
-    from_: Annotated[str | None, typer.Option("--from", metavar="STEP", help="Retry it from this step on.")] = None,
+    priority: Annotated[int | None, typer.Option(help="New priority, -100 to 100. Lower runs first.")] = None,
+    retry: Annotated[
+        bool, typer.Option("--retry", help="Also retry a dead or cancelled job, or end a backoff.")
+    ] = False,
+    from_: Annotated[str | None, typer.Option("--from", metavar="STEP", help="Retry, starting at this step.")] = None,
     by: By = None,
     dry_run: DryRun = False,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Change the arguments, queue or priority of a queued, dead or cancelled job.
+    """Edit the arguments, queue or priority of a queued, dead or cancelled job.
 
-    If SUPERVISOR_HANDLERS can be imported here, the job's handler checks the arguments. Otherwise only their names and
-    plain types are checked.
+    Arguments that you do not mention keep their values. If this command can import SUPERVISOR_HANDLERS, it validates
+    the new arguments against the job's handler. Otherwise it checks only their names and basic types.
     """
     from functools import partial
 
@@ -63,17 +64,20 @@ def correct(
     if as_json:
         output.print_json({"id": job_id, **done._asdict()})
         return
-    text = f"job {job_id} {'was corrected' if done.changed else 'had these values already'}, and is {done.status}"
+    text = f"job {job_id} {'was updated' if done.changed else 'had these values already'}, and is {done.status}"
     if done.status != "queued":
-        text += f": `supervisor jobs retry {job_id}` puts it back"
+        text += f": `supervisor jobs retry {job_id}` queues it again"
     output.console().print(text, style="green" if done.changed else "yellow")
     if done.kept_steps:
         say(
-            f"these steps keep what they made of the old arguments, and a wait keeps its signal: "
-            f"{', '.join(done.kept_steps)}. To repeat one, {'cancel the job, and ' * (done.status == 'queued')}"
-            f"preview a retry with `supervisor jobs retry {job_id} --dry-run --from STEP`"
+            "these steps keep the results or signals that they recorded with the old arguments: "
+            f"{', '.join(done.kept_steps)}. To repeat one, {'cancel the job, and ' * (done.status == 'queued')}preview "
+            f"a retry with `supervisor jobs retry {job_id} --dry-run --from STEP`"
         )
     if is_new:
         say(f"the queue {queue!r} is not in use yet: check its name, and that a supervisor runs it")
     if not done.checked:
-        say("its arguments were not fully checked: set SUPERVISOR_HANDLERS, so that its handler can be imported here")
+        say(
+            "the arguments were not fully validated: set SUPERVISOR_HANDLERS so that this command can import the job's "
+            "handler"
+        )

@@ -15,17 +15,19 @@ def dashboard(
     port: Annotated[
         str | None, typer.Option(metavar="PORT", help="Port to listen on; auto picks a free one (default: 9180).")
     ] = None,
-    read_only: Annotated[bool | None, typer.Option("--read-only", help="Show pages, but refuse every command.")] = None,
+    read_only: Annotated[bool | None, typer.Option("--read-only", help="Disable all actions that change data.")] = None,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
 ) -> None:
-    """Serve the dashboard until SIGTERM or SIGINT. This command runs no jobs; `supervisor run` does.
+    """Serve the web dashboard until SIGTERM or SIGINT.
 
-    Every page works without JavaScript and by keyboard. The content security policy forbids inline scripts and styles.
-    Forms carry a token against forged requests, and cookies are HttpOnly and SameSite=Strict.
+    This command does not run jobs. Use `supervisor run` for that.
 
-    With `Accept: application/json`, a page answers in JSON. In the charts, a percentile above the last bucket is null
-    there. While the database is down, pages answer with status 503.
+    Every page works without JavaScript and with a keyboard. The content security policy forbids inline scripts and
+    styles. Forms carry a CSRF token, and cookies are HttpOnly and SameSite=Strict.
+
+    To get a page as JSON, send `Accept: application/json`. In the JSON of a chart, a percentile above the highest
+    histogram bucket is null. While the database is down, pages return status 503.
     """
     from supervisor.cli.common import load
     from supervisor.dashboard import require_packages

@@ -11,11 +11,14 @@ from supervisor.cli.options import DatabaseUrl, Json
 
 def database(
     psql: Annotated[bool, typer.Option("--psql", help="Open psql on the database.")] = False,
-    stay: Annotated[bool, typer.Option("--stay", help="Keep the embedded server running until ^C.")] = False,
+    stay: Annotated[bool, typer.Option("--stay", help="Keep the embedded server running until Ctrl-C.")] = False,
     database_url: DatabaseUrl = None,
     as_json: Json = False,
 ) -> None:
-    """Print the address of the database, without its password. If none is set, it is this project's embedded one."""
+    """Print the database's connection string, without the password.
+
+    If no database is configured, this is the connection string of the project's embedded PostgreSQL.
+    """
     from supervisor.cli import output
     from supervisor.cli.common import load
     from supervisor.db.configured_database import database as chosen

@@ -26,21 +26,24 @@ class Mode(StrEnum):
 
 def debezium(
     sql: Annotated[bool, typer.Option("--sql", help="Print only the SQL for the role and the publication.")] = False,
-    as_json: Annotated[bool, typer.Option("--json", help="Print only the connector, for Kafka Connect.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print only the Kafka Connect configuration.")] = False,
     name: Annotated[
-        str | None, typer.Option(help="The name of connector, role, publication and slot.", show_default=False)
+        str | None, typer.Option(help="Name for the connector, role, publication and slot.", show_default=False)
     ] = None,
     header: Annotated[
-        list[str] | None, typer.Option(help="Send this header by itself too. May be repeated.", show_default=False)
+        list[str] | None,
+        typer.Option(help="Also send this header as a separate Kafka header. Repeatable.", show_default=False),
     ] = None,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
 ) -> None:
-    """Print the role, the publication and the connector that Debezium needs for this database. Changes nothing.
+    """Print the SQL and the connector configuration that set up Debezium for this database.
 
-    The role may replicate and call one function; on RDS and Aurora it gets rds_replication. The headers ce_subject,
-    ce_dataschema, traceparent, tracestate and baggage need no --header. With Debezium, a plain insert into the table
-    outbox publishes its event, but reports 0 rows.
+    The command changes nothing. The SQL creates a publication, and a role that can replicate and call one function. On
+    RDS and Aurora, the role is granted rds_replication.
+
+    The headers ce_subject, ce_dataschema, traceparent, tracestate and baggage are sent without --header. With Debezium,
+    a plain INSERT into the outbox table still publishes the event, but reports 0 rows.
     """
     from supervisor.cli.common import connection, load
     from supervisor.cli.error_report import say, wrong_use
@@ -49,7 +52,7 @@ def debezium(
     from supervisor.outbox.debezium import NAME, ROUTER_HEADER, configuration, default_name
 
     if sql and as_json:
-        raise wrong_use("--sql", "and --json exclude each other")
+        raise wrong_use("--sql", "and --json cannot be used together")
     if name is not None and not NAME.fullmatch(name):
         raise wrong_use("--name", "must be 1 to 63 of a-z, 0-9 and _, not starting with a digit or pg_")
     if any(one == ROUTER_HEADER or not HEADER_NAME.fullmatch(one) for one in header or ()):
@@ -83,13 +86,13 @@ def debezium(
 
 
 def switch(
-    mode: Annotated[Mode, typer.Argument(help="What sends the events from now on.", show_default=False)],
+    mode: Annotated[Mode, typer.Argument(help="What publishes events from now on.", show_default=False)],
     max_bytes: Annotated[
         int | None,
         typer.Option(
             min=1000,
             max=16_000_000,
-            help=f"For debezium: refuse larger events. Default: the present limit, or {_MAX_BYTES}.",
+            help=f"For debezium: reject events larger than this. Default: the current limit, or {_MAX_BYTES}.",
             show_default=False,
         ),
     ] = None,
@@ -97,11 +100,14 @@ def switch(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Let Debezium or relays send the events of all producers. Run it as the owner of the schema.
+    """Choose whether Debezium or relays publish outbox events.
 
-    You may interrupt the command and repeat it. It waits up to 3 s for open transactions that have published, and new
-    events wait meanwhile. A switch to Debezium moves the waiting events to the log, in order. A running relay may send
-    some of them too, with the same ids.
+    The choice applies to all producers. Run the command as the owner of the schema. It is safe to interrupt it and run
+    it again.
+
+    The command waits up to 3 s for open transactions that have published events, and new events are blocked during that
+    time. Switching to Debezium moves pending events to the write-ahead log, in order. A running relay may also publish
+    some of those events, with the same ids.
     """
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
@@ -138,7 +144,10 @@ def summary(state: DebeziumState | None) -> str:
     from supervisor.runtime.formatting import length, size
 
     if state and state.handing_over:
-        return f"events go to relays, which wait until connector {state.name} has delivered its last: keep it running"
+        return (
+            f"events go to relays, which wait until connector {state.name} has delivered its last events: keep it "
+            "running"
+        )
     if not state or not state.used:
         return "events go to relays"
     if state.problem:

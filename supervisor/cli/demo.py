@@ -7,8 +7,8 @@ from supervisor.runtime.platform.windows import refuse_on_windows
 
 
 def demo(database_url: DatabaseUrl = None, as_json: Json = False) -> None:
-    """Run 500 jobs on a real supervisor, kill a worker, stop the supervisor in the middle, and check every figure."""
-    refuse_on_windows("the service")
+    """Run a demo with 500 jobs, a killed worker and a graceful shutdown, and verify the results."""
+    refuse_on_windows("a supervisor")
     from supervisor.cli import output
     from supervisor.cli.common import load
     from supervisor.db.configured_database import database
@@ -19,7 +19,7 @@ def demo(database_url: DatabaseUrl = None, as_json: Json = False) -> None:
     settings = load(database_url=database_url)
     screen = output.console(stderr=as_json)
     where = "a fresh schema of your database" if settings.database_url else "the embedded PostgreSQL"
-    screen.print(f"The life of 500 jobs through the real service, on {where}", style="bold")
+    screen.print(f"Running 500 jobs with a real supervisor, on {where}", style="bold")
     with database(settings, migrated=False) as url:
         report = run_lab(url if settings.database_url else without_disk_waits(url), screen)
     if as_json:

@@ -39,27 +39,31 @@ STYLES = {"ok": "green", "note": "cyan", "warning": "yellow", "problem": "bold r
 
 def doctor(
     fail_on: Annotated[
-        FailOn, typer.Option(help="Exit with 3, or 4 for a problem, if a finding is this bad or worse.")
+        FailOn,
+        typer.Option(help="Lowest severity that fails the command. The exit code is 4 for a problem, otherwise 3."),
     ] = FailOn.WARNING,
-    role: Annotated[
-        Purpose, typer.Option(help="What the database role is used for. Its rights are checked for that.")
-    ] = (Purpose.WORKER),
+    role: Annotated[Purpose, typer.Option(help="Check that the database user has the privileges of this role.")] = (
+        Purpose.WORKER
+    ),
     long_s: Annotated[
         float, typer.Option(min=0.0, help="Report transactions that have been open for this many seconds.")
     ] = 300.0,
-    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Leave out findings of level ok.")] = False,
+    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Hide the checks that passed.")] = False,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Check the settings and the database, and say what to do. Exit code: 0, 3 for warnings, 4 for problems.
+    """Check the settings and the database for problems, and suggest fixes.
 
-    If the database is down, it still checks everything else. If a check is impossible, because a right is missing or a
-    table is locked, that is a finding, and the other checks still run.
+    The exit code is 0 if all is well, 3 for warnings and 4 for problems. If the database is down, the checks that do
+    not need it still run. If a check cannot run because of a missing privilege or a locked table, the command reports
+    that and continues.
 
-    It cannot see that RDS Proxy saves few connections, or that a server which sleeps when idle stays awake
-    (docs/managed.md). It can by chance mistake a pooler that numbers its sessions from 1, such as Supavisor, for a
-    direct connection. Use the server's own address, or the pooler's session mode with SUPERVISOR_DIRECT_HOSTS.
+    The checks cannot detect that RDS Proxy is saving few connections, or that a server which should sleep when idle is
+    being kept awake (see docs/managed.md).
+
+    A pooler that numbers its sessions from 1, such as Supavisor, is occasionally mistaken for a direct connection. To
+    avoid this, connect directly to the server, or use the pooler's session mode and list it in SUPERVISOR_DIRECT_HOSTS.
     """
     from supervisor.cli import output
     from supervisor.doctor import Finding, Level, Report
@@ -129,7 +133,7 @@ def _examiner(settings: Settings, role: Purpose, long_s: float) -> Callable[[Set
 
     known, reason = kinds(settings.modules) if role is Purpose.WORKER else (None, "")
     what = f"the handlers ({', '.join(settings.modules)}) cannot be imported here: {reason}"
-    remedy = "correct SUPERVISOR_HANDLERS, or run the doctor on a machine where the service runs"
+    remedy = "correct SUPERVISOR_HANDLERS, or run the doctor on a machine where a supervisor runs"
 
     def examine(one: Settings) -> Report:
         with database(one) as url, runner() as running:

@@ -25,22 +25,25 @@ _MARGIN_S = 10.0
 
 
 def drain(
-    wait: Annotated[bool, typer.Option("--wait", help="Return only when the supervisor has drained.")] = False,
+    wait: Annotated[bool, typer.Option("--wait", help="Wait until the supervisor has drained.")] = False,
     timeout: Annotated[
         float | None, typer.Option(metavar="SECONDS", help="Wait at most this long (default: the drain timeout + 10).")
     ] = None,
-    pid: Annotated[int | None, typer.Option(help="The supervisor to drain, if several run here.")] = None,
+    pid: Annotated[int | None, typer.Option(help="Process id of the supervisor, if several run here.")] = None,
     run_dir: RunDir = None,
     as_json: Json = False,
 ) -> None:
-    """Let the supervisor on this machine finish its running jobs and claim no new ones. SIGTERM then ends it."""
+    """Tell the supervisor on this machine to finish its running jobs and stop claiming new ones.
+
+    The supervisor keeps running after it has drained. Send SIGTERM to make it exit.
+    """
     import signal
 
     from supervisor.cli import output
     from supervisor.cli.common import load
     from supervisor.cli.error_report import CommandFailed
 
-    refuse_on_windows("the service", "run this command in the WSL or the container where it runs")
+    refuse_on_windows("a supervisor", "run this command in the WSL or the container where it runs")
     settings = load(several=True, run_dir=run_dir)
     found = _choose(settings.run_dir, pid, settings.database_name)
     pid, began = int(found["pid"]), time.monotonic()
@@ -48,7 +51,7 @@ def drain(
         try:
             os.kill(pid, signal.SIGUSR1)
         except ProcessLookupError:
-            raise CommandFailed(f"the supervisor (pid {pid}) has just ended: there is nothing to drain") from None
+            raise CommandFailed(f"the supervisor (pid {pid}) has just exited: there is nothing to drain") from None
         except PermissionError:
             raise CommandFailed(f"the supervisor (pid {pid}) belongs to another user: drain it as that user") from None
     state = "drained" if found.get("state") == "drained" else "draining"
@@ -71,7 +74,7 @@ def drain(
             f"the supervisor (pid {pid}) is draining; add --wait to wait until it has drained", style="yellow"
         )
     else:
-        how = "has drained" if state == "drained" else "has drained and ended"
+        how = "has drained" if state == "drained" else "has drained and exited"
         output.console().print(f"the supervisor (pid {pid}) {how}, after {took:.1f} s", style="green")
 
 
@@ -88,8 +91,8 @@ def _choose(run_dir: Path, pid: int | None, database: str | None) -> dict[str, A
         which = f"with pid {pid} " if pid is not None else ""
         which += f"of database {database} " if database is not None else ""
         raise CommandFailed(
-            f"no supervisor {which}runs here: {run_dir} has no run file of a running supervisor. "
-            "Run this command as the user of the service and with its SUPERVISOR_RUN_DIR"
+            f"no supervisor {which}runs here: {run_dir} has no run file of a running supervisor. Run this command as "
+            "the same user as the supervisor, and with the same SUPERVISOR_RUN_DIR"
         )
     if len(found) > 1:
         pids = ", ".join(f"{facts['pid']} ({facts.get('name', '?')})" for facts in found)

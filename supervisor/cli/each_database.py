@@ -117,10 +117,10 @@ class EachDatabase(Generic[T]):
             return mask(error.reason)
         if self._is_down(name):
             return mask(
-                f"it is down, or its address in {address_setting()} is wrong: {error.reason}. Behind a pooler, a "
-                "server that refuses the pooler's login looks the same: see the pooler's log"
+                f"it is down, or its connection string in {address_setting()} is wrong: {error.reason}. If you use a "
+                "pooler, also check the pooler's log: the server may be rejecting the pooler's login"
             )
-        return mask(f"the login has failed, so check its address in {address_setting()}: {error.reason}")
+        return mask(f"the login failed, so check its connection string in {address_setting()}: {error.reason}")
 
     def _outcomes(self) -> Iterator[tuple[str, T | Exception]]:
         began, first_s, waiting = time.monotonic(), patience_s(self._settings), list(self.names)
@@ -163,11 +163,11 @@ class EachDatabase(Generic[T]):
                 found = self._answered.setdefault(name, found)
                 self._called.notify_all()
         if found is None:
-            raise DatabaseUnavailable("it has answered too late")
+            raise DatabaseUnavailable("it responded too late")
         if found.name is not None:
             return
         with self._called:
             self._called.wait_for(lambda: len(self._answered) == len(self.names), _ROLL_CALL_S)
             same = [other for other, one in self._answered.items() if one and one.place == found.place]
         if len(same) > 1:
-            raise SettingsInvalid([f"{' and '.join(sorted(same))} lead to the same database: list each database once"])
+            raise SettingsInvalid([f"{' and '.join(sorted(same))} point to the same database: list each database once"])

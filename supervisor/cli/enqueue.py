@@ -86,16 +86,14 @@ def enqueue(
     ],
     payload: Annotated[
         str,
-        typer.Argument(
-            metavar="[PAYLOAD-JSON]", help="The handler's arguments as a JSON object; - reads them from stdin."
-        ),
+        typer.Argument(metavar="[PAYLOAD-JSON]", help="The handler's arguments as a JSON object. Use - to read stdin."),
     ] = "{}",
     *,
     lines: Annotated[
         str | None,
         typer.Option(
             metavar="FILE",
-            help="Add a job for each line of this file (JSON Lines), with the line as its payload; - reads stdin.",
+            help="Enqueue one job per line of this JSON Lines file. Each line is a payload. Use - to read stdin.",
             show_default=False,
         ),
     ] = None,
@@ -104,10 +102,10 @@ def enqueue(
     as_json: Json = False,
     **given: Any,
 ) -> None:
-    """Add one job, or many with --lines.
+    """Enqueue one job, or many jobs with --lines.
 
-    With --lines, the options apply to every job, and either all jobs are added or none. A key can take a value from
-    each payload: --unique-key 'user:{user_id}'.
+    With --lines, the options apply to every job, and the jobs are enqueued in one transaction: all of them or none. A
+    key can include a value from each job's payload, as in --unique-key 'user:{user_id}'.
     """
     from supervisor.cli import enqueue_lines, output
     from supervisor.cli.common import connection, load
@@ -148,7 +146,7 @@ def enqueue(
     elif answers[0].created:
         output.console().print(f"job {answers[0].id} enqueued", style="green")
     else:
-        what = "was replaced if it had not started" if on_conflict == "replace" else "stays; no job was added"
+        what = "was replaced if it had not started" if on_conflict == "replace" else "is unchanged; no job was enqueued"
         output.console().print(f"job {answers[0].id} holds the unique key and {what}", style="yellow")
     if running and kind not in running:
         output.console(stderr=True).print(no_handler(kind, running), style="yellow")
@@ -171,4 +169,4 @@ def no_handler(kind: str, running: Collection[str]) -> str:
     """The warning about a job whose *kind* is not among *running*, the kinds of the running services."""
     meant = difflib.get_close_matches(kind, running, n=1)
     hint = f" Did you mean {meant[0]}?" if meant else ""
-    return f"no running service has a handler for {kind}.{hint} The job waits until one has."
+    return f"no running supervisor has a handler for {kind}.{hint} The job will wait until one does."

@@ -31,7 +31,7 @@ def read_jobs(path: str, kind: str, options: Mapping[str, Any]) -> dict[int, New
     except OSError as error:
         raise wrong_use("--lines", f"{path} cannot be read: {error.strerror}") from None
     except InvalidJob as error:
-        raise wrong_use("--lines", f"{error.reason}. No job was added") from None
+        raise wrong_use("--lines", f"{error.reason}. No job was enqueued") from None
     jobs = {}
     for number, line in enumerate(re.split(r"\r*\n|\r", text), 1):  # splitlines would also split inside of strings
         if line.removeprefix("\ufeff").strip():
@@ -58,13 +58,13 @@ def check_keys(jobs: Mapping[int, NewJob], declared: Mapping[str, Any]) -> None:
     for (option, name), (first, *others) in lacking.items():
         more = f" (and {output.count(len(others))} more)" if others else ""
         effect = "count as duplicates of each other" if option == "unique_key" else "share that key"
-        say(f"line {first}{more}: {name!r} is missing, so {option} keeps the text {{{name}}}. Such jobs {effect}")
+        say(f"line {first}{more}: {name!r} is missing, so {option} keeps the text {{{name}}}. These jobs {effect}")
 
 
 def _refusal(number: int, error: InvalidJob) -> CommandFailed:
     reason = re.sub(r"character \d+ \(line 1, (column \d+)\)", r"\1", error.reason)
     advice = ". Write one JSON object on each line" if "JSON text" in reason else ""
-    return wrong_use(f"line {number}:", f"{error.field}: {reason}{advice}. No job was added")
+    return wrong_use(f"line {number}:", f"{error.field}: {reason}{advice}. No job was enqueued")
 
 
 def print_result(kind: str, added: Mapping[int, Enqueued], *, as_json: bool) -> None:
@@ -76,5 +76,7 @@ def print_result(kind: str, added: Mapping[int, Enqueued], *, as_json: bool) -> 
         return
     text = "1 job enqueued" if created == 1 else f"{output.count(created)} jobs enqueued"
     if taken := [number for number, one in added.items() if not one.created]:
-        text += f"; {output.count(len(taken))} not, because another job holds the unique key (first in line {taken[0]})"
+        text += (
+            f"; {output.count(len(taken))} skipped, because another job holds the unique key (first on line {taken[0]})"
+        )
     output.console().print(text, style="green" if created and not taken else "yellow", soft_wrap=True)

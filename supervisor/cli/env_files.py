@@ -91,7 +91,7 @@ _EnvFile = Annotated[
         expose_value=False,
         callback=_note,
         show_default=False,
-        help="Read variables from a file such as .env; those of the environment win. Repeatable.",
+        help="Read variables from a file such as .env. Variables that are already set take precedence. Repeatable.",
     ),
 ]
 
@@ -111,7 +111,7 @@ _Database = Annotated[
         expose_value=False,
         callback=_note_database,
         show_default=False,
-        help="One of the databases of SUPERVISOR_DATABASES.",
+        help="Use this database from SUPERVISOR_DATABASES.",
     ),
 ]
 
@@ -191,7 +191,7 @@ def warn() -> None:
     from supervisor.runtime.log import get_logger
 
     if _overruled:
-        reason = f"the environment or an option sets {_listed(_overruled)} too, and wins over {OPTION}"
+        reason = f"the environment or an option sets {_listed(_overruled)} too, which takes precedence over {OPTION}"
         get_logger("settings").warning("env_file.overruled", reason=reason)
     elif _overruled is None and (names := _unread()):
         reason = f"{_USUAL} sets {_listed(names)}, but is not read: add {OPTION} {_USUAL}"

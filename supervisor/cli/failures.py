@@ -20,10 +20,10 @@ def failures(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """List the failures of dead and retried jobs, the latest failure first.
+    """List the errors of dead and retried jobs, grouped by failure, most recent first.
 
-    The count of dead jobs stops at 10,000. `last hour` counts the jobs whose last failure was within the last hour, and
-    compares that with the hour before.
+    The count of dead jobs is capped at 10,000. The `last hour` column counts the jobs that last failed within the past
+    hour, and shows the trend compared with the hour before.
     """
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
@@ -55,6 +55,6 @@ def failures(
         )
     out.print(table)
     if found[0].failures > len(found):
-        out.print(f"{found[0].failures - len(found)} more: --limit", style="dim")
+        out.print(f"{found[0].failures - len(found)} more: raise --limit to see them", style="dim")
     if any(one.dead for one in found):
-        out.print("retry all dead jobs of one: supervisor jobs retry --failure FAILURE", style="dim")
+        out.print("retry the dead jobs of a failure: supervisor jobs retry --failure FAILURE", style="dim")

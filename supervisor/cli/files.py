@@ -4,7 +4,7 @@ from supervisor.cli.options import Json
 
 
 def files(as_json: Json = False) -> None:
-    """Print the directory with this version's manual (docs/), deployment files (deploy/) and example handlers."""
+    """Print the directory that contains the manual (docs/), deployment files (deploy/) and example handlers."""
     from supervisor.cli import output
     from supervisor.runtime.package import shipped_files
 

@@ -36,8 +36,8 @@ _AFTER_WAIT = {
     "sleep": ": its sleep ends then",
     "signal": ", but still waits for its signal",
     "message": ", but still waits for a message",
-    "jobs": ", but still waits for its jobs",
-    "need": ", but still waits while its need is closed",
+    "jobs": ", but still waits for its child jobs",
+    "need": ", but still waits for an unavailable dependency",
 }
 
 
@@ -73,10 +73,12 @@ class _RetryForm(CommandForm):
         self,
         from_: Annotated[
             str | None,
-            typer.Option("--from", metavar="STEP", help="Begin again at this step; earlier ones keep their values."),
+            typer.Option(
+                "--from", metavar="STEP", help="Restart a workflow at this step. Earlier steps keep their results."
+            ),
         ] = None,
         from_start: Annotated[
-            bool, typer.Option("--from-start", help="Begin again at the start, and repeat all steps.")
+            bool, typer.Option("--from-start", help="Restart a workflow from the beginning, repeating all steps.")
         ] = False,
         new_keys: Annotated[
             bool,
@@ -90,14 +92,15 @@ class _RetryForm(CommandForm):
                 min=1,
                 max=MOST_REHEARSED,
                 metavar="COUNT",
-                help="Run this many of the jobs, undo all that they write, and print how they would end.",
+                help="Dry run: run this many of the jobs, roll back their transactions, and print the outcomes.",
             ),
         ] = None,
         canary: Annotated[
             str | None,
             typer.Option(
                 metavar="SHARE",
-                help="Retry this share first, such as 1%, then larger ones while they succeed. It needs no --yes.",
+                help="Retry this percentage of the jobs first, such as 1%, then larger groups as long as they succeed. "
+                "Does not need --yes.",
             ),
         ] = None,
     ) -> None:
@@ -107,7 +110,7 @@ class _RetryForm(CommandForm):
         self._compensating = False
         self._repeats, self._new_keys = from_ is not None or from_start, new_keys
         if new_keys and not self._repeats:
-            raise wrong_use("--new-keys", "needs --from or --from-start, which say what is repeated")
+            raise wrong_use("--new-keys", "needs --from or --from-start, which select the steps to repeat")
         if from_ is not None and from_start:
             raise wrong_use("--from", "and --from-start: give one of the two")
         if sum((rehearse is not None, canary is not None, self._repeats)) > 1:
@@ -149,7 +152,7 @@ class _RetryForm(CommandForm):
         return [(job_id, steps) for job_id, steps in self._steps.items() if steps and job_id not in answer.left]
 
     def summary(self, answer: Answer) -> str:
-        return f"{count(answer.done)} put back"
+        return f"{count(answer.done)} queued again"
 
     def tell(self, out: Console, answer: Answer) -> None:
         super().tell(out, answer)
@@ -161,11 +164,12 @@ class _RetryForm(CommandForm):
             if rest := steps[_MOST_LISTED:]:
                 say(f"job {job_id}: {len(rest)} more steps run again, {sum(one.new_key for one in rest)} with new keys")
         if answer.done and self._new_keys:
-            say("the repeated steps get new keys, so providers do their work again")
+            say("the repeated steps get new idempotency keys, so external services will do the work again")
         elif answer.done and self._repeats:
             say(
-                "steps that were not compensated keep their keys, so providers may skip them; --new-keys gives them "
-                "new ones. Transactions write again, and a repeated gather adds new jobs, which have new keys"
+                "steps that were not compensated keep their idempotency keys, so external services may ignore the "
+                "repeated calls; --new-keys gives them new keys. Transactions run again, and a repeated gather "
+                "enqueues new child jobs with new keys"
             )
         if answer.done and (self._repeats or self._repeated(answer)):
             say(retry_preview.REACHED if self._new_keys else retry_preview.caveat(compensating=self._compensating))
@@ -179,7 +183,7 @@ class _CancelForm(CommandForm):
         ] = False,
         grace: Annotated[
             str | None,
-            typer.Option(metavar="LENGTH", help="With --force: how long a handler may take to stop (default: 5s)."),
+            typer.Option(metavar="LENGTH", help="With --force: time allowed for a handler to stop (default: 5s)."),
         ] = None,
     ) -> None:
         if grace is not None and not force:
@@ -201,10 +205,12 @@ class _RescheduleForm(CommandForm):
         self,
         in_: Annotated[
             str | None,
-            typer.Option("--in", metavar="LENGTH", help="From now: 90, 10s, 5m, 1h30m, 2d (default: 0)."),
+            typer.Option(
+                "--in", metavar="LENGTH", help="Delay from now, such as 90, 10s, 5m, 1h30m or 2d (default: 0)."
+            ),
         ] = None,
         at: Annotated[
-            str | None, typer.Option(metavar="TIME", help="A point in time: 2030-01-31T09:00:00+01:00.")
+            str | None, typer.Option(metavar="TIME", help="Date and time, such as 2030-01-31T09:00:00+01:00.")
         ] = None,
     ) -> None:
         from supervisor.cli.enqueue import point
@@ -214,7 +220,7 @@ class _RescheduleForm(CommandForm):
             raise wrong_use("--in", "and --at: give one of the two")
         delay_s = None if in_ is None else read_option("--in", in_, seconds)
         if delay_s is not None and delay_s > _LONGEST_DELAY_S:
-            raise wrong_use("--in", "is above ten years")
+            raise wrong_use("--in", "is longer than ten years")
         super().__init__(RescheduleJobs(None if at is None else read_option("--at", at, point), delay_s))
 
     def document(self, answer: Answer) -> dict[str, Any]:
@@ -227,11 +233,11 @@ class _RescheduleForm(CommandForm):
             return
         every = list(answer.moved.values())
         due = f", due {ago(every[0].run_at)}" if every else ""
-        out.print(f"{count(len(every))} given another time{due}", style="green")
+        out.print(f"{count(len(every))} rescheduled{due}", style="green")
         if asleep := sum(moved.waited_for == "sleep" for moved in every):
-            out.print(f"{count(asleep)} of them sleep, and wake up then")
+            out.print(f"{count(asleep)} of them sleeping until that time")
         if waiting := sum(moved.waits_on for moved in every):
-            out.print(f"{count(waiting)} of them go on only if their signal, message, jobs or need is there by then")
+            out.print(f"{count(waiting)} of them still waiting for a signal, a message, child jobs or a dependency")
 
 
 class _ReleaseOrderForm(CommandForm):

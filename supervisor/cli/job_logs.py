@@ -26,13 +26,15 @@ def logs(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Show what the handler of one job has logged in each run, also while it runs.
+    """Show the log lines of a job's handler, grouped by run. This also works while the job is running.
 
-    A line of more than 16 KiB loses its middle. Each job of a batch keeps the lines of the call: the jobs share the 64
-    KiB of a run, but each gets at least 4 KiB. A change of SUPERVISOR_KEEP_LOG_DAYS applies to later runs.
+    Each run stores up to 64 KiB. A line longer than 16 KiB is truncated in the middle. For a batch handler, each job in
+    the batch stores the lines of the call. The jobs share the 64 KiB, but each gets at least 4 KiB. Changing
+    SUPERVISOR_KEEP_LOG_DAYS only affects later runs.
 
-    Lines appear after about a second, or after four if the run has logged 64 KiB. An async handler that blocks the
-    event loop delays them. While they cannot be stored, each worker keeps up to 16 MiB, and then drops the oldest.
+    Lines appear after about a second, or after four seconds once the run has logged 64 KiB. An async handler that
+    blocks the event loop delays them. If lines cannot be stored, each worker buffers up to 16 MiB and then drops the
+    oldest.
     """
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
@@ -53,7 +55,7 @@ def logs(
     if not found:
         out.print(f"no lines: job {job_id} has logged none within SUPERVISOR_KEEP_LOG_DAYS", style="dim")
     elif len(found) == MOST_RUNS:
-        out.print(f"only the last {MOST_RUNS} runs that have logged are kept", style="dim")
+        out.print(f"only the last {MOST_RUNS} runs with log lines are kept", style="dim")
     for run in found:
         _show(out, run)
 

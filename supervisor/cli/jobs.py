@@ -31,14 +31,14 @@ def list_(
     limit: Annotated[int, typer.Option("--limit", "-n", min=1, max=10_000, help="Show at most this many jobs.")] = 20,
     before: Annotated[
         int | None,
-        typer.Option(metavar="ID", help="Show only jobs with ids below this one: the next page.", show_default=False),
+        typer.Option(metavar="ID", help="Show only jobs with a lower id. Use this for paging.", show_default=False),
     ] = None,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
     **filters: Any,
 ) -> None:
-    """List jobs, the latest first."""
+    """List jobs, newest first."""
     from supervisor.adapters.psycopg import PsycopgAdapter
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
@@ -58,8 +58,8 @@ def list_(
     if not rows:
         out.print("no such jobs", style="dim")
         return
-    columns = ("id", "status", "queue", "kind", "prio", "tries", "crashes", "when", "error")
-    table = output.table("", columns, right=("id", "prio", "tries", "crashes"), fold=("error",))
+    columns = ("id", "status", "queue", "kind", "prio", "attempts", "crashes", "when", "error")
+    table = output.table("", columns, right=("id", "prio", "attempts", "crashes"), fold=("error",))
     table.title = None
     for row in rows:
         when = row.finished_at or (row.started_at if row.status == "running" else row.run_at)
@@ -103,7 +103,7 @@ def show(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Show one job in full: its payload, its times, and the errors of its attempts."""
+    """Show a job's details, including its payload, timestamps, steps and errors."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.control.handler_steps import steps_of
@@ -200,8 +200,11 @@ def _answers(job_id: int, step: HandlerStep) -> str:
 
     command = f"supervisor jobs answer {job_id} {quote(output.clean(step.name))}"
     if step.state == "in doubt":
-        return f"{command} --value JSON   (it has happened, and returned this)\n{command} --again        (it has not)"
-    return f"{command} --value JSON   (go on with this value)\n{command} --again        (run it a second time)"
+        return (
+            f"{command} --value JSON   (the step took effect, with this result)\n{command} --again        (it did not: "
+            "run it again)"
+        )
+    return f"{command} --value JSON   (continue with this result)\n{command} --again        (run it a second time)"
 
 
 def _lines(value: Any) -> list[str]:
@@ -248,7 +251,7 @@ def _show(
     if gate is not None and gate.words:
         grid.add_row("waits for", output.cell(gate.words + (f"; {gate.whom}" if gate.whom else "")))
     if row["need"] is not None:
-        grid.add_row("waits for", output.cell(f"{row['need']}, which it needs: supervisor needs list"))
+        grid.add_row("waits for", output.cell(f"{row['need']}, an unavailable dependency: supervisor needs list"))
     for step in steps:
         if step.waits:
             grid.add_row("waits for", output.cell(step.text))
@@ -257,7 +260,7 @@ def _show(
         held = f"held by this dead job, {behind}: supervisor jobs retry or release-order {row['id']}"
         grid.add_row("ordering key", output.cell(f"{gate.ordering_key} ({held})", "yellow"))
     if gate is not None and gate.children:
-        grid.add_row("before jobs", ", ".join(map(str, gate.children)))
+        grid.add_row("prerequisite of", ", ".join(map(str, gate.children)))
     for name in ("unique_key", "ordering_key", "concurrency_key", "rate_key", "locked_by"):
         if row[name]:
             grid.add_row(name.replace("_", " "), output.cell(row[name]))
@@ -291,7 +294,7 @@ def _show(
     if row["status"] in ("dead", "cancelled"):
         for step in steps:
             if step.asks:
-                out.print(Text(f"say what became of step {step.name}:", style="bold"))
+                out.print(Text(f"to resolve step {step.name}, run one of:", style="bold"))
                 out.print(Text(_answers(row["id"], step)), soft_wrap=True)
     errors = with_whole_errors(row["errors"] or [], row["last_error"])
     if errors:

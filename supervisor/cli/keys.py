@@ -24,9 +24,10 @@ _MOST_WALKS: Final = 5
 
 
 def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False) -> None:
-    """Count what each key has encrypted, in all stores. A key is needed while it has any rows.
+    """List the encryption keys, with the number of rows that each key has encrypted.
 
-    This reads all stored values. It also names the keys of each running supervisor.
+    Keep a key for as long as it has any rows. The command reads every stored value. It also shows which keys each
+    running supervisor has.
     """
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
@@ -61,14 +62,17 @@ def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json
     out.print(table)
     for name, keys in services:
         has = "does not report its keys" if keys is None else f"has {', '.join(keys) or 'no key'}"
-        out.print(output.cell(f"service {name} {has}"))
+        out.print(output.cell(f"supervisor {name} {has}"))
 
 
 def reencrypt(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False) -> None:
-    """Encrypt everything that another key has encrypted with the first key. Supervisors may go on meanwhile.
+    """Re-encrypt stored data with the first key in SUPERVISOR_PAYLOAD_KEYS.
 
-    You can interrupt the command and repeat it. It refuses to begin while a supervisor encrypts with another key. If a
-    value still needs another key at the end, it says where and exits with 1. Values that are not encrypted stay so.
+    Supervisors can keep running, but the command does not start while one of them still encrypts with another key. It
+    is safe to interrupt the command and run it again.
+
+    If any value still needs another key at the end, the command reports where and exits with 1. Unencrypted values stay
+    unencrypted.
     """
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
@@ -91,7 +95,7 @@ def reencrypt(database_url: DatabaseUrl = None, schema: Schema = None, as_json: 
             old = {str(one.key_id) for one in readable}
             for store in sorted({one.store for one in readable}):
                 changed[store] += keys_sql.encrypt_anew(conn, settings.schema_, store, ring, old)
-    done = f"{output.count(changed.total())} rows were encrypted anew with key {first}"
+    done = f"{output.count(changed.total())} rows were re-encrypted with key {first}"
     if left:
         raise CommandFailed(f"{done}, but other keys are still needed. {_why_left(left, ring)}")
     if as_json:
@@ -109,14 +113,17 @@ def _check_services(services: Iterable[tuple[str, list[str] | None]], first: str
     ]
     if others:
         raise CommandFailed(
-            f"the first key here is {first}, but these services do not encrypt with it: {', '.join(others)}. "
-            "Nothing was changed: restart them with the keys of this shell, and repeat this"
+            f"the first key here is {first}, but these supervisors do not encrypt with it: {', '.join(others)}. "
+            "Nothing was changed: restart them with the keys of this shell, and run this command again"
         )
 
 
 def _why_left(left: Iterable[Usage], ring: Keyring) -> str:
-    moved = "these are locked or damaged, or a program still encrypts with this key: restart it, and repeat this"
-    missing = "this shell lacks the key: add it to SUPERVISOR_PAYLOAD_KEYS, and repeat this"
+    moved = (
+        "these rows are locked or damaged, or an application still encrypts with this key: restart it, and run this "
+        "command again"
+    )
+    missing = "this shell lacks the key: add it to SUPERVISOR_PAYLOAD_KEYS, and run this command again"
     return " ".join(
         f"Key {key} ({_words(found)}): {moved if key in ring else missing}." for key, found in _by_key(left).items()
     )

@@ -114,7 +114,7 @@ def _tell_skipped(
 
     if wanted.no_follow_ups and (skipped := others(replace(wanted, no_follow_ups=False))) > 0:
         say(
-            f"skipping {count(skipped)} follow-up jobs (when_dead handlers and their child jobs), which may be "
+            f"skipping {count(skipped)} failure handler jobs (when_dead handlers and their child jobs), which may be "
             "compensations: to include them, select them with --kind"
         )
     only_scheduled = "scheduled" in wanted.statuses and {"waiting", "queued"}.isdisjoint(wanted.statuses)
@@ -130,7 +130,7 @@ def _confirmed(command: JobCommand, found: paging.Counted, yes: bool) -> int | N
     if found.total and not yes:
         if not sys.stdin.isatty():
             raise CommandFailed(
-                f"{in_words(found)} match the filter: to {command.verb} them without a question, give --yes",
+                f"{in_words(found)} match the filter: to {command.verb} them without confirmation, add --yes",
                 exit_codes.USAGE,
             )
         typer.confirm(f"{command.verb} {in_words(found)}?", abort=True, err=True)

@@ -19,10 +19,10 @@ def migrate(
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     roles: Annotated[
-        bool, typer.Option("--roles", help="Also create the database roles, and grant them their rights.")
+        bool, typer.Option("--roles", help="Also create the database roles, and grant their privileges.")
     ] = False,
     role_prefix: Annotated[
-        str | None, typer.Option(metavar="NAME", help="Prefix of the roles' names (default: the schema's name).")
+        str | None, typer.Option(metavar="NAME", help="Prefix for the role names (default: the schema name).")
     ] = None,
     print_only: Annotated[
         bool, typer.Option("--print", help="With --roles: print the SQL for a DBA and change nothing.")
@@ -32,37 +32,44 @@ def migrate(
     ] = False,
     since: Annotated[
         int | None,
-        typer.Option("--from", metavar="VERSION", help="With --sql: the version of your schema (default: none yet)."),
+        typer.Option(
+            "--from", metavar="VERSION", help="With --sql: your current schema version (default: no schema yet)."
+        ),
     ] = None,
     skip_down: SkipDown = False,
     keep_newer: Annotated[
-        bool, typer.Option("--keep-newer", help="Leave the schema of a newer release as it is, and do not fail.")
+        bool,
+        typer.Option("--keep-newer", help="If the schema is from a newer release, leave it unchanged and succeed."),
     ] = False,
     as_json: Json = False,
     as_release: Annotated[
         str | None,
-        typer.Option(metavar="RELEASE", help="Also store that your handlers expect the behaviour of this release."),
+        typer.Option(metavar="RELEASE", help="Also record that your handlers expect the behaviour of this release."),
     ] = None,
 ) -> None:
-    """Create the schema, or upgrade it to this release.
+    """Create the database schema, or upgrade it to this release.
 
-    It refuses a schema of a newer version, with exit code 78. Two releases can share a version and still have different
-    functions: it then installs its own over those of an older release, and keeps those of a newer one. `run` exits with
-    78 if the schema or its functions are older than its release.
+    If the schema has a newer version, the command exits with 78. Two releases can have the same schema version but
+    different SQL functions. In that case, the command replaces the functions of an older release and keeps those of a
+    newer release. `supervisor run` exits with 78 if the schema or its functions are older than its own release.
 
-    Calls of the running release wait at most 1.5 s while it takes its locks, and then for its transaction. If a longer
-    transaction is in the way, such as that of pg_dump, it names that one and waits for up to 60 s, while jobs go on.
-    What it makes belongs to the owner of the schema, whoever runs it.
+    You can migrate while jobs are running. Their queries wait up to 1.5 s while the command acquires its locks, and
+    then until its transaction commits. If a long transaction such as pg_dump blocks the migration, the command reports
+    that transaction and waits for up to 60 s, while jobs keep running. New objects belong to the owner of the schema,
+    no matter who runs the command.
 
-    An index on a table of more than 16 MiB is built after the transaction, while jobs run. The command ends when it is
-    ready, or when it has waited 60 s for an older transaction. `doctor` names an index that is still missing.
+    An index on a table larger than 16 MiB is built after the transaction, while jobs run. The command returns when the
+    index is ready, or after waiting 60 s for an older transaction. `supervisor doctor` reports any index that is still
+    missing.
 
-    You can use this command for one upgrade and a script of --sql for the next. With --roles, the script creates the
-    roles too. If the login may not create roles, --roles changes nothing and prints the statements for a DBA.
+    You can use this command for one upgrade and a script from --sql for the next. With --roles, the script also creates
+    the roles. If your database user is not allowed to create roles, --roles changes nothing and prints the statements
+    for a DBA to run.
 
-    Each name of SUPERVISOR_DATABASES gets a range of job ids. * All ids are below 2^53. The doctor warns long before a
-    range is used up. Without a name, or with the name `default`, ids count from 1. Rarely, two names get the same
-    range, and the list is refused. Numbered names, such as `shard_1`, do not collide.
+    Each database in SUPERVISOR_DATABASES gets its own range of job ids, based on its name. All ids are below 2^53, and
+    `supervisor doctor` warns long before a range runs out. If a database has no name or is named `default`, its ids
+    start at 1. In rare cases two names map to the same range, and the list is rejected. Numbered names such as
+    `shard_1` do not collide.
     """
     from supervisor.cli import output
     from supervisor.cli.common import load
@@ -163,7 +170,7 @@ def _show(report: MigrationReport) -> None:
     if report.before == report.after:
         changed = "its functions were replaced" if report.functions_installed else "nothing to do"
         if report.named is not None and not report.functions_installed:
-            changed = "it got its name"
+            changed = "stored the database name"
         if report.as_release is not None and not report.functions_installed:
             changed = "stored the release"
         if report.after > known_version():

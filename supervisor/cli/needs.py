@@ -9,12 +9,12 @@ import typer
 from supervisor.cli.options import DatabaseUrl, DryRun, Json, Schema
 
 NeedArgument = Annotated[
-    str, typer.Argument(metavar="NAME", help="What the jobs need, as in needs=...", show_default=False)
+    str, typer.Argument(metavar="NAME", help="The dependency, as named in needs=.", show_default=False)
 ]
 
 
 def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False) -> None:
-    """List the needs that are unavailable, or were recently. All others work."""
+    """List the dependencies that are unavailable or were recently. Any that are not listed are available."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.control.needs import needs
@@ -27,7 +27,7 @@ def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json
         return
     out = output.console()
     if not found:
-        out.print("no job lacks anything", style="dim")
+        out.print("no dependency is unavailable", style="dim")
         return
     table = output.table("", ("needs", "state", "since", "jobs wait", "why"), right=("jobs wait",), fold=("why",))
     table.title = None
@@ -46,17 +46,21 @@ def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json
 def close(
     name: NeedArgument,
     for_: Annotated[
-        str, typer.Option("--for", metavar="TIME", help="For how long, such as 30m, 2h or 3d. Then jobs probe.")
+        str,
+        typer.Option(
+            "--for", metavar="TIME", help="Duration, such as 30m, 2h or 3d. After that, jobs probe the dependency."
+        ),
     ] = "1h",
     by: Annotated[
-        str | None, typer.Option(metavar="WHO", help="Who closes it (default: your user name).", show_default=False)
+        str | None,
+        typer.Option(metavar="WHO", help="Name to record as the author (default: your user name).", show_default=False),
     ] = None,
     dry_run: DryRun = False,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Close a need, so that its jobs wait. Running jobs go on."""
+    """Mark a dependency as unavailable, so that the jobs that use it wait. Running jobs are not interrupted."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.cli.queues import user_name
@@ -81,7 +85,10 @@ def open_(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Open a need, so that its jobs run. If it is still unavailable, it closes again."""
+    """Mark a dependency as available, so that the jobs that use it run.
+
+    If the jobs find that the dependency is still down, it is marked as unavailable again.
+    """
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.control.needs import open_need

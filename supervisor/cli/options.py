@@ -7,8 +7,8 @@ import typer
 DatabaseUrl = Annotated[
     str | None,
     typer.Option(
-        metavar="ADDRESS",
-        help="Address of the database; better set as SUPERVISOR_DATABASE_URL (default: an embedded PostgreSQL).",
+        metavar="URL",
+        help="Database connection string. Prefer setting SUPERVISOR_DATABASE_URL (default: an embedded PostgreSQL).",
         show_default=False,
     ),
 ]
@@ -24,8 +24,8 @@ SkipDown = Annotated[
     bool,
     typer.Option(
         "--skip-down",
-        help="With several databases: name those that are down, but fail only if all are. A refused login still "
-        "fails, but a server that refuses the login of a pooler can look down: see the pooler's log.",
+        help="With several databases: report and skip any that are down, and fail only if all are down. A rejected "
+        "login still fails. If a server rejects a pooler's login, it can appear to be down, so check the pooler's log.",
     ),
 ]
 Yes = Annotated[bool, typer.Option("--yes", "-y", help="Do not ask for confirmation.")]
@@ -34,14 +34,15 @@ Plan = Annotated[
     str | None,
     typer.Option(
         metavar="FILE",
-        help="With --dry-run: write the ids that would be changed to FILE. Without it: change no others than these.",
+        help="With --dry-run, write the ids that would be changed to FILE. Without --dry-run, change only the ids in "
+        "FILE.",
         show_default=False,
     ),
 ]
 RunDir = Annotated[
     str | None, typer.Option(metavar="DIR", help="Directory of the supervisor's run file.", show_default=False)
 ]
-JobId = Annotated[int, typer.Argument(metavar="ID", help="The job.", show_default=False)]
+JobId = Annotated[int, typer.Argument(metavar="ID", help="The job id.", show_default=False)]
 Decrypt = Annotated[
-    bool, typer.Option("--decrypt", help="Decrypt what is encrypted, with the keys of SUPERVISOR_PAYLOAD_KEYS.")
+    bool, typer.Option("--decrypt", help="Decrypt encrypted values with the keys in SUPERVISOR_PAYLOAD_KEYS.")
 ]

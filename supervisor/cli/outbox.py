@@ -15,12 +15,12 @@ if TYPE_CHECKING:
     from supervisor.model.connections import SyncConn
 
 Topic = Annotated[str | None, typer.Option("--topic", help="Only events of this topic.", show_default=False)]
-Ids = Annotated[list[int] | None, typer.Argument(metavar="[ID]...", help="The parked events.", show_default=False)]
+Ids = Annotated[list[int] | None, typer.Argument(metavar="[ID]...", help="Ids of parked events.", show_default=False)]
 _BATCH = 500
 
 
 def status(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False) -> None:
-    """Show how many events are pending and parked, and which relays run, or the state of Debezium."""
+    """Show the number of pending and parked events, and the state of the relays or of Debezium."""
     from supervisor.cli import debezium, output
     from supervisor.cli.common import connection, load
     from supervisor.db.queries import debezium as debezium_sql
@@ -38,17 +38,20 @@ def status(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Jso
     if connector:
         out.print(output.cell(debezium.summary(connector)), soft_wrap=True)
     lag = f", the oldest for {output.length(state.oldest_s)}" if state.pending else ""
-    out.print(f"{output.count(state.pending)} pending{lag}; {output.count(state.retrying)} of them refused before")
+    out.print(
+        f"{output.count(state.pending)} pending{lag}; {output.count(state.retrying)} of them rejected at least once"
+    )
     style = "bold red" if state.parked else ""
     out.print(
         f"{output.count(state.parked)} parked; {output.count(state.inbox_parked)} parked by consumers", style=style
     )
     if state.unled and not (connector and connector.used):
         out.print(
-            f"{state.unled} of the outbox's 64 parts have no relay", style="bold red" if state.pending else "yellow"
+            f"{state.unled} of the outbox's 64 partitions have no relay",
+            style="bold red" if state.pending else "yellow",
         )
-    columns = ("relay", "host", "pid", "broker", "parts", "published", "parked", "broker says")
-    shown = output.table("Relays", columns, right=("pid", "parts", "published", "parked"), fold=("broker says",))
+    columns = ("relay", "host", "pid", "broker", "partitions", "published", "parked", "broker error")
+    shown = output.table("Relays", columns, right=("pid", "partitions", "published", "parked"), fold=("broker error",))
     for relay in relays:
         names = ("name", "host", "pid", "broker", "parts", "published", "parked", "broker_error")
         shown.add_row(*(output.cell(relay[name]) for name in names))
@@ -68,7 +71,10 @@ def list_(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """List parked events. Options list pending or published ones instead."""
+    """List parked events: events that the broker rejected too many times.
+
+    Use --pending or --sent to list unpublished or published events instead.
+    """
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.cli.error_report import wrong_use
@@ -76,7 +82,7 @@ def list_(
     from supervisor.db.queries.operator import refusals
 
     if sent and pending:
-        raise wrong_use("--sent", "and --pending exclude each other")
+        raise wrong_use("--sent", "and --pending cannot be used together")
     place = "sent" if sent else "pending" if pending else "parked"
     settings = load(database_url=database_url, schema=schema)
     with connection(settings) as conn, refusals(settings.schema_):
@@ -89,7 +95,7 @@ def list_(
         return
     last = {"parked": "parked_at", "sent": "sent_at", "pending": "retry_at"}[place]
     # Only --json shows the event's own id: in the table it would leave no room for the error.
-    columns = ["id", "topic", "key", "made", "attempts", last.replace("_at", ""), "error"]
+    columns = ["id", "topic", "key", "created", "attempts", last.replace("_at", ""), "error"]
     shown = output.table(f"{place.capitalize()} events", columns, right=("id", "attempts"), fold=("error",))
     for event in found:
         shown.add_row(
@@ -106,7 +112,7 @@ def list_(
 
 def replay(
     ids: Ids = None,
-    every: Annotated[bool, typer.Option("--all", help="Every parked event, or all of --topic.")] = False,
+    every: Annotated[bool, typer.Option("--all", help="Select all parked events, or all in --topic.")] = False,
     topic: Topic = None,
     yes: Yes = False,
     dry_run: DryRun = False,
@@ -115,13 +121,16 @@ def replay(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Put parked events back into the outbox, in their old order. Later events of their keys follow them."""
+    """Return parked events to the outbox, in their original order.
+
+    Later events with the same keys are published after them.
+    """
     _change("replay", "put back", ids, every, topic, yes, dry_run, plan, database_url, schema, as_json)
 
 
 def drop(
     ids: Ids = None,
-    every: Annotated[bool, typer.Option("--all", help="Every parked event, or all of --topic.")] = False,
+    every: Annotated[bool, typer.Option("--all", help="Select all parked events, or all in --topic.")] = False,
     topic: Topic = None,
     yes: Yes = False,
     dry_run: DryRun = False,
@@ -130,7 +139,10 @@ def drop(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Delete parked events, so that they are never published. Later events of their keys are published."""
+    """Delete parked events, so that they are never published.
+
+    This unblocks later events with the same keys.
+    """
     _change("drop", "dropped", ids, every, topic, yes, dry_run, plan, database_url, schema, as_json)
 
 
@@ -154,7 +166,7 @@ def _change(
     from supervisor.db.queries.operator import refusals
 
     if every == bool(ids) or (topic is not None and not every):
-        raise wrong_use("[ID]...", "or --all is needed, and not both; --topic needs --all")
+        raise wrong_use("[ID]...", "or --all is required, but not both; --topic needs --all")
     act: Callable[[SyncConn, str, list[int]], list[int]] = outbox_sql.replay if word == "replay" else outbox_sql.drop
     settings = load(database_url=database_url, schema=schema)
     planned = None if plan_file is None or dry_run else plan.read(plan_file)

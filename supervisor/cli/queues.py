@@ -40,7 +40,7 @@ class Shown:
 
 
 def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False) -> None:
-    """List the queues in use and how they are set."""
+    """List the queues in use, with their state and limits."""
     from dataclasses import asdict
 
     from supervisor.cli import output
@@ -59,8 +59,8 @@ def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json
     if not lines:
         out.print("no queue has jobs or settings", style="dim")
         return
-    right = ("at most", "of these run", "per worker", "starts")
-    table = output.table("", ("queue", "claims", *right), right=right)
+    right = ("max running", "running", "per worker", "rate limit")
+    table = output.table("", ("queue", "state", *right), right=right)
     table.title = None
     for line in lines:
         since = f"paused {output.ago(line.paused_at)}" + (f" by {line.paused_by}" if line.paused_by else "")
@@ -79,14 +79,19 @@ def pause(
     queue: QueueArgument,
     by: Annotated[
         str | None,
-        typer.Option(metavar="NAME", help="Who pauses the queue (default: your user name).", show_default=False),
+        typer.Option(
+            metavar="NAME", help="Name to record as the author (default: your user name).", show_default=False
+        ),
     ] = None,
     dry_run: DryRun = False,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Pause a queue: no more jobs are claimed. Running jobs go on, and jobs can be added."""
+    """Pause a queue, so that workers stop claiming its jobs.
+
+    Running jobs are not interrupted, and you can still enqueue jobs.
+    """
     from supervisor.control.queues import check_settings, pause_queue
 
     who = by if by is not None else user_name()
@@ -104,7 +109,7 @@ def resume(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Let workers claim from a paused queue again."""
+    """Resume a paused queue."""
     from supervisor.control.queues import check_settings, resume_queue
 
     check_settings(queue)
@@ -118,17 +123,17 @@ def set_(
     queue: QueueArgument,
     max_running: Annotated[
         int | None,
-        typer.Option(metavar="N", help="How many jobs may run at one time in the cluster.", show_default=False),
+        typer.Option(metavar="N", help="Maximum running jobs across all supervisors.", show_default=False),
     ] = None,
     max_per_worker: Annotated[
         int | None,
-        typer.Option(metavar="N", help="How many jobs each worker process runs at one time.", show_default=False),
+        typer.Option(metavar="N", help="Maximum running jobs in each worker process.", show_default=False),
     ] = None,
     rate: Annotated[
         str | None,
         typer.Option(
             metavar="N/PERIOD",
-            help="How many jobs may start in a period, evenly spread: 10/s, 100/min, 1000/h, 5/d, 20/90s.",
+            help="Maximum job starts per period, evenly spaced: 10/s, 100/min, 1000/h, 5/d, 20/90s.",
             show_default=False,
         ),
     ] = None,
@@ -137,7 +142,10 @@ def set_(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Limit a queue. Jobs that already run count too, and none of them is interrupted."""
+    """Set a queue's concurrency limits or rate limit.
+
+    Jobs that are already running count towards a concurrency limit, but are not interrupted.
+    """
     from supervisor.cli import output
     from supervisor.cli.error_report import wrong_use
     from supervisor.control.queues import check_settings, read_rate, set_queue
@@ -168,7 +176,7 @@ def unset(
         str | None,
         typer.Option(
             metavar="WHAT",
-            help="Only this limit: max_running, max_per_worker or rate (default: all).",
+            help="Remove only this limit: max_running, max_per_worker or rate (default: all).",
             show_default=False,
         ),
     ] = None,

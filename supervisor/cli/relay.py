@@ -14,8 +14,8 @@ BrokerUrl = Annotated[
     str | None,
     typer.Option(
         "--url",
-        metavar="ADDRESS",
-        help="Address of the broker. If it contains a password, set it as a variable instead.",
+        metavar="URL",
+        help="URL of the broker. If it contains a password, use an environment variable instead.",
         show_default=False,
     ),
 ]
@@ -24,18 +24,18 @@ BrokerUrl = Annotated[
 def relay(
     url: BrokerUrl = None,
     batch: Annotated[
-        int | None, typer.Option(help="At most this many events sent but not yet confirmed (default: 500).")
+        int | None, typer.Option(help="Maximum number of events sent but not yet confirmed (default: 500).")
     ] = None,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
 ) -> None:
-    """Publish the outbox's events to a broker until SIGTERM. See docs/outbox.md.
+    """Publish outbox events to a message broker until SIGTERM. See docs/outbox.md.
 
-    A published event leaves the outbox at once. Its record stays for SUPERVISOR_KEEP_SENT_DAYS, and has the payload
-    only with SUPERVISOR_KEEP_PAYLOAD.
+    An event is removed from the outbox as soon as it is published. A record of it is kept for
+    SUPERVISOR_KEEP_SENT_DAYS. The record includes the payload only if SUPERVISOR_KEEP_PAYLOAD is on.
 
-    While a topic is full, the relay tries one event at a time. A nack from RabbitMQ counts as a full queue. Subjects
-    that NATS reserves for itself are refused.
+    While a topic is full, the relay sends one event at a time. A nack from RabbitMQ is treated as a full queue. Events
+    for subjects that NATS reserves are rejected.
     """
     _serve("relay", database_url=database_url, schema=schema, outbox_url=url, outbox_batch=batch)
 
@@ -46,7 +46,7 @@ def consume(
         str | None,
         typer.Argument(
             metavar="TOPIC=KIND,...",
-            help="Topics, each with the kind of job that its events become.",
+            help="Topics to consume, each mapped to the kind of job to enqueue.",
             show_default=False,
         ),
     ] = None,
@@ -63,12 +63,13 @@ def consume(
     database_url: DatabaseUrl = None,
     schema: Schema = None,
 ) -> None:
-    """Add a job for each event of these topics until SIGTERM. See docs/outbox.md.
+    """Consume events from a message broker and enqueue a job for each, until SIGTERM. See docs/outbox.md.
 
-    In NATS, a topic is consumed from every stream that captures it, also from those that are created later.
+    With NATS, a topic is consumed from every stream that captures it, including streams that are created later.
 
-    In RabbitMQ, a queue that cannot be consumed holds up no other: /readyz fails, and the log names it. If a queue is
-    deleted, the consumer waits 10 s before it creates it again, so that its owner can do that with other arguments.
+    With RabbitMQ, a queue that cannot be consumed does not block the other queues, but /readyz fails and the log names
+    the queue. If a queue is deleted, the consumer waits 10 s before recreating it. This gives the queue's owner time to
+    recreate it with different arguments.
     """
     _serve(
         "consume",

@@ -26,37 +26,42 @@ if TYPE_CHECKING:
     from supervisor.model.connections import SyncConn
 
 ScheduleArgument = Annotated[
-    str, typer.Argument(metavar="NAME", help="The entry's name: KIND, or KIND:NAME.", show_default=False)
+    str, typer.Argument(metavar="NAME", help="The schedule's name: KIND, or KIND:NAME.", show_default=False)
 ]
 By = Annotated[
     str | None,
-    typer.Option(metavar="NAME", help="Who gives the command (default: your user name).", show_default=False),
+    typer.Option(metavar="NAME", help="Name to record as the author (default: your user name).", show_default=False),
 ]
 Expression = Annotated[
     str | None,
-    typer.Option(metavar="EXPRESSION", help="Five fields, or six with the second first.", show_default=False),
+    typer.Option(
+        metavar="EXPRESSION", help="Cron expression: five fields, or six with seconds first.", show_default=False
+    ),
 ]
 Every = Annotated[
-    str | None, typer.Option(metavar="LENGTH", help="An interval in place of --cron: 90m, 2d.", show_default=False)
+    str | None,
+    typer.Option(metavar="LENGTH", help="Interval to use instead of --cron, such as 90m or 2d.", show_default=False),
 ]
 Jitter = Annotated[
     str | None,
-    typer.Option(metavar="LENGTH", help="Its jobs are due up to so long after their ticks.", show_default=False),
+    typer.Option(
+        metavar="LENGTH", help="Delay each job by up to this long after its scheduled time.", show_default=False
+    ),
 ]
 _TICKS_SHOWN = 3
 _STYLES = {"open": "green", "paused": "yellow", "retired": "dim", "broken": "bold red"}
 
 
 def list_(
-    runs: Annotated[int, typer.Option(min=1, max=1000, help="How many next runs to show for each entry.")] = 1,
+    runs: Annotated[int, typer.Option(min=1, max=1000, help="Upcoming runs to show for each schedule.")] = 1,
     prefix: Annotated[
-        str | None, typer.Option(metavar="TEXT", help="Only entries whose names begin with this.", show_default=False)
+        str | None, typer.Option(metavar="TEXT", help="Only schedules whose names start with this.", show_default=False)
     ] = None,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """List cron entries, with the settings that apply now and the next runs."""
+    """List schedules, with their current settings and next runs."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.db.queries import schedules as schedules_sql
@@ -69,7 +74,7 @@ def list_(
         return
     out = output.console()
     if not found:
-        out.print("no handler that has run here has cron entries, and none was added", style="dim")
+        out.print("no schedules: none has been added, or declared by a handler that has run here", style="dim")
         return
     columns = ("name", "cron", "time zone", "missed", "state", "next", "last", "fired", "skipped")
     table = output.table("", columns, right=("fired", "skipped"), fold=("next",))
@@ -95,9 +100,9 @@ def list_(
 
 def add(
     name: Annotated[
-        str, typer.Argument(metavar="NAME", help="A new name, such as report:42, or one to change.", show_default=False)
+        str, typer.Argument(metavar="NAME", help="A new or existing schedule, such as report:42.", show_default=False)
     ],
-    kind: Annotated[str, typer.Argument(metavar="KIND", help="The kind of its jobs.", show_default=False)],
+    kind: Annotated[str, typer.Argument(metavar="KIND", help="The kind of job to enqueue.", show_default=False)],
     cron: Expression = None,
     every: Every = None,
     jitter: Jitter = None,
@@ -106,15 +111,18 @@ def add(
         str | None, typer.Option(metavar="ZONE", help="A time zone (default: UTC).", show_default=False)
     ] = None,
     missed: Annotated[
-        str, typer.Option(metavar="POLICY", help="Missed runs to make up for: skip, once, or a number up to 1000.")
+        str, typer.Option(metavar="POLICY", help="Missed runs to catch up on: skip, once, or a number up to 1000.")
     ] = "once",
-    queue: Annotated[str | None, typer.Option(help="The queue of its jobs (default: the handler's).")] = None,
+    queue: Annotated[str | None, typer.Option(help="Queue for the jobs (default: the handler's queue).")] = None,
     dry_run: DryRun = False,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Add an entry for an existing handler, such as one for each customer, or change it. Show its next ticks."""
+    """Add or update a schedule for an existing handler, and show its next scheduled times.
+
+    Use this for schedules that are not declared in code, such as one for each customer.
+    """
     from supervisor.control.schedules import add_schedule, next_ticks, read_missed
     from supervisor.model.payload import check_json
 
@@ -143,7 +151,10 @@ def remove(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Remove an entry that was added. Entries that a handler declares can be paused instead."""
+    """Remove a schedule that was added at run time.
+
+    A schedule that is declared by a handler cannot be removed. Pause it instead.
+    """
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.control.schedules import check_command, remove_schedule
@@ -167,7 +178,10 @@ def pause(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Pause an entry: it adds no jobs until it is resumed. Runs during the pause do not count as missed."""
+    """Pause a schedule, so that it enqueues no jobs until you resume it.
+
+    Scheduled times that pass during the pause do not count as missed runs.
+    """
     from supervisor.control.schedules import check_command, pause_schedule
 
     who = user_name(by)
@@ -185,7 +199,7 @@ def resume(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Resume a paused entry. It adds jobs again from its next run on."""
+    """Resume a paused schedule, starting at its next scheduled time."""
     from supervisor.control.schedules import check_command, resume_schedule
 
     check_command(name)
@@ -203,7 +217,7 @@ def run(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Add a job of an entry now, even if the entry is paused. The planned runs stay as they are."""
+    """Enqueue a schedule's job now, even if the schedule is paused. The scheduled times do not change."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.control.schedules import check_command, run_schedule
@@ -216,7 +230,9 @@ def run(
     if as_json:
         output.print_json({"schedule": name, "id": job, "created": created})
         return
-    text = f"job {job} added" if created else f"job {job} has the handler's unique key already: nothing was added"
+    text = (
+        f"job {job} enqueued" if created else f"job {job} already holds the handler's unique key: no job was enqueued"
+    )
     output.console().print(text, style="green" if created else "yellow", markup=False)
 
 
@@ -232,7 +248,7 @@ def set_(
         str | None,
         typer.Option(
             metavar="POLICY",
-            help="How many missed runs to make up for: skip, once, or a number up to 1000.",
+            help="Missed runs to catch up on: skip, once, or a number up to 1000.",
             show_default=False,
         ),
     ] = None,
@@ -242,7 +258,10 @@ def set_(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Set when an entry runs, in place of what its handler declares. This stays until `unset`, also after a deploy."""
+    """Override the timing that a handler declares for a schedule.
+
+    The override survives deploys. Remove it with `supervisor schedules unset`.
+    """
     from supervisor.control.schedules import check_command, read_missed, set_schedule
 
     if all(one is None for one in (cron, every, jitter, tz, missed)):
@@ -269,13 +288,16 @@ def unset(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Let the handler's own settings apply again. A paused entry stays paused."""
+    """Remove a schedule's overrides, so that its handler's settings apply again.
+
+    A paused schedule stays paused.
+    """
     from supervisor.control.schedules import check_command, unset_schedule
 
     check_command(name)
     _send(
         name, dry_run, database_url, schema, as_json, lambda conn, where: unset_schedule(conn, name, schema=where),
-        "is as its handler says again", "was as its handler says",
+        "was reset to its handler's settings", "already has its handler's settings",
     )  # fmt: skip
 
 

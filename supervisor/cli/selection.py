@@ -55,11 +55,11 @@ def chosen(
         if not one.many and len(set(values)) > 1:
             problem = f"is given {len(values)} times, but takes one value"
             if strict:
-                raise wrong_use(option_of(name), f"{problem}: give the command once for each")
+                raise wrong_use(option_of(name), f"{problem}: run the command once for each")
             say(f"{option_of(name)} {problem}: only the last one counts")
     if strict and any("," in tag for tag in texts.get("tags", ())):
         raise wrong_use(
-            "--tag", "takes no comma: repeat --tag for jobs that have all tags, or give the command once for each tag"
+            "--tag", "takes no comma: repeat --tag for jobs that have all tags, or run the command once for each tag"
         )
     with as_wrong_use():
         wanted = select(from_texts(texts))

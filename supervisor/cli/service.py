@@ -21,7 +21,7 @@ def run(
     celery: CeleryApp = None,
     celery_threads: Annotated[
         int | None,
-        typer.Option(metavar="N", help="Run Celery's tasks in threads, N in each worker (default: one at a time)."),
+        typer.Option(metavar="N", help="Run Celery tasks in N threads per worker (default: one task at a time)."),
     ] = None,
     queues: Annotated[
         str | None,
@@ -40,16 +40,16 @@ def run(
         int | None, typer.Option(help="Jobs a worker claims in advance (default: depends on how long jobs run).")
     ] = None,
     lease_s: Annotated[
-        float | None, typer.Option(help="How long a worker's lease on its jobs lasts, in seconds (default: 30).")
+        float | None, typer.Option(help="Duration of a worker's lease on its jobs, in seconds (default: 30).")
     ] = None,
     drain_timeout_s: Annotated[
-        float | None, typer.Option(help="How long running jobs may go on after SIGTERM, in seconds (default: 25).")
+        float | None, typer.Option(help="Seconds that running jobs have to finish after SIGTERM (default: 25).")
     ] = None,
     health_port: Annotated[
         str | None,
-        typer.Option(metavar="PORT", help="Port of /metrics, /livez and /readyz; or off, or auto (default: 9090)."),
+        typer.Option(metavar="PORT", help="Port for /metrics, /livez and /readyz, or off or auto (default: 9090)."),
     ] = None,
-    name: Annotated[str | None, typer.Option(help="Name of this supervisor (default: the host's name).")] = None,
+    name: Annotated[str | None, typer.Option(help="Name of this supervisor (default: the host name).")] = None,
     run_dir: RunDir = None,
     log_format: Annotated[
         str | None, typer.Option(help="short, console (every event) or json (default: short on a terminal, else json).")
@@ -57,23 +57,26 @@ def run(
     log_level: Annotated[str | None, typer.Option(help=f"{_LEVELS} (default: info).")] = None,
     migrate: Annotated[bool, typer.Option("--migrate", help="Create or upgrade the schema first.")] = False,
     reload: Annotated[
-        bool, typer.Option("--reload", help="For development: load the handlers again when a .py file changes.")
+        bool, typer.Option("--reload", help="For development: reload the handlers when a .py file changes.")
     ] = False,
     until_idle: Annotated[
-        str | None, typer.Option(metavar="TIME", help="Exit when there was nothing to do for this long, such as 10s.")
+        str | None, typer.Option(metavar="TIME", help="Exit after being idle for this long, such as 10s.")
     ] = None,
 ) -> None:
-    """Run a supervisor until SIGTERM. Each setting also has a variable SUPERVISOR_...: see docs/settings.md.
+    """Run a supervisor, which starts worker processes and runs jobs until SIGTERM.
 
-    --reload watches the current directory and the locations of your handlers, except virtual environments and hidden
-    directories. Running jobs have 2 s to finish, unless you set SUPERVISOR_DRAIN_TIMEOUT_S. If the first import fails,
-    it waits for the next change. Where each worker imports the handlers itself (on macOS, or after
-    `handlers.not_shared` in the log), a worker that ends is replaced only when the import works again.
+    Each setting also has a SUPERVISOR_... environment variable. See docs/settings.md.
 
-    --until-idle does not count jobs of other queues, or of kinds that only other supervisors run. A job that no
-    supervisor has a handler for counts each time that it is claimed and put back, which happens less and less often.
+    --reload watches the current directory and the directories of your handlers, except for virtual environments and
+    hidden directories. On a reload, running jobs have 2 s to finish, unless you set SUPERVISOR_DRAIN_TIMEOUT_S. If the
+    first import fails, the command waits for the next change. On macOS, or after `handlers.not_shared` in the log, each
+    worker imports the handlers itself. A worker that exits is then replaced only once the import works again.
+
+    --until-idle ignores jobs in other queues, and kinds that only other supervisors run. If no supervisor has a handler
+    for a job, the idle timer restarts each time that job is claimed and returned to the queue. This happens at
+    increasing intervals.
     """
-    refuse_on_windows("the service")
+    refuse_on_windows("a supervisor")
     from supervisor.cli.common import leave, load, serve
     from supervisor.cli.error_report import report, report_fault
     from supervisor.errors import SupervisorError

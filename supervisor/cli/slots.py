@@ -13,21 +13,21 @@ _LOOK_EVERY_S = 0.05
 
 def slots(
     count: Annotated[
-        int | None, typer.Argument(metavar="[COUNT]", help="The new number, 1 to 1000.", show_default=False)
+        int | None, typer.Argument(metavar="[COUNT]", help="Jobs per worker, 1 to 1000.", show_default=False)
     ] = None,
-    reset: Annotated[bool, typer.Option("--reset", help="Go back to SUPERVISOR_CONCURRENCY.")] = False,
+    reset: Annotated[bool, typer.Option("--reset", help="Reset to SUPERVISOR_CONCURRENCY.")] = False,
     name: Annotated[
         str | None,
-        typer.Option(metavar="NAME", help="Only supervisors of this name (default: all).", show_default=False),
+        typer.Option(metavar="NAME", help="Only supervisors with this name (default: all).", show_default=False),
     ] = None,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Show or change how many jobs each worker runs at a time. A change lasts until the supervisor ends.
+    """Show or change the number of jobs that each worker runs at once, without a restart.
 
-    A worker gets at most twice SUPERVISOR_CONCURRENCY plus SUPERVISOR_PREFETCH (400 if that is not set). This limit is
-    never below 50.
+    A change lasts until the supervisor exits. The maximum is 2 x SUPERVISOR_CONCURRENCY + SUPERVISOR_PREFETCH, or 50 if
+    that is higher. If SUPERVISOR_PREFETCH is not set, it counts as 400.
     """
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
@@ -52,7 +52,7 @@ def slots(
                 break
             time.sleep(_LOOK_EVERY_S)
     if not found:
-        raise CommandFailed("no service runs" + (f" with the name {output.clean(name)!r}" if name else ""))
+        raise CommandFailed("no supervisor runs" + (f" with the name {output.clean(name)!r}" if name else ""))
     lines = [(one.name, one.detail.get("slots"), len(one.detail.get("workers", []))) for one in found]
     if as_json:
         output.print_json({"services": [dict(zip(("name", "slots", "workers"), line, strict=True)) for line in lines]})
@@ -61,4 +61,7 @@ def slots(
             text = f"{output.clean(service)}: {workers} workers with {number if number is not None else '?'} slots each"
             output.console().print(text, markup=False)
     if late:
-        say(f"{', '.join(map(output.clean, late))} did not answer yet, or is of a release without this command")
+        say(
+            f"{', '.join(map(output.clean, late))} has not responded yet, or runs a release that does not support this "
+            "command"
+        )

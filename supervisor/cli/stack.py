@@ -12,16 +12,17 @@ from supervisor.cli.options import DatabaseUrl, JobId, Json, Schema
 
 def stack(
     job_id: JobId,
-    timeout: Annotated[float, typer.Option(min=0.1, max=3600, help="Wait so many seconds for an answer.")] = 10.0,
+    timeout: Annotated[float, typer.Option(min=0.1, max=3600, help="Seconds to wait for a response.")] = 10.0,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Show the line that a running job is at, with the calls that led there. The job does not notice it.
+    """Show the current stack trace of a running job, without interrupting the job.
 
-    If there is no stack, the command says why and exits with 1.
+    If no stack trace is available, the command explains why and exits with 1.
 
-    The error of a job that is stopped or killed has its last stack too. Reading that delays a kill by up to 0.8 s.
+    When a job is stopped or killed, its last stack trace is also stored with its error. Capturing that trace delays the
+    kill by up to 0.8 s.
     """
     from supervisor.cli import output
     from supervisor.cli.common import connection, load

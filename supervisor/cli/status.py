@@ -32,8 +32,8 @@ def status(
         bool | None,
         typer.Option(
             "--fresh/--cached",
-            help="Count the jobs now, or show a supervisor's recent count if there are thousands. The default is "
-            "--cached for a table on a terminal, and otherwise --fresh.",
+            help="--fresh counts the jobs now. --cached uses a supervisor's recent counts when there are thousands of "
+            "jobs. The default is --cached for a table on a terminal, and otherwise --fresh.",
             show_default=False,
         ),
     ] = None,
@@ -122,7 +122,7 @@ def _show_sum(each: EachDatabase[DatabaseStatus]) -> None:
     from supervisor.cli import output
     from supervisor.db.connections.link import is_outage
 
-    numbers = (*_SUMMED, "oldest", "services")
+    numbers = (*_SUMMED, "oldest", "supervisors")
     table = output.table("Databases", ("database", "state", *numbers), right=numbers)
 
     def add(name: str, state: Text, databases: Collection[DatabaseStatus]) -> None:
@@ -173,8 +173,8 @@ def _show_queues(out: Console, queues: list[QueueDepth], ended: EndedCounts) -> 
     gated = any(queue.waiting != 0 for queue in queues)
     numbers = ("due", "oldest", "scheduled", *(("waiting",) if gated else ()), "running", "dead")
     shown = any(queue.paused or queue.max_running or queue.rate_limit for queue in queues)
-    settings = ("claims", "at most", "starts") if shown else ()
-    table = output.table("Queues", ("queue", *numbers, *settings), right=(*numbers, "at most", "starts"))
+    settings = ("state", "max running", "rate limit") if shown else ()
+    table = output.table("Queues", ("queue", *numbers, *settings), right=(*numbers, "max running", "rate limit"))
     for queue in queues:
         capped = queue.at_least
         table.add_row(

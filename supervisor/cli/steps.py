@@ -16,13 +16,13 @@ from supervisor.runtime import exit_codes
 
 def signal(
     name: Annotated[str, typer.Argument(help="The name that jobs wait for, such as approval:17.", show_default=False)],
-    value: Annotated[str, typer.Argument(metavar="[VALUE-JSON]", help="What the jobs get, as JSON.")] = "null",
-    remove: Annotated[bool, typer.Option("--remove", help="Erase the signal with its value instead.")] = False,
+    value: Annotated[str, typer.Argument(metavar="[VALUE-JSON]", help="The signal's value, as JSON.")] = "null",
+    remove: Annotated[bool, typer.Option("--remove", help="Delete the signal and its value instead.")] = False,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Send a signal to the jobs that wait for it, or will wait for it."""
+    """Send a signal to all workflows that are waiting for it, or that wait for it later."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.client import signals
@@ -43,15 +43,15 @@ def signal(
     elif remove:
         say(f"there is no signal {name!r}: nothing was changed")
     else:
-        say(f"signal {name!r} was sent before, and the first one counts: nothing was changed")
+        say(f"signal {name!r} was already sent, and keeps its first value: nothing was changed")
     if not changed:
         raise typer.Exit(exit_codes.FAILED)
 
 
 def send(
     job_id: JobId,
-    topic: Annotated[str, typer.Argument(help="The topic that the job receives.", show_default=False)],
-    value: Annotated[str, typer.Argument(metavar="[VALUE-JSON]", help="What the job gets, as JSON.")] = "null",
+    topic: Annotated[str, typer.Argument(help="The message's topic.", show_default=False)],
+    value: Annotated[str, typer.Argument(metavar="[VALUE-JSON]", help="The message's value, as JSON.")] = "null",
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
@@ -72,12 +72,15 @@ def send(
 
 
 def unreceived(
-    limit: Annotated[int, typer.Option(min=1, max=100_000, help="The most rows.")] = 100,
+    limit: Annotated[int, typer.Option(min=1, max=100_000, help="Show at most this many rows.")] = 100,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """List the jobs that have ended without receiving all their messages. `jobs show` has the values."""
+    """List the jobs that finished without receiving all of their messages.
+
+    Use `supervisor jobs show` to see the messages.
+    """
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.db.queries import messages as messages_sql
@@ -91,17 +94,17 @@ def unreceived(
     table = output.table("Unreceived messages", messages_sql.Unreceived._fields, right=("id", "messages"))
     for one in found:
         table.add_row(*(output.cell(str(field)) for field in one))
-    output.console().print(table if found else "no ended job has left a message")
+    output.console().print(table if found else "no finished job has unreceived messages")
 
 
 def hand_on(
     job_id: JobId,
-    to: Annotated[int, typer.Argument(metavar="OTHER-ID", help="The job that gets them.", show_default=False)],
+    to: Annotated[int, typer.Argument(metavar="OTHER-ID", help="The job to move them to.", show_default=False)],
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Move the messages that an ended job has not received to a queued or running job."""
+    """Move a finished job's unreceived messages to a queued or running job."""
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.client.messages import hand_on_messages
@@ -112,9 +115,9 @@ def hand_on(
     if as_json:
         output.print_json({"id": job_id, "to": to, "moved": moved})
     elif moved:
-        output.console().print(f"{moved} handed on to job {to}", style="green")
+        output.console().print(f"{moved} moved to job {to}", style="green")
     else:
-        say(f"job {job_id} has left no message: nothing was changed")
+        say(f"job {job_id} has no unreceived messages: nothing was changed")
     if not moved:
         raise typer.Exit(exit_codes.FAILED)
 
@@ -122,17 +125,21 @@ def hand_on(
 def answer(
     job_id: Annotated[int, typer.Argument(metavar="ID", help="The dead job.", show_default=False)],
     step: Annotated[
-        str, typer.Argument(help="The step; if it was used several times, as in ship#2.", show_default=False)
+        str, typer.Argument(help="The step's name. For a repeated step, add its number: ship#2.", show_default=False)
     ],
     value: Annotated[
-        str | None, typer.Option(metavar="JSON", help="The step has happened, and this is what it returned.")
+        str | None, typer.Option(metavar="JSON", help="The step took effect: record this as its result.")
     ] = None,
-    again: Annotated[bool, typer.Option("--again", help="The step has not happened: run it again.")] = False,
+    again: Annotated[bool, typer.Option("--again", help="The step did not take effect: run it again.")] = False,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Say what became of a step that is in doubt, has failed or has no value, and retry its job."""
+    """Resolve a step by hand, and retry its job.
+
+    Use this for a step that is in doubt (it may or may not have taken effect), has failed, or has no recorded result.
+    Find out what happened, and then pass either --value or --again.
+    """
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.cli.jobs import no_such_job
@@ -155,7 +162,7 @@ def answer(
     if as_json:
         output.print_json({"id": job_id, "retried": answered})
     elif answered:
-        output.console().print(f"job {job_id} put back", style="green")
+        output.console().print(f"job {job_id} queued again", style="green")
     if row is not None:
         why = "has committed its transaction" if row["reason"] == "committed" else f"is {row['status']}, not dead"
         say(f"job {job_id} {why}: nothing was changed")
@@ -169,4 +176,4 @@ def _json(option: str, text: str) -> object:
     try:
         return parse_json(text, option)
     except InvalidJob as error:
-        raise wrong_use(option, f"{error.reason}; a text needs quotes of its own: '\"yes\"'") from None
+        raise wrong_use(option, f"{error.reason}; a JSON string needs its own quotes: '\"yes\"'") from None

@@ -22,7 +22,10 @@ def story(
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Show what happened to one job: each event with its time, its errors in full, and what was not kept."""
+    """Show a job's event history, with timestamps and full errors.
+
+    The output also says which parts of the history were not kept.
+    """
     from supervisor.cli import output
     from supervisor.cli.common import connection, load
     from supervisor.cli.jobs import no_such_job

@@ -35,7 +35,7 @@ def read_share(text: str) -> float:
     """The share that --canary gives, such as 1% or 0.5%."""
     found = re.fullmatch(r"(\d{1,3}(?:\.\d+)?)\s*%", text.strip())
     if found is None or not 0 < float(found[1]) <= 100:
-        raise wrong_use("--canary", "must be a share of the jobs, such as 1%")
+        raise wrong_use("--canary", "must be a percentage of the jobs, such as 1%")
     return float(found[1]) / 100
 
 
@@ -101,7 +101,7 @@ def canary(settings: Settings, jobs: Selection | list[int], share: float, *, as_
                     screen.print(last_printed, style="dim", highlight=False)
                 time.sleep(LOOK_EVERY_S)
         except KeyboardInterrupt:
-            raise CommandFailed(f"interrupted: {one.text}. The others stay dead") from None
+            raise CommandFailed(f"interrupted: {one.text}. The remaining jobs stay dead") from None
     if as_json:
         output.print_json(
             {"state": one.state, "jobs": one.total, "retried": one.retried, "good": one.good, "failed": one.failed,

@@ -27,10 +27,10 @@ if TYPE_CHECKING:
     from supervisor.model.handler import Handler
     from supervisor.settings import Settings
 
-_UNDONE = "rolled back: the job and its transactions. Whatever else it has done stays"
+_UNDONE = "rolled back: the job and its transactions. Other side effects were not undone"
 _ENDED = (
-    "the handler has ended the transaction in which the job runs. The job and its writes up to then are undone, but "
-    "what it wrote after that may have stayed. Remove its COMMIT or ROLLBACK"
+    "the handler ended the transaction that the job runs in. The job and its earlier writes were rolled back, but "
+    "later writes may have been committed. Remove the COMMIT or ROLLBACK from the handler"
 )
 
 
@@ -39,55 +39,55 @@ class _Undo(Exception):
 
 
 def try_(
-    kind: Annotated[str, typer.Argument(help="The name of its handler, such as email.welcome.", show_default=False)],
+    kind: Annotated[str, typer.Argument(help="The job's kind, such as email.welcome.", show_default=False)],
     payload: Annotated[
         str,
-        typer.Argument(
-            metavar="[PAYLOAD-JSON]", help="The handler's arguments as a JSON object; - reads them from stdin."
-        ),
+        typer.Argument(metavar="[PAYLOAD-JSON]", help="The handler's arguments as a JSON object. Use - to read stdin."),
     ] = "{}",
     handlers: Annotated[
         str | None, typer.Option(metavar="MODULES", help="Modules with handlers (default: handlers).")
     ] = None,
     commit: Annotated[
-        bool, typer.Option("--commit", help="If the job is done, keep it and what it wrote in its transactions.")
+        bool, typer.Option("--commit", help="If the job succeeds, commit the job and its transactions.")
     ] = False,
     signals: Annotated[
         list[str] | None,
-        typer.Option("--signal", metavar="NAME[=JSON]", help="A signal for this job alone; repeatable."),
+        typer.Option("--signal", metavar="NAME[=JSON]", help="Send a signal to this job only. Repeatable."),
     ] = None,
     messages: Annotated[
         list[str] | None,
-        typer.Option("--message", metavar="TOPIC[=JSON]", help="A message that waits for the job; repeatable."),
+        typer.Option("--message", metavar="TOPIC[=JSON]", help="Send a message to the job. Repeatable."),
     ] = None,
     skip_waits: Annotated[
-        bool, typer.Option("--skip-waits", help="Let sleeps and the time limits of waits pass at once.")
+        bool, typer.Option("--skip-waits", help="Skip sleeps, and make waits time out immediately.")
     ] = False,
-    post_mortem: Annotated[bool, typer.Option("--pdb", help="Open the debugger where the handler has raised.")] = False,
+    post_mortem: Annotated[bool, typer.Option("--pdb", help="Open the debugger if the handler raises.")] = False,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
     as_json: Json = False,
 ) -> None:
-    """Run one job here, without a supervisor: breakpoint() works. Its transactions roll back unless you --commit.
+    """Run one job in the foreground, for debugging. Its transactions are rolled back unless you pass --commit.
 
-    The job gets one attempt. Hooks and middleware are called, but log lines and progress are not stored. The command
-    waits for up to 10 s. A longer wait of the job ends it, unless you give --skip-waits. The handler runs again
-    after each wait, up to 100 times.
+    No supervisor is needed, and breakpoint() works. The job gets one attempt. Hooks and middleware are called, but log
+    lines and progress are not stored. Start and stop hooks are called around each run. A batch handler receives a batch
+    of one job. The command tells you if a worker would have stopped the job for exceeding its timeout.
 
-    Django's on_commit functions and SQLAlchemy's after_commit listeners are called only with --commit. Django's ORM
-    cannot write from another thread, except by sync_to_async, or from a fork. The after_commit listeners run at the end
-    of their block, before the command commits. COMMIT and ROLLBACK as SQL are refused.
+    If a workflow waits for up to 10 s, the command waits with it. A longer wait ends the command, unless you pass
+    --skip-waits. The handler is replayed after each wait, up to 100 times.
 
-    A batch handler gets this one job. Start and stop hooks are called around each run. A line says if a worker would
-    have stopped the job for its timeout. The first Ctrl-C stops the handler and shows where it was, and the second ends
-    the process. With --json, what the handler prints goes to stderr.
+    Django's on_commit callbacks and SQLAlchemy's after_commit listeners are called only with --commit. The after_commit
+    listeners run at the end of their block, before the command commits. The Django ORM cannot write from a forked
+    process, or from another thread except through sync_to_async. COMMIT and ROLLBACK statements are rejected.
+
+    The first Ctrl-C stops the handler and shows where it was. A second Ctrl-C ends the process. With --json, anything
+    that the handler prints goes to stderr.
 
     For a Django task, use `manage.py supervisor try` with a payload such as `'{"args": [7], "kwargs": {}}'`.
 
-    The exit code is 0 if the job is done. It is 1 if the job has failed, or an on_commit function after the commit. It
-    is 2 if no handler has this kind or the payload does not fit, and 75 if the job waits, snoozes, or lacks a provider.
-    It is 78 if the handlers cannot be imported or a start hook has failed, and 130 after Ctrl-C or if you quit the
-    debugger.
+    The exit code is 0 if the job succeeds. It is 1 if the job fails, or if an on_commit callback fails after the
+    commit. It is 2 if the kind has no handler or the payload is invalid. It is 75 if the job waits, snoozes or has an
+    unavailable dependency. It is 78 if the handlers cannot be imported or a start hook fails. It is 130 after Ctrl-C or
+    if you quit the debugger.
     """
     from supervisor.cli import output
     from supervisor.cli.common import load
@@ -100,7 +100,7 @@ def try_(
     sent = [_named("--message", one) for one in messages or ()]
     with _stdout_to_stderr() if as_json else nullcontext():
         handler = _handler(kind, settings)
-        _tell(f"running {kind} here; its transactions {'commit if it is done' if commit else 'will be rolled back'}")
+        _tell(f"running {kind} here; its transactions {'commit if it succeeds' if commit else 'will be rolled back'}")
         tried, late = _run(
             handler, payload, settings, given, sent, commit=commit, skip_waits=skip_waits, post_mortem=post_mortem
         )
@@ -117,7 +117,7 @@ def try_(
     if committed:
         _tell(f"committed as job {ran.id}, with what it wrote in its transactions")
     else:
-        _tell(_UNDONE + (" (--commit keeps all)" if code == exit_codes.OK else ""))
+        _tell(_UNDONE + (" (use --commit to keep the changes)" if code == exit_codes.OK else ""))
     raise typer.Exit(code)
 
 
@@ -133,7 +133,7 @@ def _named(option: str, text: str) -> tuple[str, str]:
         parsed = parse_json(value, option) if equals else None
         return name, seal(encode_value(parsed, field=option, max_bytes=MAX_STEP_BYTES))
     except InvalidJob as error:
-        raise wrong_use(option, f"{error.reason}; a text needs quotes of its own: '{name}=\"yes\"'") from None
+        raise wrong_use(option, f"{error.reason}; a JSON string needs its own quotes: '{name}=\"yes\"'") from None
 
 
 def _handler(kind: str, settings: Settings) -> Handler[...]:
@@ -254,29 +254,33 @@ def _verdict(tried: Tried) -> tuple[int, str]:
 
     ran, error = tried.ran, first_line(tried.ran.error, 1000)
     if ran.status == "done" and ran.exception is not None:
-        return exit_codes.OK, f"is done: its transaction had ended it before it raised {type(ran.exception).__name__}"
+        return (
+            exit_codes.OK,
+            "is done: its transaction had already completed the job when the handler raised "
+            f"{type(ran.exception).__name__}",
+        )
     if ran.status == "done":
         return exit_codes.OK, "is done" + ("" if tried.value is None else f", and returned {_shown(tried.value)}")
     if ran.reason in ("payload", "unknown_arguments"):
         return exit_codes.USAGE, f"was not called: {error}"
     if ran.event not in ("waiting", "snoozed", "unavailable"):
-        after = "it would be tried again" if ran.status == "queued" else f"it would be {ran.status}"
+        after = "it would be retried" if ran.status == "queued" else f"it would be {ran.status}"
         return exit_codes.FAILED, f"has failed ({after}): {error}"
     if tried.runs == MOST_RUNS:
-        return exit_codes.UNFINISHED, f"has not ended in {MOST_RUNS} runs"
+        return exit_codes.UNFINISHED, f"did not finish in {MOST_RUNS} runs"
     if ran.event == "unavailable":
-        return exit_codes.UNFINISHED, f"would wait for what it needs: {error}"
+        return exit_codes.UNFINISHED, f"would wait for an unavailable dependency: {error}"
     if ran.event == "snoozed" and not any(wait.error for wait in tried.waits):
         return exit_codes.UNFINISHED, f"snoozes for {length(ran.due_in_s)}"
     waits = []
     for wait in tried.waits:
         if wait.signal is not None:
-            waits.append(f"for the signal {wait.signal} (--signal {wait.signal}=JSON gives it)")
+            waits.append(f"for the signal {wait.signal} (--signal {wait.signal}=JSON sends it)")
         elif wait.receives:
-            waits.append(f"for a message of the topic {wait.name} (--message {wait.name}=JSON gives one)")
+            waits.append(f"for a message of the topic {wait.name} (--message {wait.name}=JSON sends one)")
         elif wait.left_s is not None:
             after = f" after {first_line(wait.error)}" if wait.error else ""
-            waits.append(f"{length(wait.left_s)} in step {wait.name}{after} (--skip-waits goes on)")
+            waits.append(f"{length(wait.left_s)} in step {wait.name}{after} (--skip-waits skips the wait)")
         else:
             waits.append(f"in step {wait.name} for a job that it has not enqueued itself")
     return exit_codes.UNFINISHED, f"would wait {', and '.join(waits)}"

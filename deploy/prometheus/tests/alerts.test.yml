@@ -14,7 +14,7 @@ tests:
           - exp_labels: {severity: critical}
             exp_annotations:
               summary: 'Prometheus sees no supervisor.'
-              description: 'No supervisor runs, or Prometheus cannot reach the health port of any. Jobs may wait unnoticed.'
+              description: 'Either no supervisor is running, or Prometheus cannot reach the health port of any supervisor. Jobs may be piling up unnoticed.'
               runbook: 'docs/operations.md#supervisorabsent'
   - name: SupervisorAbsent is silent
     interval: 1m
@@ -39,7 +39,7 @@ tests:
           - exp_labels: {job: s, instance: a, severity: warning}
             exp_annotations:
               summary: 'a cannot run jobs.'
-              description: 'Its page /readyz has failed for 5 minutes, although the instance is not draining. The page gives the reasons.'
+              description: 'The /readyz endpoint has been failing for 5 minutes, and the instance is not shutting down. Request /readyz to see the reasons.'
               runbook: 'docs/operations.md#supervisornotready'
   - name: SupervisorNotReady is silent
     interval: 1m
@@ -68,7 +68,7 @@ tests:
           - exp_labels: {job: s, severity: critical}
             exp_annotations:
               summary: 'No worker is ready.'
-              description: 'None of the instances of s has a ready worker. No jobs run.'
+              description: 'None of the instances of s has a ready worker, so no jobs are running.'
               runbook: 'docs/operations.md#supervisornoworker'
   - name: SupervisorNoWorker is silent
     interval: 1m
@@ -93,7 +93,7 @@ tests:
           - exp_labels: {job: s, instance: a, severity: critical}
             exp_annotations:
               summary: 'a cannot reach the database.'
-              description: 'Its statements have failed for a minute. It cannot claim jobs or store results. Running jobs go on until shortly before their leases expire.'
+              description: 'Queries have been failing for a minute, so the supervisor cannot claim jobs or store results. Running jobs continue until shortly before their leases expire.'
               runbook: 'docs/operations.md#supervisordatabaseaway'
   - name: SupervisorDatabaseAway is silent
     interval: 1m
@@ -116,7 +116,7 @@ tests:
           - exp_labels: {job: s, instance: a, reason: fenced, severity: warning}
             exp_annotations:
               summary: 'a interrupted its jobs, because it could not renew their leases.'
-              description: 'It stopped them before the leases expired, so that no job runs twice at once. The jobs are queued again.'
+              description: 'The supervisor stopped the jobs before their leases expired, so that no job runs in two workers at once. The jobs are queued again.'
               runbook: 'docs/operations.md#supervisorfenced'
   - name: SupervisorFenced is silent
     interval: 1m
@@ -138,8 +138,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: s, instance: a, figures: queues, severity: warning}
             exp_annotations:
-              summary: 'a has not read the figures of the queues for 30m 0s.'
-              description: 'Alerts on queue lengths, ages and tables do not work meanwhile. The database is down, too slow for the statement timeout, or refuses the statement. The log says which.'
+              summary: 'a has not refreshed the statistics of the queues for 30m 0s.'
+              description: 'Alerts on queue length, job age and tables do not work until this is fixed. The database is down, or the query times out or is rejected. Check the log for the cause.'
               runbook: 'docs/operations.md#supervisorfiguresstale'
   - name: SupervisorFiguresStale is silent
     interval: 1m
@@ -165,8 +165,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: s, instance: a, part: tend, severity: warning}
             exp_annotations:
-              summary: 'Part tend of a has not succeeded for 30m 0s.'
-              description: 'It keeps trying, but fails or gets no answer. The log gives the reason, under the name of the part.'
+              summary: 'Component tend of a has not succeeded for 30m 0s.'
+              description: 'The component keeps retrying, but fails or gets no response. Search the log for the name of the component.'
               runbook: 'docs/operations.md#supervisorpartfailing'
   - name: SupervisorPartFailing is silent
     interval: 1m
@@ -193,7 +193,7 @@ tests:
           - exp_labels: {job: s, instance: a, part: celery_beat, severity: warning}
             exp_annotations:
               summary: 'Celery beat in a has not worked for 30m 0s.'
-              description: 'Its scheduler keeps failing or is blocked, so scheduled tasks may not be sent. `supervisor doctor` gives the reason.'
+              description: 'The scheduler keeps failing or is blocked, so scheduled tasks may not be sent. `supervisor doctor` gives the reason.'
               runbook: 'docs/operations.md#supervisorcelerybeatfailing'
       - eval_time: 30m
         alertname: SupervisorPartFailing
@@ -221,7 +221,7 @@ tests:
           - exp_labels: {job: s, instance: a, severity: warning}
             exp_annotations:
               summary: 'a receives no notifications and polls for jobs.'
-              description: 'Jobs start late, by up to one poll interval. LISTEN goes through a transaction pooler, or its connection fails.'
+              description: 'Jobs start up to one poll interval late. Either LISTEN connects through a pooler in transaction mode, or its connection is failing.'
               runbook: 'docs/operations.md#supervisorpolling'
   - name: SupervisorPolling is silent
     interval: 1m
@@ -248,7 +248,7 @@ tests:
           - exp_labels: {job: s, instance: a, severity: warning}
             exp_annotations:
               summary: 'The event loop of a runs 4.956s late.'
-              description: 'The process gets too little processor time, or its machine swaps. Leases may be renewed too late.'
+              description: 'The process is not getting enough CPU time, or its machine is swapping. Leases may be renewed too late.'
               runbook: 'docs/operations.md#supervisorlooplate'
   - name: SupervisorLoopLate is silent
     interval: 1m
@@ -277,7 +277,7 @@ tests:
           - exp_labels: {job: s, instance: a, severity: warning}
             exp_annotations:
               summary: 'a dropped log lines.'
-              description: 'The reader of its standard error is too slow. The service does not wait for it.'
+              description: 'The process that reads standard error is too slow. The supervisor drops log lines rather than wait for it.'
               runbook: 'docs/operations.md#supervisorloglinesdropped'
   - name: SupervisorLogLinesDropped is silent
     interval: 1m
@@ -302,7 +302,7 @@ tests:
           - exp_labels: {job: s, queue: mail, severity: warning}
             exp_annotations:
               summary: 'A job in queue mail has waited for 30m 0s.'
-              description: 'For 5 minutes, the oldest due job of the queue has always waited for more than 5 minutes. There are too few workers or slots, no service takes this queue, or its limit or rate holds the jobs back.'
+              description: 'The oldest due job in the queue is more than 5 minutes overdue, and this has lasted for 5 minutes. There may be too few workers or slots, no supervisor for this queue, or a concurrency or rate limit on the queue.'
               runbook: 'docs/operations.md#supervisorjobswaiting'
   - name: SupervisorJobsWaiting is silent
     interval: 1m
@@ -331,7 +331,7 @@ tests:
           - exp_labels: {job: s, queue: mail, severity: info}
             exp_annotations:
               summary: 'Queue mail has been paused for 1h 1m 0s.'
-              description: 'No job is claimed from it until you run `supervisor queues resume`. Its waiting jobs raise no alert meanwhile.'
+              description: 'Workers claim no jobs from this queue until you run `supervisor queues resume`. While it is paused, its backlog does not trigger SupervisorJobsWaiting.'
               runbook: 'docs/operations.md#supervisorqueuepaused'
   - name: SupervisorQueuePaused is silent
     interval: 1m
@@ -354,7 +354,7 @@ tests:
           - exp_labels: {job: s, queue: mail, kind: m, severity: warning}
             exp_annotations:
               summary: 'Jobs of kind m are dead.'
-              description: '3 jobs died in 15 minutes. They do not run again by themselves. Look at their errors, then retry the jobs or leave them.'
+              description: '3 jobs failed permanently in the last 15 minutes, and will not be retried automatically. Check their errors, fix the cause, and retry the jobs if they are still needed.'
               runbook: 'docs/operations.md#supervisorjobsdead'
   - name: SupervisorJobsDead is silent
     interval: 1m
@@ -381,7 +381,7 @@ tests:
           - exp_labels: {job: s, kind: m, severity: warning}
             exp_annotations:
               summary: '75% of the runs of m fail.'
-              description: 'The jobs are retried until their attempts are used up. Probably a system that they need is down.'
+              description: 'The jobs are retried until their attempts are used up. A service that they depend on is probably down.'
               runbook: 'docs/operations.md#supervisorjobsfailing'
   - name: SupervisorJobsFailing is silent
     interval: 1m
@@ -413,7 +413,7 @@ tests:
           - exp_labels: {job: s, severity: info}
             exp_annotations:
               summary: 'New kinds of failure in the last hour: 2.'
-              description: 'Jobs fail with an error that no kept job had before, perhaps since a release. `supervisor jobs failures` lists each failure with its first time.'
+              description: 'Jobs are failing with an error that no stored job had before, possibly because of a deploy. `supervisor jobs failures` shows when each failure first occurred.'
               runbook: 'docs/operations.md#supervisornewfailure'
   - name: SupervisorUnknownKinds fires
     interval: 1m
@@ -427,7 +427,7 @@ tests:
           - exp_labels: {job: s, severity: warning}
             exp_annotations:
               summary: 'Jobs wait, but no worker has a handler for them.'
-              description: 'Workers put them back for others that have one. After SUPERVISOR_UNKNOWN_KIND_LIMIT_S they are dead. A deploy is not complete, or a handler was removed.'
+              description: 'A deploy is incomplete, or a handler was removed. The jobs are returned to the queue in case another worker has the handler, and are marked dead after SUPERVISOR_UNKNOWN_KIND_LIMIT_S.'
               runbook: 'docs/operations.md#supervisorunknownkinds'
   - name: SupervisorUnknownKinds is silent
     interval: 1m
@@ -477,7 +477,7 @@ tests:
           - exp_labels: {job: s, instance: a, signal: SIGSEGV, severity: warning}
             exp_annotations:
               summary: 'Workers of a crash: SIGSEGV.'
-              description: '2 workers crashed in 10 minutes. The log names the job that each was running. After three crashes a job is dead.'
+              description: '2 workers crashed in 10 minutes. The log shows which job each worker was running. By default, a job is marked dead after three crashes.'
               runbook: 'docs/operations.md#supervisorworkerscrash'
   - name: SupervisorWorkersCrash is silent
     interval: 1m
@@ -500,7 +500,7 @@ tests:
           - exp_labels: {job: s, severity: warning}
             exp_annotations:
               summary: 'Leases expired, and their jobs were queued again.'
-              description: 'This happened to 4 jobs in 10 minutes. Each was charged with a crash. A supervisor or its machine was lost, or could not reach the database for a whole lease.'
+              description: 'This happened to 4 jobs in 10 minutes. It counts as a crash for each job. A supervisor or its machine was lost, or could not reach the database for the duration of a lease.'
               runbook: 'docs/operations.md#supervisorreaperactive'
   - name: SupervisorReaperActive is silent
     interval: 1m
@@ -546,7 +546,7 @@ tests:
           - exp_labels: {job: s, owner: session, severity: warning}
             exp_annotations:
               summary: 'A transaction (session) is 30m 0s old.'
-              description: 'Until it ends, vacuum cannot remove dead rows from any table of this database, and queries become slower. `supervisor doctor` and the log (snapshot.old) name the transaction.'
+              description: 'Until the transaction ends, vacuum cannot remove dead rows from any table of this database, and queries become slower. `supervisor doctor` and the log (snapshot.old) name the transaction.'
               runbook: 'docs/operations.md#supervisoroldsnapshot'
   - name: SupervisorOldSnapshot is silent
     interval: 1m
@@ -569,7 +569,7 @@ tests:
           - exp_labels: {job: s, owner: slot, severity: warning}
             exp_annotations:
               summary: 'A replica (slot) holds back vacuum by 2M transactions.'
-              description: 'No client reads its replication slot, or a query on the replica is very old (hot_standby_feedback). Vacuum cannot remove dead rows meanwhile.'
+              description: 'Either no client is reading the replication slot, or the replica has a long-running query (hot_standby_feedback). Vacuum cannot remove dead rows until this is fixed.'
               runbook: 'docs/operations.md#supervisorreplicaholdsback'
   - name: SupervisorReplicaHoldsBack is silent
     interval: 1m
@@ -642,7 +642,7 @@ tests:
           - exp_labels: {job: s, table: job, severity: warning}
             exp_annotations:
               summary: 'Table job is 2.794GiB larger than its rows need.'
-              description: 'Usually a backlog or an old snapshot has caused this. New rows use the free space again. Only a rewrite (pg_repack, vacuum full) returns it to the disk.'
+              description: 'Usually a backlog or an old snapshot has caused this. New rows use the free space again. Only rewriting the table (pg_repack, vacuum full) returns the space to the operating system.'
               runbook: 'docs/operations.md#supervisortablebloat'
   - name: SupervisorTableBloat is silent
     interval: 1m
@@ -665,7 +665,7 @@ tests:
           - exp_labels: {job: s, index: job_lane, severity: warning}
             exp_annotations:
               summary: 'Index job_lane is 2.794GiB larger than its entries need.'
-              description: 'Supervisors rebuild such an index automatically, but could not. The log gives the reason (rebuild.waits, rebuild.refused, rebuild.failed).'
+              description: 'Supervisors normally rebuild bloated indexes automatically, but could not rebuild this one. The log gives the reason (rebuild.waits, rebuild.refused, rebuild.failed).'
               runbook: 'docs/operations.md#supervisorindexbloat'
   - name: SupervisorIndexBloat is silent
     interval: 1m
@@ -738,7 +738,7 @@ tests:
           - exp_labels: {job: s, severity: warning}
             exp_annotations:
               summary: 'An event has waited 5m 0s to be published.'
-              description: 'No relay runs, the relay is too slow, the broker is down, or the event waits behind a parked one with the same key. `supervisor outbox status` says which.'
+              description: 'No relay is running, the relay is too slow, the broker is down, or a parked event with the same key is blocking this event. `supervisor outbox status` shows the cause.'
               runbook: 'docs/operations.md#supervisoroutboxlag'
   - name: SupervisorOutboxLag is silent
     interval: 1m
@@ -762,8 +762,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: s, severity: critical}
             exp_annotations:
-              summary: '64 of the 64 parts of the outbox have no relay.'
-              description: 'Their events are not published. No relay runs, or none can reach the database.'
+              summary: '64 of the 64 outbox partitions have no relay.'
+              description: 'Events in these partitions are not being published. No relay is running, or none can reach the database.'
               runbook: 'docs/operations.md#supervisoroutboxunled'
   - name: SupervisorOutboxUnled is silent
     interval: 1m
@@ -787,8 +787,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: s, severity: warning}
             exp_annotations:
-              summary: '3 events are parked, because the broker refused them.'
-              description: 'They are not published until you replay them, and later events with the same keys wait. `supervisor outbox list` gives the reasons.'
+              summary: '3 events are parked, because the broker rejected them.'
+              description: 'Parked events are not published until you replay them, and later events with the same keys wait. `supervisor outbox list` gives the reasons.'
               runbook: 'docs/operations.md#supervisoroutboxparked'
   - name: SupervisorOutboxParked is silent
     interval: 1m
@@ -811,7 +811,7 @@ tests:
           - exp_labels: {job: s, severity: warning}
             exp_annotations:
               summary: '2 relays cannot reach their broker.'
-              description: 'Events wait in the outbox, which grows meanwhile. No event is lost or charged with an attempt. The relays continue when the broker is back.'
+              description: 'Events accumulate in the outbox. No event is lost, and the outage does not use up attempts. The relays resume when the broker is back.'
               runbook: 'docs/operations.md#supervisorbrokeraway'
   - name: SupervisorBrokerAway is silent
     interval: 1m
@@ -838,7 +838,7 @@ tests:
           - exp_labels: {job: s, severity: warning}
             exp_annotations:
               summary: '2 consumers cannot reach their broker.'
-              description: 'Events wait at the broker and do not become jobs. The consumers continue when the broker is back. Their log event broker.unreachable gives the reason.'
+              description: 'Events wait at the broker and do not become jobs. The consumers resume when the broker is back. The broker.unreachable log event gives the reason.'
               runbook: 'docs/operations.md#supervisorconsumercutoff'
   - name: SupervisorConsumerCutOff is silent
     interval: 1m
@@ -863,8 +863,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: s, severity: warning}
             exp_annotations:
-              summary: '1 events from a broker could not become jobs.'
-              description: 'The table inbox_parked contains them with the reason: not JSON, no kind for their topic, or refused as a job.'
+              summary: '1 events from a broker could not be turned into jobs.'
+              description: 'The inbox_parked table holds each event with the reason: it is not JSON, its topic is not mapped to a kind, or the job was rejected.'
               runbook: 'docs/operations.md#supervisorinboxparked'
   - name: SupervisorInboxParked is silent
     interval: 1m
@@ -886,8 +886,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: s, severity: critical}
             exp_annotations:
-              summary: 'A cron entry was due 1m 30s ago and has not fired.'
-              description: 'A supervisor runs, but cannot write to the database, or the database refuses the job. `supervisor schedules list` shows which entry it is.'
+              summary: 'A schedule was due 1m 30s ago and has not fired.'
+              description: 'A supervisor is running, but it cannot write to the database, or the database rejects the job. `supervisor schedules list` shows which schedule is late.'
               runbook: 'docs/operations.md#supervisorschedulelate'
   - name: SupervisorScheduleLate is silent
     interval: 1m
@@ -909,7 +909,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: s, severity: warning}
             exp_annotations:
-              summary: '2 cron entries never fire.'
+              summary: 'Schedules that cannot fire: 2.'
               description: 'The running supervisors cannot use the cron expression or the time zone. `supervisor schedules list` gives the reasons.'
               runbook: 'docs/operations.md#supervisorschedulebroken'
   - name: SupervisorScheduleBroken is silent
@@ -936,8 +936,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: s, gate: order, severity: warning}
             exp_annotations:
-              summary: 'A job has waited at a gate (order) for 1h 2m 0s.'
-              description: 'The job is due, but a job that must end first has not ended, a dead job holds its key, or its key has more jobs than its limit or rate allows. `supervisor doctor` names such keys and jobs. `supervisor jobs show` says what one job waits for.'
+              summary: 'A job has been blocked (order) for 1h 2m 0s.'
+              description: 'The job is due, but is blocked by a prerequisite job, by an earlier or dead job with the same ordering key, or by a concurrency or rate limit. Run `supervisor doctor` to find the blocking keys and jobs, or `supervisor jobs show` to see what one job is waiting for.'
               runbook: 'docs/operations.md#supervisorgatewaiting'
   - name: SupervisorGateWaiting is silent
     interval: 1m
@@ -960,7 +960,7 @@ tests:
           - exp_labels: {job: s, need: stripe, severity: warning}
             exp_annotations:
               summary: 'Jobs have waited for stripe for 10m 0s.'
-              description: 'Jobs that need it fail for lack of it, or an operator has closed it. They wait, lose no attempts, and run when it is back. `supervisor needs list` gives the error.'
+              description: 'This dependency is unavailable, or an operator has closed it. Its jobs wait without using up attempts, and run when it recovers. `supervisor needs list` shows the error.'
               runbook: 'docs/operations.md#supervisorprovideraway'
   - name: SupervisorProviderAway is silent
     interval: 1m
@@ -987,7 +987,7 @@ tests:
           - exp_labels: {job: s, kind: report, severity: warning}
             exp_annotations:
               summary: 'Jobs of kind report may be stuck: 2.'
-              description: 'They have shown no progress for far longer than this kind usually runs. `supervisor doctor` names the jobs, and `supervisor jobs stack` shows which line one is at.'
+              description: 'The jobs have shown no progress for far longer than the usual run time of their kind. `supervisor doctor` lists them, and `supervisor jobs stack` shows the stack trace of a job.'
               runbook: 'docs/operations.md#supervisorjobstuck'
   - name: SupervisorJobStuck is silent
     interval: 1m
@@ -1016,8 +1016,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: s, waits_for: signal, severity: warning}
             exp_annotations:
-              summary: 'A job has waited in a step (signal) for 8d 0h 0m 0s.'
-              description: 'It goes on when its signal is sent, or when the jobs that it has started have ended. Perhaps the signal was forgotten or has another name, or one of those jobs cannot run. `supervisor jobs show` says what a job waits for.'
+              summary: 'A workflow has waited in a step (signal) for 8d 0h 0m 0s.'
+              description: 'The workflow resumes when its signal or message arrives, or when its child jobs finish. The signal may never have been sent or may have a different name, or a child job may be unable to run. `supervisor jobs show` shows what the workflow is waiting for.'
               runbook: 'docs/operations.md#supervisorstepwaiting'
   - name: SupervisorStepWaiting is silent
     interval: 1m
@@ -1039,8 +1039,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: s, severity: critical}
             exp_annotations:
-              summary: 'No supervisor has admitted jobs at gates for 1m 30s.'
-              description: 'Jobs wait although they could run. No supervisor checks the gates, or the check fails or is slow. The log gives the reason.'
+              summary: 'No supervisor has checked blocked jobs for 1m 30s.'
+              description: 'Jobs are still blocked even though they could run. The check that unblocks them is not running, is failing or is slow. The log gives the reason.'
               runbook: 'docs/operations.md#supervisorgatesunlooked'
   - name: SupervisorGatesUnlooked is silent
     interval: 1m
@@ -1062,8 +1062,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: s, chore: dead, severity: warning}
             exp_annotations:
-              summary: 'The chore dead has not caught up for 40m 0s.'
-              description: 'It fails, or its work comes faster than the database can do it. Tables grow, or jobs wait at gates.'
+              summary: 'The maintenance task dead has not caught up for 40m 0s.'
+              description: 'The task is failing, or the database cannot keep up with it. As a result, tables grow or jobs stay blocked.'
               runbook: 'docs/operations.md#supervisorupkeeplate'
   - name: SupervisorUpkeepLate is silent
     interval: 1m
@@ -1085,8 +1085,8 @@ tests:
         exp_alerts:
           - exp_labels: {job: s, severity: warning}
             exp_annotations:
-              summary: 'Upkeep keeps failing on a job or a key.'
-              description: 'All others go on. The log line upkeep.set_aside names it, and gives the error.'
+              summary: 'Maintenance keeps failing on a job or a key.'
+              description: 'Maintenance skips that job or key and continues with the rest. The upkeep.set_aside log event identifies it and gives the error.'
               runbook: 'docs/operations.md#supervisoritemsetaside'
   - name: SupervisorItemSetAside is silent
     interval: 1m
@@ -1109,7 +1109,7 @@ tests:
           - exp_labels: {job: s, kind: report, severity: warning}
             exp_annotations:
               summary: 'Jobs of kind report have been interrupted in each of the last six hours.'
-              description: 'That uses no attempt, so a job that outlasts each of its supervisors starts again for ever.'
+              description: 'An interruption does not count as an attempt. If supervisors always stop before a job can finish, the job restarts forever.'
               runbook: 'docs/operations.md#supervisorjobsinterrupted'
   - name: SupervisorJobsInterrupted is silent
     interval: 1m
@@ -1134,7 +1134,7 @@ tests:
           - exp_labels: {database: us, severity: critical}
             exp_annotations:
               summary: 'us: Prometheus sees no supervisor.'
-              description: 'No supervisor runs, or Prometheus cannot reach the health port of any. Jobs may wait unnoticed.'
+              description: 'Either no supervisor is running, or Prometheus cannot reach the health port of any supervisor. Jobs may be piling up unnoticed.'
               runbook: 'docs/operations.md#supervisorabsent'
   - name: SupervisorNoWorker is not silenced by the workers of another database
     interval: 1m
@@ -1150,5 +1150,5 @@ tests:
           - exp_labels: {job: s, database: us, severity: critical}
             exp_annotations:
               summary: 'us: No worker is ready.'
-              description: 'None of the instances of s has a ready worker. No jobs run.'
+              description: 'None of the instances of s has a ready worker, so no jobs are running.'
               runbook: 'docs/operations.md#supervisornoworker'
