@@ -99,7 +99,7 @@ def test_the_login_page_leads_to_where_one_wanted_to_go(dashboard: Start) -> Non
     assert (sent.status_code, sent.headers["location"]) == (303, "/login?to=%2Fjobs%3Fstatus%3Ddead%26q%3Da%2526b")
     wrong = page.order("/login", form_page="/login", token="no such token at all", to="/jobs")
     assert wrong.status_code == 403
-    assert "That is not the token" in wrong.text
+    assert "Incorrect token" in wrong.text
 
     done = page.order("/login", form_page="/login", token=TOKEN, to="/jobs?status=dead")
 
@@ -263,7 +263,7 @@ def test_programs_need_the_token_alone(db: Database, dashboard: Start) -> None:
     )
     assert (late.status_code, late.json()) == (
         200,
-        {"text": "1 job given another time.", "said": "reschedule", "done": 1},
+        {"text": "1 job rescheduled.", "said": "reschedule", "done": 1},
     )
     wrong = page.client.post("/jobs/order", data={"id": "1", "order": "drop table"}, headers=sent)
     assert (wrong.status_code, wrong.headers["content-type"]) == (400, "application/json")

@@ -34,7 +34,7 @@ def test_a_click_on_retry_is_seen_to_run_the_job(
     db.execute("update supervisor.dead_letter set payload = '{\"times\": 0}' where id = %s", [job_id])
     browser.one("#orders button[value=retry]").click()
 
-    browser.wait_text("1 job put back into the queue.", ".notice.good")
+    browser.wait_text("1 job requeued.", ".notice.good")
     browser.wait_text("done", "#job h1 .status")
     assert db.effects("done") == {job_id: 1}
     browser.quiet()
@@ -50,7 +50,7 @@ def test_a_running_job_is_watched_and_cancelled(
     browser.wait_text("t.sleep", f"#run-{job_id}")
     browser.one(f"#run-{job_id} a").click()
     browser.wait_text("running", "#job h1 .status")
-    assert "runs on" in browser.text("#facts")
+    assert "running for" in browser.text("#facts")
 
     browser.one("#orders button[value=cancel]").click()
 
@@ -78,15 +78,15 @@ def test_another_time_by_keyboard_alone(db: Database, dashboard: Start, browser:
         pytest.fail(f"Tab never came to {wanted!r}")
 
     browser.press(Keys.TAB)
-    assert focused() == "To the content", "the first Tab leads past the navigation"
-    tab_to("another time")
+    assert focused() == "Skip to content", "the first Tab leads past the navigation"
+    tab_to("Reschedule")
     outline = browser.script("return getComputedStyle(document.activeElement).outlineStyle")
     assert outline == "solid", "the focus is visible"
     browser.driver.switch_to.active_element.send_keys(Keys.ENTER)
     tab_to("in")
     browser.driver.switch_to.active_element.send_keys("90", Keys.ENTER)
 
-    browser.wait_text("1 job given another time.", ".notice.good")
+    browser.wait_text("1 job rescheduled.", ".notice.good")
     due = datetime.fromisoformat(job(db, job_id)["run_at"])
     assert timedelta(minutes=88) < due - datetime.now(UTC) < timedelta(minutes=91)
 
@@ -131,9 +131,9 @@ def test_log_lines_appear_on_the_open_page_of_their_job(db: Database, dashboard:
     [job_id] = enqueue(db, "t.noop")
     page = dashboard()
     browser.open(f"{page.address}/jobs/{job_id}")
-    assert "It has logged nothing" in browser.text("#log")
+    assert "The job has logged nothing" in browser.text("#log")
     store_log(db, job_id, [f"line {n}" for n in range(230)])
-    browser.wait_text("30 lines left out", "#log .gap")
+    browser.wait_text("30 lines omitted", "#log .gap")
     assert browser.text("#log li:last-child div").strip() == "line 229"
     assert page.json(f"/jobs/{job_id}")["logs"][0]["lines"][0]["message"] == "line 0"
 
@@ -188,7 +188,7 @@ def test_a_queue_is_paused_limited_and_opened_again(db: Database, dashboard: Sta
     assert browser.one(".badge").text == "paused"
     assert db.value("select paused_by from supervisor.queue where name = 'mail'") == "the dashboard"
     browser.open(page.address)
-    assert "Queue mail is paused, and 3 jobs wait." in browser.text("#remarks")
+    assert "Queue mail is paused, with a backlog of 3 jobs." in browser.text("#remarks")
 
     browser.open(f"{page.address}/queues")
     browser.one("button[value=resume]").click()
@@ -200,9 +200,9 @@ def test_a_queue_is_paused_limited_and_opened_again(db: Database, dashboard: Sta
     assert browser.one(".badge").text == "uncounted", "no supervisor runs"
     browser.one("summary").click()
     browser.one("input[name=rate]").send_keys("100/min", Keys.ENTER)
-    browser.wait_text("The rate is set", ".notice.good")
-    assert "at most 2 run" in browser.text("#queues")
-    assert "100/min start" in browser.text("#queues")
+    browser.wait_text("The rate limit is set", ".notice.good")
+    assert "at most 2 running" in browser.text("#queues")
+    assert "rate limit 100/min" in browser.text("#queues")
     browser.one("summary").click()
     browser.one("input[name=rate]").send_keys("2/week", Keys.ENTER)
     browser.wait_text("must be like 10/s")

@@ -34,7 +34,7 @@ def test_real_runs_are_in_every_range(db: Database, service: Callable[..., Servi
         assert failed["wait"]["mean_s"] >= 590
     assert [row["name"] for row in page.json("/charts?by=queue&sort=wait")["rows"]] == ["mail", "default"]
     assert [row["name"] for row in page.json("/charts?queue=mail")["rows"]] == ["t.fail"]
-    assert "No such run" in page.get("/charts?queue=mail&kind=t.sleep").text
+    assert "No matching runs" in page.get("/charts?queue=mail&kind=t.sleep").text
     for words in ("range=1y", "by=x", "sort=x", "kind=%00"):
         assert page.get(f"/charts?{words}").status_code == 400, words
 

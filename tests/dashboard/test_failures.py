@@ -64,7 +64,7 @@ def test_many_dead_jobs_are_a_short_page_and_one_press(
         wide, window = browser.script("return [document.documentElement.scrollWidth, window.innerWidth]")
         assert wide <= window, f"it is {wide} pixels wide in a window of {window}"
     browser.one(f"#failure-{large['id']} button[value=retry]").click()
-    browser.wait_text(f"{DEAD // 2:,} jobs put back into the queue", ".notice.good")
+    browser.wait_text(f"{DEAD // 2:,} jobs requeued", ".notice.good")
     assert db.value("select count(*)::int from supervisor.job") == DEAD // 2
     assert db.value("select count(*)::int from supervisor.dead_letter") == DEAD // 2
     browser.quiet()
@@ -115,7 +115,7 @@ def test_a_failure_is_rehearsed_and_retried_a_few_jobs_at_first(
     assert page.order("/failures/order", order="rehearse", failure=one["id"]).status_code in (200, 303)
     trial = page.wait_json("/failures", ended, 30)["trials"][one["id"]]
     assert not trial["good"]
-    assert "2 would be done" in trial["text"]
+    assert "2 would succeed" in trial["text"]
     assert "1 would fail again: ValueError: 7 is odd" in trial["text"]
     assert "1 would fail again" in page.get("/failures").text
     assert db.value("select count(*)::int from writes") == 0
@@ -131,4 +131,4 @@ def test_a_failure_is_rehearsed_and_retried_a_few_jobs_at_first(
     page.order("/failures/order", order="canary", failure=one["id"])
     trial = page.wait_json("/failures", ended, 30)["trials"][one["id"]]
     assert (trial["what"], trial["good"]) == ("canary", False)
-    assert "2 of 2 retried: 1 went well, 1 failed again" in trial["text"]
+    assert "2 of 2 retried: 1 succeeded, 1 failed again" in trial["text"]

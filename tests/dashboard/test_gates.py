@@ -33,25 +33,25 @@ def test_a_click_lets_the_next_of_a_dead_jobs_key_go(
     first, second = held
     page = dashboard()
     browser.open(f"{page.address}/jobs/{second}")
-    browser.wait_text(f"its turn in its ordering key: none waits before it\nkey of {first}", "#waits-for")
+    browser.wait_text(f"its turn in its ordering key: none waits before it\nkey held by {first}", "#waits-for")
     browser.one(f"#waits-for a[href$='/jobs/{first}']").click()
-    browser.wait_text("It holds its ordering key: 1 job waits behind it", "#job .notice.warn")
+    browser.wait_text("This job holds its ordering key: 1 job is blocked behind it", "#job .notice.warn")
     assert "account:7" in browser.text("#facts")
     browser.screenshot("job-holds-its-key")
     browser.one("#orders button[value=release]").click()
-    browser.wait_text("1 job no longer holding the ordering key", ".notice.good")
+    browser.wait_text("1 job released: the next job with the same ordering key", ".notice.good")
     browser.wait(lambda: not browser.all("#orders button[value=release]"), 10, "there is nothing to let go any more")
     look(db.connect())
     assert let_in(db) == [second]
     again = page.order(id=str(first), order="release")
-    assert "1 job left alone: not holding an ordering key any more." in page.get(again.headers["location"]).text
+    assert "1 job skipped: not holding an ordering key." in page.get(again.headers["location"]).text
     browser.quiet()
 
 
 def test_a_page_for_looking_only_has_no_such_button(db: Database, dashboard: Start, held: tuple[int, int]) -> None:
     first, second = held
     quiet = dashboard(dashboard_read_only=True)
-    assert "It holds its ordering key" in quiet.get(f"/jobs/{first}").text
+    assert "This job holds its ordering key" in quiet.get(f"/jobs/{first}").text
     assert 'value="release"' not in quiet.get(f"/jobs/{first}").text
     assert quiet.order(id=str(first), order="release").status_code == 403
     look(db.connect())
@@ -102,7 +102,7 @@ def test_the_queues_say_how_many_wait_in_steps(db: Database, dashboard: Start, b
     db.execute("update supervisor.step set began_at = now() - interval '3 days' where signal = 'a'")
     page = dashboard()
     browser.open(f"{page.address}/queues")
-    browser.wait_text("Jobs waiting in a step: 2 for a signal (the first for 3 d)", "#gates")
+    browser.wait_text("Jobs waiting in a step: 2 for a signal (longest wait: 3 d)", "#gates")
     assert (browser.one("#step-jobs").text, browser.one("#step-sleep").text) == ("1", "1")
     assert {kind: one["jobs"] for kind, one in page.json("/queues")["steps"].items()} == {
         "signal": 2, "jobs": 1, "sleep": 1, "message": 0,

@@ -120,7 +120,7 @@ def test_the_person_on_call_gets_answers(db, service, dashboard, browser, produc
     browser.wait_text("address", "#correct [role=alert]")
     keep("6-edit-refused")
     edit("[1]", '"1 Main Street"')
-    browser.wait_text("The job was corrected")
+    browser.wait_text("The job was updated")
     assert browser.one("#repair select").get_property("value") == ""
     click("#repair option", "charge")
     click("#repair button", "Preview")
@@ -129,7 +129,7 @@ def test_the_person_on_call_gets_answers(db, service, dashboard, browser, produc
     browser.wait_text("charge runs again, with a new idempotency key", "#command")
     keep("7-retry-preview")
     click("#command button")
-    browser.wait_text("It waits for the signal", "#job", 60)
+    browser.wait_text("Waiting for the signal", "#job", 60)
     after = dict(db.rows("select name, value #>> '{}' from supervisor.step where job_id = %s", [workflow]))
     assert (after["reserve"] == keys["reserve"], after["charge"] == keys["charge"]) == (True, False)
     keep("8-waiting")

@@ -33,7 +33,7 @@ def test_people_see_steps_in_words_and_no_bookkeeping(db, tmp_path, dashboard):
             assert [word for word in ("bookkeeping", "stored-form", ORIGIN, "waits for") if word in text] == []
     shown, html = cli("jobs", "show", str(dead)).out, page.get(f"/jobs/{dead}").text
     for text in (shown, html, cli("jobs", "story", str(dead)).out):
-        assert "ran, but its value could not be stored" in text
+        assert "ran, but its result could not be stored" in text
     assert f"supervisor jobs answer {dead} huge --value JSON" in shown
     assert '<input type="hidden" name="step" value="huge">' in html
 
@@ -42,7 +42,7 @@ def test_a_pause_says_until_when(db, tmp_path):
     job_id = dead_with(db, {"name": "pay", "state": "begun", "until": "2999-01-01 00:00+00", "last_error": "OSError"})
     db.execute("select supervisor.retry_job(array[%s::bigint])", [job_id])
     shown = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo, COLUMNS="200")("jobs", "show", str(job_id)).out
-    assert "its next try, until 2999-01-01 00:00:00 UTC, after OSError" in shown
+    assert "its next attempt, until 2999-01-01 00:00:00 UTC, after OSError" in shown
 
 
 def test_the_page_of_a_job_that_waits_says_what_another_time_does(db, dashboard, browser):
@@ -53,7 +53,7 @@ def test_the_page_of_a_job_that_waits_says_what_another_time_does(db, dashboard,
     assert "Run now" not in browser.text("#orders")
     assert "still waiting" in page.get(page.order(order="reschedule", id=signalled).headers["location"]).text
     browser.open(f"{page.address}/jobs/{asleep}")
-    [found] = [one for one in browser.all("#orders button") if one.text == "End its sleep now"]
+    [found] = [one for one in browser.all("#orders button") if one.text == "Wake up now"]
     found.click()
-    browser.wait_text("another", ".notice.good")
+    browser.wait_text("rescheduled", ".notice.good")
     assert ends(db, asleep) == [("done", None)]

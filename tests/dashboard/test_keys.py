@@ -33,7 +33,7 @@ def test_a_job_is_found_and_retried_without_a_pointer(db: Database, dashboard: S
     press(browser, ".jjx")
     assert browser.text("#live") == "held"
     press(browser, "r", Keys.ENTER)
-    browser.wait_text("1 job put back", ".notice.good")
+    browser.wait_text("1 job requeued", ".notice.good")
     assert db.rows("select id from supervisor.job") == [(wanted,)]
     press(browser, f"#{wanted}", Keys.ENTER)
     browser.wait_text(f"Job {wanted}", "#job h1")

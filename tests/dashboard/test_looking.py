@@ -101,4 +101,4 @@ def test_without_supervisors_running_jobs_are_found_all_the_same(db: Database, d
     page = dashboard()
     assert {job["id"] for job in page.json("/jobs?status=running")["jobs"]} == set(ids[:7])
     assert page.json(f"/jobs/{ids[0]}")["runs_on"] is None
-    assert "No supervisor runs" in page.get("/").text
+    assert "No supervisor is running" in page.get("/").text

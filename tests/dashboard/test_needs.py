@@ -15,13 +15,13 @@ def test_an_outage_is_shown_and_ended(db: Database, dashboard: Callable[..., Das
     db.rows("select supervisor.pass_gates('-infinity', 100)")
     page = dashboard()
     assert "&lt;b&gt;stripe&lt;/b&gt; has been unavailable for" in page.get("/").text
-    assert "Let them run" in page.get("/queues").text
+    assert "Resume jobs" in page.get("/queues").text
     assert "is unavailable</a>" in page.get(f"/jobs/{job_id}").text
     assert "the job waits for a provider that is unavailable" in page.get(f"/jobs/{job_id}").text
     assert page.order("/needs/order", order="drop", need="x").status_code == 400
     assert page.order("/needs/order", order="open_need", need="").status_code == 400
     told = page.order("/needs/order", order="open_need", need=name)
-    assert "Its jobs run again" in page.get(told.headers["location"]).text
+    assert "Jobs resumed" in page.get(told.headers["location"]).text
     db.rows("select supervisor.pass_gates('-infinity', 100)")
     assert len(worker.claim().jobs) == 1
     quiet = dashboard(dashboard_read_only=True)

@@ -60,13 +60,13 @@ def test_chosen_events_are_replayed_and_dropped(db: Database, dashboard: Start, 
     for one in ids[:2]:
         browser.one(f"input[value='{one}']").click()
     browser.one("button[value=replay]").click()
-    browser.wait_text("2 of the chosen events are back in the outbox", ".notice.good")
+    browser.wait_text("2 events returned to the outbox", ".notice.good")
     assert [row[0] for row in db.rows("select id from supervisor.outbox order by id")] == ids[:2]
     assert parked(db) == ids[2:]
     browser.one(f"input[value='{ids[2]}']").click()
     browser.one("#drop summary").click()
     browser.one("button[value=drop]").click()
-    browser.wait_text("1 of the chosen events are dropped", ".notice.good")
+    browser.wait_text("1 event dropped", ".notice.good")
     assert parked(db) == ids[3:]
     assert db.value("select count(*)::int from supervisor.outbox") == 2
     browser.quiet()

@@ -112,7 +112,7 @@ def test_a_plain_retry_is_offered_only_if_it_can_end_differently(db, dashboard, 
     one = dead_with(db, *STEPS)
     db.execute("update supervisor.dead_letter set reason = %s, last_error = 'ValueError'", [reason])
     found = buttons(dashboard(), one)
-    assert ("Retry" in found, "Save and try again" in found, "Preview…" in found) == (offered, offered, True)
+    assert ("Retry" in found, "Save and retry" in found, "Preview…" in found) == (offered, offered, True)
 
 
 def test_a_job_whose_transaction_is_committed_is_offered_no_repair(db, dashboard):

@@ -17,14 +17,14 @@ def test_an_entry_is_paused_run_and_resumed(db: Database, dashboard: Start, brow
     page = dashboard()
     browser.open(f"{page.address}/schedules")
     browser.one("button[value=pause]").click()
-    browser.wait_text("The entry is paused", ".notice.good")
+    browser.wait_text("The schedule is paused", ".notice.good")
     assert browser.one(".badge").text == "paused"
     assert db.value("select paused_by from supervisor.schedule") == "the dashboard"
     browser.one("button[value=run]").click()
-    browser.wait_text("A job of the entry was added.", ".notice.good")
+    browser.wait_text("Enqueued a job for the schedule.", ".notice.good")
     assert db.rows("select kind, headers ->> 'run_by' from supervisor.job") == [("k", "the dashboard")]
     browser.one("button[value=resume]").click()
-    browser.wait_text("runs again", ".notice.good")
+    browser.wait_text("is resumed", ".notice.good")
     assert db.value("select paused_at from supervisor.schedule") is None
 
 

@@ -28,7 +28,7 @@ def test_a_person_answers_for_a_step_in_doubt(
     db.wait_for("select status from supervisor.jobs where id = %s", "dead", params=[job_id])
     page = dashboard()
     browser.open(f"{page.address}/jobs/{job_id}")
-    browser.wait_text("Has step pay happened?", "#doubt")
+    browser.wait_text("Did step pay take effect?", "#doubt")
     browser.size(*PHONE)
     if again:
         browser.screenshot("step-in-doubt-phone")
@@ -45,7 +45,7 @@ def test_a_person_answers_for_a_step_in_doubt(
         value.clear()
         value.send_keys("70")
         browser.one("#doubt form button").click()
-    browser.wait_text("put back into the queue, with your answer", ".notice.good")
+    browser.wait_text("requeued, with your answer", ".notice.good")
     browser.wait_text("done", "#job h1 .status")
     assert page.json(f"/jobs/{job_id}")["job"]["result"] == (job_id if again else 70)
     assert db.value("select count(*) from charge") == (2 if again else 1)
@@ -62,7 +62,7 @@ def test_what_a_job_waits_for_is_linked(
     db.wait_for("select status from supervisor.jobs where id = %s", "dead", params=[failed])
     page = dashboard()
     browser.open(f"{page.address}/jobs/{parent}")
-    browser.wait_text("It waits for 2 jobs", "#job")
+    browser.wait_text("Waiting for 2 jobs", "#job")
     children = [link.text for link in browser.all("#steps a")]
     assert children == [
         str(one) for (one,) in db.rows("select id from supervisor.jobs where kind = 'd.slow_child' order by id")

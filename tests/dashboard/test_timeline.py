@@ -10,7 +10,7 @@ from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 
 TEXT = "return document.querySelector('.timeline').innerText"
-UNDONE = "follow-up was added.*undo done.*step charge was undone.*step reserve was undone"
+UNDONE = "failure handler was enqueued.*undo done.*step charge was compensated.*step reserve was compensated"
 #: For each job: its kind, its story, and activities that have taken some of its time.
 STORIES = {
     "plain": ("plain", "attempt 1 of 20 started.*done after", {"queue", "run"}),
@@ -20,12 +20,17 @@ STORIES = {
     "needy": ("needy", "started.*was unavailable", {"provider"}),
     "order": (
         "order",
-        "charge: done.*its jobs are done.*plain done ran for.*wait is over.*signal came.*PX-1.*ship: done.*done after",
+        "charge: done.*its child jobs are done.*plain done ran for.*wait is over"
+        ".*signal arrived.*PX-1.*ship: done.*done after",
         {"step", "jobs", "sleep", "signal"},
     ),
-    "talk": ("talk", "'other' was sent: not received.*<b>.*message came.*hello.*answer: done.*waits in", {"message"}),
+    "talk": (
+        "talk",
+        "sent on the topic 'other': not received.*<b>.*message arrived.*hello.*answer: done.*waiting in",
+        {"message"},
+    ),
     "undone": ("saga", f"step reserve.*step charge.*no such address.*dead: .*{UNDONE}", {"step"}),
-    "mended": ("saga", f"{UNDONE}.*address.*put back.*reserve: done.*charge: done.*done after", {"ended", "step"}),
+    "mended": ("saga", f"{UNDONE}.*address.*retried by.*reserve: done.*charge: done.*done after", {"ended", "step"}),
     "branches": ("branches", r"claimed by worker.*quote\S* \(0.4\): done", {"step"}),
 }
 

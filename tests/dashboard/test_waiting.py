@@ -137,7 +137,9 @@ def test_an_order_is_followed_and_approved_in_the_browser(db, service, dashboard
     page = dashboard(payload_keys=KEY)
     browser.open(f"{page.address}/jobs/{order}")
     browser.wait_text("waiting", "#job h1 .status")
-    story = r"enqueued.*step reserve: done.*step pack: its jobs are done.*w\.pack done.*waits in step .*rejected:7"
+    story = (
+        r"enqueued.*step reserve: done.*step pack: its child jobs are done.*w\.pack done.*waiting in step .*rejected:7"
+    )
     assert re.search(story, browser.text("#timeline"), re.DOTALL)
     assert "every job that waits for its name" in browser.text("#signals")
     browser.screenshot("job-waiting")
@@ -195,7 +197,7 @@ def test_a_message_is_sent_from_the_page_of_its_job_and_shown_there(db, dashboar
     holder.wait(holder.claim().jobs[0], Wait("verdict", 1, 1, "message"))
     page, form = dashboard(), {"order": "send", "id": one, "topic": "verdict"}
     before = html.unescape(page.get(f"/jobs/{one}").text)
-    assert "It waits for a message of the topic 'verdict'" in before
+    assert "Waiting for a message on the topic 'verdict'" in before
     assert "Send the message" in before
     for change, status in (({"value": "yes"}, 400), ({"topic": ""}, 400), ({"topic": "%00"}, 400), ({"id": 999}, 409)):
         assert page.order(**form | change).status_code == status, change
@@ -236,17 +238,17 @@ def test_a_job_and_its_follow_up_lead_to_each_other(db, dashboard):
     db.execute("select supervisor.cancel_job(%s::bigint[])", [[order]])
     undo = db.value("select id from supervisor.job where kind = 'undo'")
     page = dashboard()
-    assert re.search(f'Its follow-up is job <a href="/jobs/{undo}">.*undo', page.get(f"/jobs/{order}").text)
-    assert re.search(f'The follow-up of job <a href="/jobs/{order}">.*order', page.get(f"/jobs/{undo}").text)
+    assert re.search(f'Its failure handler is job <a href="/jobs/{undo}">.*undo', page.get(f"/jobs/{order}").text)
+    assert re.search(f'The failure handler of job <a href="/jobs/{order}">.*order', page.get(f"/jobs/{undo}").text)
 
 
 def test_a_job_is_corrected_from_its_page(db, dashboard):
     [one] = enqueue(db, "k")
     db.execute("select supervisor.cancel_job(array[%s])", [one])
     page, form = dashboard(), {"order": "correct", "id": one, "arguments": '{"<b>": 1}', "to_queue": "fast", "retry": 1}
-    assert "Save and try again" in page.get(f"/jobs/{one}").text
+    assert "Save and retry" in page.get(f"/jobs/{one}").text
     for change, status in (({"arguments": "[1]"}, 400), ({"to_priority": "x"}, 400), ({"id": 999}, 409)):
         assert page.order(**form | change).status_code == status, change
-    assert "The job was corrected" in page.get(page.order(**form).headers["location"]).text
+    assert "The job was updated" in page.get(page.order(**form).headers["location"]).text
     assert "the argument &lt;b&gt;; the queue from default to fast" in page.get(f"/jobs/{one}").text
     assert db.rows("select queue, payload -> '<b>' from supervisor.job") == [("fast", 1)]

@@ -27,7 +27,7 @@ def test_a_job_that_fails_after_a_wait_stops_the_next_round(db: Database) -> Non
         holder.wait(job, NAP)
     db.execute("select supervisor.bury(%s, 'dead', 'attempts')", [first.id])
     adapter.run(canary.go_on(db.schema))
-    assert canary.text == "3 of 10 retried: 2 went well, 1 failed again. Stopped: 7 jobs stay dead"
+    assert canary.text == "3 of 10 retried: 2 succeeded, 1 failed again. Stopped: 7 jobs stay dead"
 
 
 @pytest.mark.parametrize(
@@ -74,4 +74,4 @@ def test_a_round_that_does_not_move_says_where_to_look(db: Database, monkeypatch
     monkeypatch.setattr("supervisor.control.canary._STILL_S", 0.0)
     canary = Canary([dead(db, "mail")[0]], 1.0)
     PsycopgAdapter(db.connect()).run(canary.go_on(db.schema))
-    assert "`supervisor status` shows" in canary.text
+    assert "run `supervisor status` to see" in canary.text

@@ -63,7 +63,7 @@ def test_a_dead_job_goes_on_with_new_arguments_and_its_story_says_who_gave_them(
     story = tell(show_job(conn, db.schema, job.id), datetime.now(UTC))
     assert story.steps[0].text.startswith("enqueued in queue default")
     assert [one.text for one in story.steps if one.what == "corrected"] == [
-        f"corrected by an operator (bo, as {conn.info.user}): the argument to; the queue from default to fast"
+        f"edited by an operator (bo, as {conn.info.user}): the argument to; the queue from default to fast"
     ]
     with pytest.raises(InvalidJob, match="is done"):
         correct_job(conn, job, priority=1)
@@ -81,7 +81,7 @@ def test_what_does_not_fit_changes_nothing_and_the_transaction_goes_on(db, mail)
             ({"remove": ["to"]}, "needs to"),
             ({"arguments": {"to": "b"}, "queue": "q"}, "another job holds"),
             ({"priority": 101}, "priority"),
-            ({}, "nothing to correct"),
+            ({}, "no changes were given"),
         ):
             with pytest.raises(InvalidJob, match=said):
                 correct_job(conn, job, **given)

@@ -69,7 +69,7 @@ def test_jobs(browser: Any, db: Database) -> None:
     assert told(admin, f"job/{job}/change/", _cancel=1) == ["Cancelled: 1"]
     assert told(admin, "job/", action="cancel", _selected_action=[job, other]) == [
         "Cancelled: 1",
-        "Had ended already: 1",
+        "Already finished: 1",
     ]
     assert told(admin, f"job/{job}/change/", _retry=1) == ["Retried: 1"]
     assert db.rows("select id, status from supervisor.jobs order by id") == [(job, "queued"), (other, "cancelled")]
@@ -116,9 +116,9 @@ def test_queues_and_schedules(browser: Any, db: Database) -> None:
         return told(admin, "schedule/", action=name, _selected_action=[EVIL])
 
     assert act("pause") == ["Paused: 1"]
-    assert act("pause") == ["Paused already: 1"]
+    assert act("pause") == ["Already paused: 1"]
     assert b"paused by user 4" in admin.get("/admin/supervisor/schedule/").content
-    assert act("run") == ["Added a job: 1"]
+    assert act("run") == ["Enqueued a job: 1"]
     assert act("resume") == ["Resumed: 1"]
     assert db.value("select count(*) from supervisor.job where kind = 'report'") == 1
 
@@ -185,4 +185,4 @@ def test_a_job_that_waits_is_called_so_and_its_count_leads_to_it(browser: Any, d
     assert '<td class="field-status_">Waiting</td>' in listed.content.decode()
     page = reader.get(f"/admin/supervisor/job/{asleep}/change/").content.decode()
     assert ">Waiting<" in page
-    assert "waits in step go for" in page
+    assert "waiting in step go for" in page

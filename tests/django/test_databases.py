@@ -126,7 +126,7 @@ def test_a_project_with_one_service_loses_no_task(queues):
     with routed(NotInTwo):
         enqueue_in("two")
     serve(queues["default"])
-    with pytest.warns(RuntimeWarning, match="no service has ever run the queue of 'two'"):
+    with pytest.warns(RuntimeWarning, match="no supervisor has ever run on 'two'"):
         enqueue_in("two")
     assert (with_jobs({"two": queues["two"]}), queues["default"].statuses()) == ([], {"queued": 3})
     serve(queues["two"])
@@ -199,7 +199,7 @@ def test_commands_take_an_alias(queues, monkeypatch):
     assert (with_jobs(queues), worker_database()) == (["two"], None)
     call_command("supervisor", "enqueue", "mail")
     assert with_jobs(queues) == ["default", "two"]
-    with pytest.raises(CommandError, match="These have one: default, two, three"):
+    with pytest.raises(CommandError, match="Choose from: default, two, three"):
         call_command("supervisor", "status", "--database=lite")
     os.environ["SUPERVISOR_DATABASE_URL"] = queues["default"].conninfo
     with pytest.raises(CommandError, match="name different databases"):
@@ -421,7 +421,7 @@ class AuthInTwo:
 
 def test_a_database_for_some_apps_takes_no_task_before_a_service_has_run_it(queues):
     with routed(AuthInTwo):
-        with pytest.warns(RuntimeWarning, match="no service has ever run the queue of 'two'"):
+        with pytest.warns(RuntimeWarning, match="no supervisor has ever run on 'two'"):
             enqueue_in("two")
         assert with_jobs(queues) == ["default"]
         serve(queues["two"])
@@ -435,7 +435,7 @@ def test_no_id_gives_the_result_of_another_tenant(queues):
         outer = tenant.set("three")
         try:
             assert add.get_result(of_default.id).args == [40]
-            with pytest.raises(TaskResultDoesNotExist, match="ask for 'three:1' or 'default:1'"):
+            with pytest.raises(TaskResultDoesNotExist, match="use 'three:1' or 'default:1'"):
                 add.get_result("1")
             queues["default"].execute("drop schema supervisor cascade")
             database._served.clear()
@@ -487,7 +487,7 @@ def test_status_and_check_cover_each_queue(queues, commands, capfd):
     call_command("supervisor", "status")
     assert "== database two" in capfd.readouterr().out
     call_command("supervisor", "status", "--json")
-    assert "leaves out the queues of two" in capfd.readouterr().err
+    assert "skips the queues in two" in capfd.readouterr().err
     queues["three"].rows("select supervisor.enqueue('gone')")
     os.environ["SUPERVISOR_HANDLERS"] = "json"
     with routed(OfTenant), pytest.raises(CommandError, match="code 4"):

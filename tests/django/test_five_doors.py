@@ -167,8 +167,7 @@ def test_each_of_them_deletes_only_after_a_question(
         assert (question["matching"], left()) == (3, ids[4:])
         later = enqueue(db, "k")
         assert (
-            "1 job left alone: still running"
-            in dashboard.get(dashboard.order(question["next"]).headers["location"]).text
+            "1 job skipped: still running" in dashboard.get(dashboard.order(question["next"]).headers["location"]).text
         )
     assert left() == later
 
@@ -189,7 +188,7 @@ def test_the_shell_deletes_only_what_cannot_be_misread(db: Database, cli: Cli) -
     for how in ("--dry-run", "--yes"):
         cli("jobs", "delete", "--payload-contains", "ann", how).refused(exit_codes.USAGE, "encrypted")
     with Dashboard(db) as dashboard:
-        for query, cause in (("q=ann", "encrypted"), ("kind=x&kind=k", "takes one value")):
+        for query, cause in (("q=ann", "encrypted"), ("kind=x&kind=k", "accepts only one value")):
             refused = dashboard.get(f"/jobs/all?order=delete&{query}")
             assert (refused.status_code, cause in refused.text) == (400, True)
     assert db.statuses() == {"queued": 3, "running": 1}
@@ -201,9 +200,9 @@ def test_the_dashboard_gives_each_command_by_filter(db: Database) -> None:
     enqueue(db, "few", count=2)
     with Dashboard(db) as dashboard:
         for query, said in (
-            ("reschedule&kind=few&in=1&unit=h", "2 jobs given another time"),
+            ("reschedule&kind=few&in=1&unit=h", "2 jobs rescheduled"),
             ("cancel&kind=few&status=scheduled", "2 jobs cancelled"),
-            ("retry&kind=few&status=cancelled", "2 jobs put back"),
+            ("retry&kind=few&status=cancelled", "2 jobs requeued"),
             ("delete&kind=few", "2 jobs deleted"),
             ("delete&kind=k&status=queued", f"{BATCH + 6:,} jobs deleted"),
         ):

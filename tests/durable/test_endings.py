@@ -257,7 +257,7 @@ def test_the_story_keeps_undone_steps_also_when_the_job_is_done(stage):
     assert steps() == [*past, ("charge", "done", 2), ("mail", "done", 2)]
     where = stage.conn, "supervisor", stage.id
     story = tell({**operator.show_job(*where), "steps": operator.job_steps(*where)}, datetime.now(UTC))
-    assert f"step charge was undone by job {stage.id + 1}" in [one.text for one in story.steps]
+    assert f"step charge was compensated by job {stage.id + 1}" in [one.text for one in story.steps]
     assert not stage.conn.execute("select from supervisor.past_step").rowcount
 
 

@@ -127,7 +127,7 @@ def test_the_operator_chooses_whether_repeated_steps_keep_their_keys(stage, item
         stage.retry(from_start=True, new_keys=new_keys).error("cancel")
     assert (runs[0], runs[2]) == (runs[1], runs[3])
     assert len({key for run in runs for key in run.values()}) == 6
-    with pytest.raises(InvalidJob, match="needs from_step or from_start"):
+    with pytest.raises(InvalidJob, match="requires from_step or from_start"):
         retry_jobs(stage.conn, stage.id, new_keys=True)
 
 

@@ -97,9 +97,9 @@ def test_counts_examples_remedies_filters_and_schedules(db, shop):
     add_schedule(conn, "digest:7", "mail", {"to": 7}, cron="0 3 * * *")
     add_schedule(conn, "digest:8", "mail", {"to": "bo"}, cron="0 3 * * *")
     said = " ".join(shop.check().out.split())
-    assert "problem 7 jobs of 'mail' would not fit the handler: to (missing), user (extra_forbidden)" in said
+    assert "problem 7 jobs of 'mail' would fail payload validation: to (missing), user (extra_forbidden)" in said
     assert f"e.g. {', '.join(map(str, ids[:5]))} do give new parameters a default" in said
-    assert "1 schedule of 'mail' would not fit the handler: to (string_type) e.g. digest:7" in said
+    assert "1 schedule of 'mail' would fail payload validation: to (string_type) e.g. digest:7" in said
     assert said.endswith("9 jobs (0 with steps) and 2 schedules checked")
     rest = shop.found("--queue", "default", "--ignore-kind", "of another service", "--fail-on", "never", code=0)
     assert (rest["jobs"], [one["of"] for one in rest["findings"]]) == (1, ["schedules"])
@@ -141,8 +141,8 @@ def test_what_cannot_be_checked_is_never_a_pass_and_has_no_effect(db, shop, tmp_
             provider.accept()
     assert found(f"open('{tmp_path}/written', 'w')", code=exit_codes.WARNINGS)[0] == "unknown"
     assert not (tmp_path / "written").exists()
-    assert found("os._exit(9)") == ("unchecked", "the check's process has ended with code 9")
-    assert found("time.sleep(600)", "--time-limit", "1") == ("unchecked", "the time limit has passed")
+    assert found("os._exit(9)") == ("unchecked", "the check's process exited with code 9")
+    assert found("time.sleep(600)", "--time-limit", "1") == ("unchecked", "the check timed out")
     shop.write("import no_such_module")
     assert "no_such_module" in shop.check(code=exit_codes.CONFIG).err
 

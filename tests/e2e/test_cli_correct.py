@@ -15,10 +15,10 @@ def test_a_stalled_job_is_corrected_and_succeeds(db, service, tmp_path):
     db.wait_for("select count(*) from supervisor.dead_letter where last_error ~ 'for 1 s'", 1, 30)
     cli("jobs", "correct", job, '{"second": 1}').refused(exit_codes.USAGE, "second")
     with_code = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo, SUPERVISOR_HANDLERS=HANDLERS)
-    with_code("jobs", "correct", job, '{"then": "fly"}').refused(exit_codes.USAGE, "do not fit")
+    with_code("jobs", "correct", job, '{"then": "fly"}').refused(exit_codes.USAGE, "are not valid for")
     assert "not in use" in with_code("jobs", "correct", job, '{"seconds": "1"}', "--queue", "defualt", "--dry-run").err
     assert cli("jobs", "correct", job, "--priority", "3", "--dry-run", "--json").document["changed"]
     said = cli("jobs", "correct", job, "--remove", "then", "--retry", "--by", "ann")
     assert said.out == f"job {job} was corrected, and is queued\n"
     db.wait_for("select count(*) from supervisor.history where priority = 0", 1, 30)
-    assert "corrected by an operator (ann, as " in cli("jobs", "story", job).out
+    assert "edited by an operator (ann, as " in cli("jobs", "story", job).out

@@ -50,7 +50,7 @@ def test_a_dead_job_that_holds_its_key_is_shown_and_lets_it_go(
     db.wait_for("select count(*) from effects where note = 'account:7'", 1)
     again = cli("jobs", "release-order", str(first), "999")
     assert again.code == exit_codes.FAILED
-    assert f"held no ordering key, or not dead: jobs {first}, 999" in again.err
+    assert f"not dead, or not holding an ordering key: jobs {first}, 999" in again.err
 
     third, _ = blocked(db, "account:8")
     assert cli("jobs", "release-order", "--key", "account:8", "-y", "--json").document == {"released": 1, "missing": []}

@@ -80,7 +80,7 @@ def test_a_job_that_waits_says_for_what_and_a_signal_lets_it_go_on(cli: Cli, db:
     assert f"waits for  the signal {ODD!r}" in shown
     assert "9999" not in shown, "it waits without a limit"
     story = cli("jobs", "story", str(job_id)).out
-    assert f"waits in step {ODD} for the signal" in story
+    assert f"waiting in step {ODD} for the signal" in story
     assert "9999" not in story
     [step] = cli("jobs", "show", str(job_id), "--json").document["steps"]
     assert (step["state"], step["signal"], step["until"], step["value"]) == ("waiting", ODD, None, None)
@@ -165,7 +165,7 @@ def test_the_steps_of_a_done_job_are_shown_from_the_history(cli: Cli, db: Databa
     children = db.rows("select id from supervisor.jobs where kind = 'd.child' order by id")
     assert (step["name"], step["state"], step["jobs"]) == ("children", "done", [child for (child,) in children])
     assert [value["amount"] for _, value in step["value"]] == ["0", "1"]
-    assert "step children: its jobs are done" in cli("jobs", "story", str(job_id)).out
+    assert "step children: its child jobs are done" in cli("jobs", "story", str(job_id)).out
     assert "d.child" in cli("jobs", "show", str(job_id)).out
 
 
@@ -188,7 +188,7 @@ def test_a_dry_run_lists_the_steps_that_would_run_again(cli, db):
     assert "reserve" not in said
     assert f"{ODD} runs again, with the same idempotency key" in said
     assert "book writes again" in said
-    assert "parts adds new child jobs, which have new idempotency keys" in said
+    assert "parts enqueues new child jobs, which have new idempotency keys" in said
     steps = cli(*words, "--new-keys", "--json").document["repeated_steps"]
     assert [(one["step"], one["new_key"]) for one in steps] == [(ODD, True), ("book", True), ("parts", True)]
     assert (job(db, job_id)["status"], db.rows("select from supervisor.past_step")) == ("cancelled", [])

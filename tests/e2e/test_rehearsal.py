@@ -115,7 +115,7 @@ def test_the_command_says_it_in_groups_and_a_canary_stops(
     db.wait_for("select count(*)::int from supervisor.dead_letter where kind = 'r.async'", 8)
     db.execute("delete from supervisor.dead_letter where payload ->> 'n' = '7'")
     good = cli("jobs", "retry", "--kind", "r.async", "--canary", "50%")
-    assert (good.code, good.out) == (0, "6 of 6 retried: 6 went well, 0 failed again\n")
+    assert (good.code, good.out) == (0, "6 of 6 retried: 6 succeeded, 0 failed again\n")
 
 
 def test_only_a_run_that_gets_through_counts(db: Database) -> None:
@@ -143,7 +143,7 @@ def test_a_rehearsal_changes_no_file_but_its_temporary_ones(db: Database, tmp_pa
     assert dict(zip(ends, (one.end for one in found.values()), strict=True)) == ends
     assert (list(tmp_path.iterdir()), upload.stat().st_ctime_ns) == ([upload], before.st_ctime_ns)
     said = [group.text for group in grouped(found.values())]
-    assert any(text.startswith(f"6 need to change a file, which a rehearsal refuses: {upload} ") for text in said)
+    assert any(text.startswith(f"6 tried to change a file, which a dry run blocks: {upload} ") for text in said)
 
 
 def test_as_release_0_2_a_rehearsal_writes_files_and_says_so(db: Database, tmp_path: Path) -> None:
@@ -179,8 +179,8 @@ def test_what_a_rehearsal_cannot_refuse_or_see_is_said(
     program, writer, caught = run(db, [*jobs, dead(db, "r.connects_if_possible")]).values()
     assert (program.end, program.why, writer.end, caught.end) == ("unknown", "chmod", "done", "partly")
     assert caught.why.startswith("OperationalError")
-    assert "it is unknown what their programs" in traces([program])
-    assert f"were written: {log}" in traces([writer])
+    assert "it is unknown what their subprocesses" in traces([program])
+    assert f"files that were already open: {log}" in traces([writer])
 
 
 def test_handlers_that_cannot_be_imported_are_named(db: Database) -> None:

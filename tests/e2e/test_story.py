@@ -42,7 +42,7 @@ def test_a_job_that_failed_crashed_was_put_back_and_moved(
     document = cli("jobs", "story", str(job_id), "--json").document
     assert whats(document)[-2:] == ["cancelled", "cancelled"], "ordered, and done at once; it will not be due"
     ended = cli("jobs", "story", str(job_id), COLUMNS="160")
-    for words in ("as a crash", "put back by an operator", "moved by an operator", "cancelled by an operator"):
+    for words in ("as a crash", "retried by an operator", "rescheduled by an operator", "cancelled by an operator"):
         assert words in ended.out, ended.out
     assert " due" not in ended.out
 

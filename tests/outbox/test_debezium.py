@@ -279,7 +279,7 @@ def test_the_dashboard_does_not_ask_for_a_relay(db: Database, slot: Slot) -> Non
     with Dashboard(db) as dashboard:
         text = dashboard.get("/outbox").text
     assert "<code>cdc</code> is not connected" in text
-    assert "No relay runs" not in text
+    assert "No relay is running" not in text
 
 
 def test_each_outbox_of_a_server_gets_a_name_of_its_own() -> None:

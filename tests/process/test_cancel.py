@@ -158,7 +158,7 @@ def test_reschedule_by_filter(cli: Cli, db: Database) -> None:
     later = enqueue_all(db, [{"kind": "k", "run_at": "2999-01-01T00:00:00Z"}] * 30)
     [other] = enqueue(db, "other", run_at="2999-01-01T00:00:00Z")
     assert cli("jobs", "reschedule", "--kind", "k", "--dry-run", "--json").document["jobs"] == 30
-    assert "30 given another time" in cli("jobs", "reschedule", "--kind", "k", "--in", "1h", "--yes").out
+    assert "30 rescheduled" in cli("jobs", "reschedule", "--kind", "k", "--in", "1h", "--yes").out
     soon = "run_at between now() + interval '59 min' and now() + interval '1 hour'"
     assert db.value(f"select array_agg(id order by id) from supervisor.job where {soon}") == later
     assert job(db, other)["run_at"].startswith("2999")

@@ -143,7 +143,7 @@ def test_a_rehearsal_that_cannot_refuse_connections_says_so() -> None:
     code = "from supervisor.rehearsal.outside_calls import refuse_outside_calls; refuse_outside_calls()"
     said = subprocess.run([*launcher(), sys.executable, "-c", code], capture_output=True, text=True)
     assert said.returncode == 1
-    assert "outside calls cannot be refused here" in said.stderr
+    assert "network calls cannot be blocked on this machine" in said.stderr
     assert "--canary" in said.stderr
 
 

@@ -190,7 +190,7 @@ def test_the_answer_says_why_there_is_no_stack(db: Database, service: Start, han
     one = service(handlers=HANDLERS, processes=1)
     assert job_stack(hangs.conn, 999) is None
     later = enqueue_job(hangs.conn, "hang.plain", {"place": "lock", "note": ""}, in_=3600)
-    assert "It is queued" in (hangs.stack(later.id).note or "")
+    assert "The job is queued" in (hangs.stack(later.id).note or "")
 
     job_id = hangs.add("plain", "lock")
     conn = db.connect(autocommit=False)

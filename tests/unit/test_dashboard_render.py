@@ -123,7 +123,7 @@ def test_what_became_of_an_order_travels_as_numbers() -> None:
     again = Done.read(QueryParams({name: str(value) for name, value in done.query().items()}))
     assert again == done
     assert again is not None
-    assert again.text().startswith("2 jobs put back")
+    assert again.text().startswith("2 jobs requeued")
     assert Done.read(QueryParams("said=<b>&done=1")) is None
     assert Done.read(QueryParams("said=retry&done=<b>&missing=9999999999999")) == Done("retry")
 

@@ -102,16 +102,16 @@ def test_a_job_with_a_past() -> None:
     assert [step.by for step in story.steps if step.by] == ["alice", "alice"]
     assert "alice" in story.steps[4].text
     assert "after 4.0 s" in story.steps[-1].text
-    assert not any("left no entry" in sentence for sentence in story.unknown)
-    assert any("last run only" in sentence for sentence in story.unknown)
+    assert not any("Not shown" in sentence for sentence in story.unknown)
+    assert any("only for the last run" in sentence for sentence in story.unknown)
 
 
 @pytest.mark.parametrize(
     ("reason", "words"),
     [
         ("attempts", "all of its 3 attempts"),
-        ("crashes", "3 workers died"),
-        ("payload", "does not fit"),
+        ("crashes", "3 workers crashed"),
+        ("payload", "is not valid"),
         ("unknown_kind", "no worker"),
         ("something new", "something new"),
     ],
@@ -124,13 +124,13 @@ def test_a_job_that_died_says_of_what(reason: str, words: str) -> None:
 def test_what_left_no_entry_is_counted() -> None:
     """Released and snoozed runs; and entries beyond the last ten."""
     story = tell(row(claims=3, errors=[entry(1, "failed", attempt=1, claims=2, error="x")]), at(5))
-    assert "2 of its 3 claims left no entry" in story.unknown[0]
+    assert "Not shown: 2 of the job's 3 runs" in story.unknown[0]
     assert "last 10" not in story.unknown[0]
     many = [entry(n, "failed", attempt=n, claims=n, error="x") for n in range(31, 41)]
     story = tell(row(claims=40, errors=many), at(50))
-    assert "30 of its 40 claims left no entry" in story.unknown[0]
+    assert "Not shown: 30 of the job's 40 runs" in story.unknown[0]
     assert "the last 10" in story.unknown[0]
-    assert "5000000 of its 5000000 claims" in tell(row(claims=5_000_000), at(5)).unknown[0]
+    assert "5000000 of the job's 5000000 runs" in tell(row(claims=5_000_000), at(5)).unknown[0]
 
 
 def test_entries_that_something_else_has_written_break_nothing() -> None:
@@ -161,20 +161,20 @@ def of_handler(name: str, state: str, **changed: Any) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("step", "state", "line", "sentence"),
     [
-        (of_handler("a", "done", value='{"b":\n1}', failures=1), "done", '{"b": 1}', "a: done after 2.0 s, 1 try"),
+        (of_handler("a", "done", value='{"b":\n1}', failures=1), "done", '{"b": 1}', "a: done after 2.0 s, 1 attempt"),
         (of_handler("a", "done", number=2, value='"xx', cut=True), "done", '"xx…', "a#2: done after 2.0 s"),
         (of_handler("a", "done", cut=True), "done", "(large)", "a: done after 2.0 s"),
         (of_handler("a", "done", value="null"), "done", "", "a: done after 2.0 s"),
-        (of_handler("a", "done", kind="signal", value="7"), "done", "7", "a: the signal came after 2.0 s"),
-        (of_handler("a", "failed", kind="signal"), "failed", "no signal came in time", "a: failed after 2.0 s"),
+        (of_handler("a", "done", kind="signal", value="7"), "done", "7", "a: the signal arrived after 2.0 s"),
+        (of_handler("a", "failed", kind="signal"), "failed", "timed out waiting for a signal", "a: failed after 2.0 s"),
         (of_handler("a", "cancelled", kind="signal"), "cancelled", "", "a began, and was later cancelled"),
         (of_handler("a", "begun"), "in doubt", "", "a began, and has no result"),
-        (of_handler("a", "begun", last_error="E: x\ny", failures=2), "failed", "E: x", "has no result, 2 tries"),
-        (of_handler("a", "waiting", signal="s"), "waits", "the signal 's'", "waits in step a for the signal 's'"),
+        (of_handler("a", "begun", last_error="E: x\ny", failures=2), "failed", "E: x", "has no result, 2 attempts"),
+        (of_handler("a", "waiting", signal="s"), "waits", "the signal 's'", "waiting in step a for the signal 's'"),
         (of_handler("a", "waiting", kind="sleep", until=at(60)), "waits", "2026-06-01 12:01:00 UTC", "for 2026"),
-        (of_handler("a", "woken", jobs=[7], jobs_all=1), "waits", "job 7", "waits in step a for job 7"),
-        (of_handler("a", "waiting", jobs=[7, 8], jobs_all=30), "waits", "30 jobs", "waits in step a for 30 jobs"),
-        (of_handler("a", "waiting"), "waits", "something that the history does not keep", "waits in step a"),
+        (of_handler("a", "woken", jobs=[7], jobs_all=1), "waits", "job 7", "waiting in step a for job 7"),
+        (of_handler("a", "waiting", jobs=[7, 8], jobs_all=30), "waits", "30 jobs", "waiting in step a for 30 jobs"),
+        (of_handler("a", "waiting"), "waits", "an event that was not recorded", "waiting in step a"),
         (
             of_handler("a", "failed", kind="jobs", failed={"count": 3, "total": 9, "jobs": [[7, "k", "dead"]]}),
             "failed", "3 of 9 jobs failed: job 7 (k) is dead and 2 more", "a: failed after 2.0 s",
@@ -193,13 +193,13 @@ def test_a_job_that_waits_without_a_limit_is_never_due() -> None:
     never = datetime(9999, 12, 31, tzinfo=UTC)
     assert told(tell({**row(run_at=never), "waits_for": "signal"}, at(10))) == [(0, "enqueued")]
     limited = tell({**row(run_at=at(60)), "waits_for": "signal"}, at(10))
-    assert limited.steps[-1].text == "due again, if its wait has not ended before"
+    assert limited.steps[-1].text == "due again, unless its wait ends earlier"
 
 
 def test_a_wait_without_a_limit_is_moved_from_no_date() -> None:
     moved = entry(5, "rescheduled", by="ann", was="9999-12-31T00:00:00+00:00", to=at(60).isoformat())
     said = tell(row(errors=[moved]), at(10)).steps[-1].text
-    assert said == "moved by an operator (ann) to 2026-06-01 12:01:00 UTC; it had waited without a time limit"
+    assert said == "rescheduled by an operator (ann) to 2026-06-01 12:01:00 UTC; it had been waiting without a timeout"
 
 
 def test_a_single_claim_without_an_entry_needs_no_remark() -> None:
