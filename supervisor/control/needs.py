@@ -1,4 +1,4 @@
-"""See what jobs lack while a provider is unavailable; hold the jobs that need it, or let them run.
+"""List unavailable dependencies, and mark a dependency as unavailable or available by hand.
 
     needs(conn)                                        # what is unavailable, since when, and how many jobs wait
     close_need(conn, "stripe", for_=timedelta(hours=2), by="ann")     # its maintenance begins

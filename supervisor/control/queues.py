@@ -1,4 +1,4 @@
-"""Pause queues, or limit them: how many jobs run at one time, and how many start in a period.
+"""Pause and resume queues, and set their concurrency limits and rate limits.
 
     pause_queue(conn, "email", by="ann")          # no more jobs are claimed; running jobs go on
     resume_queue(conn, "email")

@@ -1,4 +1,4 @@
-"""Add schedules while the service runs, list all entries with their next runs, and give commands for them.
+"""Create, list, pause and change schedules at run time.
 
     add_schedule(conn, "report:42", report_daily, {"customer": 42}, cron="0 8 * * *", tz="Asia/Tokyo")
     remove_schedule(conn, "report:42")

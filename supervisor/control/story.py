@@ -1,4 +1,4 @@
-"""The story of one job: what happened to it, event by event, from the database.
+"""The event history of a job, built from what the database has recorded.
 
     row of the view `jobs` --tell--> Story(steps, unknown, periods) --> cli/story.py, a page of the dashboard
 

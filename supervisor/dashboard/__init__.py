@@ -1,4 +1,4 @@
-"""The dashboard: shows the queue in a browser, and sends the commands of operators.
+"""The web dashboard, for monitoring and managing jobs, queues and schedules.
 
     browser --HTTP--> access.py     checks the Host header and who sends the request
                       routes.py     chooses the page or the command; csrf.py checks the forms of commands

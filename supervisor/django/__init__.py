@@ -1,4 +1,4 @@
-"""pg-supervisor in a Django project.
+"""The Django integration: a task backend, a management command and admin pages.
 
     INSTALLED_APPS += ["supervisor.django"]                                the command, the migrations, the admin
     TASKS = {"default": {"BACKEND": "supervisor.django.Backend"}}          Django's tasks run on this service
