@@ -245,7 +245,7 @@ class _ReleaseOrderForm(CommandForm):
         super().__init__(ReleaseOrder())
 
     def summary(self, answer: Answer) -> str:
-        return f"{count(answer.done)} no longer hold their ordering keys"
+        return f"{count(answer.done)} ordering key{'s' * (answer.done != 1)} released"
 
 
 FORMS: dict[type[JobCommand], type[CommandForm]] = {

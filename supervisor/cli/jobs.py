@@ -256,7 +256,7 @@ def _show(
         if step.waits:
             grid.add_row("waits for", output.cell(step.text))
     if gate is not None and gate.holds:
-        behind = f"{output.count(gate.behind or 0)} jobs wait behind it"
+        behind = f"{output.count(gate.behind or 0)} {'job waits' if gate.behind == 1 else 'jobs wait'} behind it"
         held = f"held by this dead job, {behind}: supervisor jobs retry or release-order {row['id']}"
         grid.add_row("ordering key", output.cell(f"{gate.ordering_key} ({held})", "yellow"))
     if gate is not None and gate.children:

@@ -38,7 +38,7 @@ _NAMED = 5
 def in_words(found: paging.Counted) -> str:
     """The number of jobs and the first ids, as text."""
     some = f" (ids {', '.join(map(str, found.ids))}{', ...' if found.total > len(found.ids) else ''})"
-    return f"{count(found.total, found.more)} jobs{some if found.ids else ''}"
+    return f"{count(found.total, found.more)} job{'s' * (found.total != 1)}{some if found.ids else ''}"
 
 
 def look(
@@ -130,7 +130,7 @@ def _confirmed(command: JobCommand, found: paging.Counted, yes: bool) -> int | N
     if found.total and not yes:
         if not sys.stdin.isatty():
             raise CommandFailed(
-                f"{in_words(found)} match the filter: to {command.verb} them without confirmation, add --yes",
+                f"the filter matches {in_words(found)}: to {command.verb} them without confirmation, add --yes",
                 exit_codes.USAGE,
             )
         typer.confirm(f"{command.verb} {in_words(found)}?", abort=True, err=True)

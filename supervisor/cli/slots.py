@@ -58,7 +58,10 @@ def slots(
         output.print_json({"services": [dict(zip(("name", "slots", "workers"), line, strict=True)) for line in lines]})
     else:
         for service, number, workers in lines:
-            text = f"{output.clean(service)}: {workers} workers with {number if number is not None else '?'} slots each"
+            text = (
+                f"{output.clean(service)}: {workers} worker{'s' * (workers != 1)} with "
+                f"{number if number is not None else '?'} slot{'s' * (number != 1)} each"
+            )
             output.console().print(text, markup=False)
     if late:
         say(

@@ -322,8 +322,9 @@ class Fields(BaseSettings):
     )
     keep_history_by: RetentionRules = _setting(
         "Overrides `SUPERVISOR_KEEP_HISTORY_DAYS` for particular kinds and queues: `kind:ping=1h,queue:billing=365d`. "
-        "If a job matches both a kind and a queue, the rule for the kind applies. Deletion can be late by a quarter of "
-        "the retention period or by ten minutes. Jobs with the longest retention period can stay an extra day.",
+        "If a job matches both a kind and a queue, the rule for the kind applies. A job can be deleted late, by up to "
+        "a quarter of its retention period (at least ten minutes, at most a day). Jobs with the longest retention "
+        "period can always stay up to a day longer.",
         (),
         says="none",
     )

@@ -278,5 +278,5 @@ def test_only_the_first_sleep_or_pause_ends_and_no_time_limit(db, holder):
 def test_the_command_says_what_becomes_of_each_wait(db, holder, tmp_path):
     jobs = [waiting(db, holder, "sleep", 86400), waiting(db, holder), needing(db, holder)]
     said = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)("jobs", "reschedule", *map(str, jobs)).out.splitlines()
-    endings = ("its sleep ends then", "still waits for its signal", "still waits while its need is closed")
+    endings = ("its sleep ends then", "still waits for its signal", "still waits for an unavailable dependency")
     assert [line.endswith(ending) for line, ending in zip(said, endings, strict=True)] == [True] * 3

@@ -199,7 +199,7 @@ def test_a_rule_keeps_its_jobs_although_no_other_history_is_kept():
 @pytest.mark.parametrize(
     ("text", "said"),
     [
-        ("ping=1h", "is no rule"),
+        ("ping=1h", "is not a retention rule"),
         ("kind:a=7", "needs a unit"),
         ("kind:=1h", "the kind"),
         ("kind:a=1h,kind:a=0", "twice"),

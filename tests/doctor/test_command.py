@@ -99,7 +99,7 @@ def test_settings_that_do_not_fit_together(db: Database) -> None:
     )
     warnings = found(report, "settings", "warning")
     assert len(warnings) == 2
-    assert "SUPERVISOR_LEASES_S is not a setting and has no effect: is SUPERVISOR_LEASE_S meant?" in warnings[0]
+    assert "SUPERVISOR_LEASES_S is not a setting and has no effect: did you mean SUPERVISOR_LEASE_S?" in warnings[0]
     assert "set SUPERVISOR_STATEMENT_TIMEOUT_S to 15" in warnings[1]
     assert len(found(report, "settings", "note")) == 2
     _, report = document(db.conninfo, SUPERVISOR_STATEMENT_TIMEOUT_S="15")

@@ -56,7 +56,7 @@ def test_keys_that_dead_jobs_hold(patient: Patient, remedy: str) -> None:
     db, worker = patient.db, Holder(patient.db)
     patient.finds("keys", OK)
     dead_holder(patient, worker, "idle", 0)
-    patient.finds("keys", NOTE, "1 dead jobs hold their ordering keys, and no job waits behind them")
+    patient.finds("keys", NOTE, "1 dead job holds its ordering key, but no other job is blocked")
     first, [second, _] = dead_holder(patient, worker, "account:7", 2)
     long, _ = dead_holder(patient, worker, "k" * 1000, 1)
     finding = patient.finds(
@@ -94,10 +94,12 @@ def test_keys_without_a_job_and_jobs_that_nobody_lets_in(patient: Patient, servi
     patient.finds("gates", OK)
     db.execute("delete from supervisor.job where id = %s", [lost])
     db.execute("update supervisor.job set run_at = supervisor.parked_at() where id = %s", [stuck])
-    patient.finds("gates", PROBLEM, f"1 jobs wait without a reason, and no supervisor will admit them (ids {stuck})")
+    patient.finds(
+        "gates", PROBLEM, f"1 job is blocked without a reason, and will not be unblocked automatically (ids {stuck})"
+    )
     service(processes=1)
-    patient.is_cured_of("gates", PROBLEM, f"1 deleted jobs still hold their keys (ids {lost})")
-    patient.is_cured_of("gates", PROBLEM, "wait without a reason")
+    patient.is_cured_of("gates", PROBLEM, f"1 deleted job still holds its key (ids {lost})")
+    patient.is_cured_of("gates", PROBLEM, "blocked without a reason")
     db.wait_for("select array_agg(id order by id) from supervisor.history", [next_one, stuck])
     assert matching(patient.ask(), "gates", OK)
 
@@ -131,7 +133,9 @@ def test_jobs_that_wait_in_steps_are_neither_late_nor_stuck(patient: Patient) ->
     after = {finding.what for finding in patient.ask(limits=SOON).findings if finding.level is not OK}
     assert after <= before
     db.execute("update supervisor.step set state = 'done' where signal = 'b'")
-    patient.finds("gates", PROBLEM, f"1 jobs wait without a reason, and no supervisor will admit them (ids {ids[1]})")
+    patient.finds(
+        "gates", PROBLEM, f"1 job is blocked without a reason, and will not be unblocked automatically (ids {ids[1]})"
+    )
 
 
 def test_jobs_that_wait_for_a_provider_are_not_stuck(patient: Patient) -> None:

@@ -28,7 +28,7 @@ def test_jobs_are_due_and_nobody_runs_them(patient: Patient, service: Start) -> 
     service(processes=1, name="shop")
     patient.db.wait_for("select count(*)::int from supervisor.history", 1)
     report = patient.ask(limits=SOON)
-    assert matching(report, "presence", OK, "1 supervisors run: shop")
+    assert matching(report, "presence", OK, "1 supervisor runs: shop")
     assert report.at_least(WARNING) == tuple(f for f in report.at_least(WARNING) if f.check == "durability")
 
 
@@ -64,9 +64,9 @@ def test_jobs_and_leases_of_workers_that_are_gone(patient: Patient, service: Sta
             [holder.session],
         )
     check, level, words = (
-        ("presence", WARNING, "1 workers' leases expired more than 1.0 s ago")
+        ("presence", WARNING, "1 worker lease expired more than 1.0 s ago")
         if fate == "lapsed"
-        else ("leases", PROBLEM, f"1 jobs have been leased to dead workers for more than 1.0 s (ids {held.id})")
+        else ("leases", PROBLEM, f"1 job has been leased to dead workers for more than 1.0 s (ids {held.id})")
     )
     finding = patient.finds(check, level, words, limits=SOON)
     patient.sees_nothing(check, level, words)  # with the usual patience, a supervisor may be about to do it
@@ -82,7 +82,7 @@ def test_wishes_for_wake_ups_of_the_dead(patient: Patient) -> None:
         "insert into supervisor.parent (id, name, host, pid, version, state, expires_at)"
         " values (2, 'n', 'h', 1, '0', 'ready', now() - interval '1 hour')"
     )
-    patient.is_cured_of("presence", WARNING, "2 supervisors have ended but are still registered")
+    patient.is_cured_of("presence", WARNING, "2 supervisors have exited but are still registered")
     assert patient.db.value("select count(*)::int from supervisor.waiting") == 0
 
 
@@ -121,6 +121,6 @@ def test_kinds_that_nobody_here_knows(patient: Patient, service: Start) -> None:
     db.wait_for("select count(*)::int from supervisor.job where unknown_since is not null", 1)
     one.stop()  # or it may hold the job for another try just when the doctor looks
     finding = patient.finds("kinds", WARNING, "jobs of kind of another release were put back", kinds=known)
-    assert "after 1 d such a job is dead" in finding.remedy
+    assert "the jobs are marked dead after 1 d" in finding.remedy
     db.execute("delete from supervisor.job")
     assert matching(patient.ask(kinds=known), "kinds", OK)

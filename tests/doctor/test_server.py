@@ -81,8 +81,8 @@ def test_behind_a_pooler(patient: Patient) -> None:
     db = patient.db
     with PgBouncer(db.server) as pooler:
         behind = Patient(db, pooler.conninfo(db.name))
-        behind.finds("pooler", NOTE, "leads through a pooler")
-        behind.finds("pooler", WARNING, "LISTEN uses it too")
+        behind.finds("pooler", NOTE, "connected through a pooler")
+        behind.finds("pooler", WARNING, "LISTEN also connects through the pooler")
         heard = behind.finds("listening", WARNING, "did not arrive", listen=True)
         assert "SUPERVISOR_LISTEN_DATABASE_URL" in heard.remedy
         report = behind.ask(listen=True, listen_database_url=db.conninfo)
@@ -181,7 +181,7 @@ def test_a_standby_is_told_from_a_server_that_takes_writes(patient: Patient) -> 
     """After a failover, an address may still name the host that is now a standby."""
     with Replicas() as pair:
         report = Patient(patient.db, f"postgresql://postgres@127.0.0.1:{pair.ports[1]}/postgres").ask()
-        [found] = matching(report, "version", PROBLEM, "is a standby and takes no writes")
+        [found] = matching(report, "version", PROBLEM, "is a standby and does not accept writes")
         assert "host1,host2" in found.remedy
 
 
@@ -196,7 +196,7 @@ def test_who_may_not_see_others_sessions_is_told_so(db: Database, patient: Patie
             roles.make()
             address = roles.login("worker")
             seer = Patient(db, address)
-            finding = seer.finds("horizon", NOTE, "does not see the transactions of others", limits=limits)
+            finding = seer.finds("horizon", NOTE, "cannot see the transactions of other roles", limits=limits)
             seer.cure(finding)
             seer.sees_nothing("horizon", NOTE, limits=limits)
             seer.finds("horizon", WARNING, f"pid {other.info.backend_pid}", "user postgres", "backup", limits=limits)

@@ -87,7 +87,7 @@ def test_an_older_schema_a_newer_one_and_functions_of_another_build(patient: Pat
     db.execute("update supervisor.migration set functions = 'another build'")
     patient.is_cured_of("schema", WARNING, "another build")
     db.execute("insert into supervisor.migration (version, name) values (%s, 'later')", [known_version() + 1])
-    patient.finds("schema", NOTE, f"this release knows up to {known_version()}")
+    patient.finds("schema", NOTE, f"this release supports up to {known_version()}")
 
 
 @pytest.mark.pg("15", "16", "18", differs=True)
@@ -211,10 +211,10 @@ def test_a_bloated_index(patient: Patient) -> None:
     )
     db.execute("delete from supervisor.job where id % 50 <> 0")
     db.execute("vacuum (analyze) supervisor.job")
-    found = matching(patient.ask(limits=limits), "indexes", WARNING, "are not needed")
+    found = matching(patient.ask(limits=limits), "indexes", WARNING, "is bloat")
     assert {finding.what.split()[1] for finding in found} >= {"job_unique"}
     patient.cure(*found)
-    patient.sees_nothing("indexes", WARNING, "are not needed", limits=limits)
+    patient.sees_nothing("indexes", WARNING, "is bloat", limits=limits)
 
 
 def test_dead_rows_that_nobody_removes(patient: Patient) -> None:

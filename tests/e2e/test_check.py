@@ -61,7 +61,7 @@ def test_the_check_of_20_breaking_and_20_harmless_edits_equals_the_deploy(db, sh
     jobs = {enqueue(conn, kind, {"order": n, "note": "x"}).id: (kind, n) for kind in EDITS for n in (1, 2)}
     shop.write(source(edited=False))
     shop.until_all_wait(len(jobs))
-    assert shop.check(code=0).out == "80 jobs (80 with steps) and 0 schedules checked: all would go on\n"
+    assert shop.check(code=0).out == "80 jobs (80 with steps) and 0 schedules checked: all are compatible\n"
 
     shop.write(source(edited=True))
     before = checksums(db), shop.effects.read_text()

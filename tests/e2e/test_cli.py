@@ -284,7 +284,7 @@ def test_retry_puts_back_by_ids_and_names_those_it_cannot(cli: Cli, db: Database
     ran = cli("jobs", "retry", str(one), str(two), str(holder), "999")
 
     assert ran.code == exit_codes.FAILED
-    assert "2 put back" in ran.out
+    assert "2 queued again" in ran.out
     assert f"job {holder}" in ran.err
     assert "job 999" in ran.err
     assert db.rows("select id, attempts from supervisor.job where id = any (%s) order by id", [[one, two]]) == [

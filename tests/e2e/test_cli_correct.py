@@ -19,6 +19,6 @@ def test_a_stalled_job_is_corrected_and_succeeds(db, service, tmp_path):
     assert "not in use" in with_code("jobs", "correct", job, '{"seconds": "1"}', "--queue", "defualt", "--dry-run").err
     assert cli("jobs", "correct", job, "--priority", "3", "--dry-run", "--json").document["changed"]
     said = cli("jobs", "correct", job, "--remove", "then", "--retry", "--by", "ann")
-    assert said.out == f"job {job} was corrected, and is queued\n"
+    assert said.out == f"job {job} was updated, and is queued\n"
     db.wait_for("select count(*) from supervisor.history where priority = 0", 1, 30)
     assert "edited by an operator (ann, as " in cli("jobs", "story", job).out

@@ -27,7 +27,7 @@ def test_a_kind_that_nobody_has_a_handler_for_is_told(
     service(processes=1, handlers="tests.e2e.mail_handlers")
     told = cli("enqueue", "mail.sned", "--in", "1h")
     assert "enqueued" in told.out
-    assert "no running service has a handler for mail.sned. Did you mean mail.send?" in " ".join(told.err.split())
+    assert "no running supervisor has a handler for mail.sned. Did you mean mail.send?" in " ".join(told.err.split())
     assert cli("enqueue", "mail.send", "--in", "1h").err == ""
 
 

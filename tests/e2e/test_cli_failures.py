@@ -22,5 +22,5 @@ def test_failures_are_listed_and_retried(cli: Cli, db: Database) -> None:  # noq
     cli("jobs", "retry", "--failure", "odd").refused(exit_codes.USAGE, "--failure", "12 of")
     cli("jobs", "retry", "--failure", odd["id"], "-s", "cancelled").refused(exit_codes.USAGE, "--failure")
     assert cli("jobs", "cancel", "--failure", odd["id"], "--yes").out == "0 cancelled\n", "they are dead"
-    assert cli("jobs", "retry", "--failure", odd["id"], "--yes").out == "3 put back\n"
+    assert cli("jobs", "retry", "--failure", odd["id"], "--yes").out == "3 queued again\n"
     assert db.rows("select id from supervisor.dead_letter") == [(other,)]

@@ -34,7 +34,7 @@ def test_a_dead_job_that_holds_its_key_is_shown_and_lets_it_go(
     first, second = blocked(db, "account:7")
     shown = cli("jobs", "show", str(first)).out
     assert "account:7" in shown
-    assert "1 jobs wait behind it" in " ".join(shown.split())
+    assert "1 job waits behind it" in " ".join(shown.split())
     waits = " ".join(cli("jobs", "show", str(second)).out.split())
     assert f"its turn in its ordering key: none waits before it; job {first} has the key" in waits
     assert cli("jobs", "show", str(second), "--json").document["gate"]["holders"] == [first]
@@ -43,10 +43,10 @@ def test_a_dead_job_that_holds_its_key_is_shown_and_lets_it_go(
     assert "waiting" in cli("status").out
 
     asked = cli("jobs", "release-order", "--key", "account:7", "--dry-run")
-    assert asked.out == f"would release the keys of 1 jobs (ids {first})\n"
+    assert asked.out == f"would release the keys of 1 job (ids {first})\n"
     cli("jobs", "release-order").refused(exit_codes.USAGE, "filter")
-    cli("jobs", "release-order", "--kind", "t.fail").refused(exit_codes.USAGE, "1 jobs", "--yes")
-    assert cli("jobs", "release-order", str(first)).out == "1 no longer hold their ordering keys\n"
+    cli("jobs", "release-order", "--kind", "t.fail").refused(exit_codes.USAGE, "1 job (", "--yes")
+    assert cli("jobs", "release-order", str(first)).out == "1 ordering key released\n"
     db.wait_for("select count(*) from effects where note = 'account:7'", 1)
     again = cli("jobs", "release-order", str(first), "999")
     assert again.code == exit_codes.FAILED

@@ -104,8 +104,8 @@ def test_what_cannot_be_encrypted_anew_is_named_and_holds_up_nothing_else(db: Da
         conn.execute("select from supervisor.job where id = %s for update", [jobs[7].id])
         cli("keys", "reencrypt").refused(
             exit_codes.FAILED,
-            "1,499 rows were encrypted anew",
-            f"Key {OLD_ID} (jobs: 1, signals: 1): these are locked or damaged",
+            "1,499 rows were re-encrypted",
+            f"Key {OLD_ID} (jobs: 1, signals: 1): these rows are locked or damaged",
             f"Key {lost.ids[0]} (signals: 1): this shell lacks the key",
         )
     db.execute("delete from supervisor.signal")

@@ -16,7 +16,7 @@ def cli(db: Database, tmp_path: Path) -> Cli:
 
 
 def test_an_outage_is_seen_and_steered(cli: Cli, db: Database) -> None:
-    assert cli("needs", "list").out == "no job lacks anything\n"
+    assert cli("needs", "list").out == "no dependency is unavailable\n"
     worker = Holder(db)
     job_id = db.value("select id from supervisor.enqueue('mail', fair_key => 'tenant:7')")
     worker.settle(worker.claim().jobs, "unavailable", reason="stripe", error="no answer", delay_s=600.0)
@@ -30,7 +30,7 @@ def test_an_outage_is_seen_and_steered(cli: Cli, db: Database) -> None:
     assert cli("status", "--json").document["needs"][0]["waiting"] == 1
     assert "waits for need" in cli("jobs", "list").out
     shown = cli("jobs", "show", str(job_id)).out
-    assert "stripe, which it needs" in shown
+    assert "stripe, an unavailable dependency" in shown
     assert "tenant:7" in shown
     assert cli("needs", "open", "stripe", "--json").document == {"need": "stripe", "state": "open", "changed": True}
 

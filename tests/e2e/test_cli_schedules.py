@@ -30,7 +30,7 @@ def cli(db: Database, tmp_path: Path) -> Cli:
 
 
 def test_entries_are_listed_paused_run_and_set(cli: Cli, db: Database) -> None:
-    assert "no handler" in cli("schedules", "list").out
+    assert "no schedules" in cli("schedules", "list").out
     declare(db, entry("k", cron="30 2 * * *", tz="Europe/Paris"), entry("k:old", cron="0 0 1 1 *"))
     declare(db, entry("k", cron="30 2 * * *", tz="Europe/Paris"))  # k:old is retired by that
     [one, old] = cli("schedules", "list", "--runs", "400", "--json").document["schedules"]
@@ -71,7 +71,7 @@ def test_entries_are_listed_paused_run_and_set(cli: Cli, db: Database) -> None:
         "Europe/Paris",
         "once",
     )
-    assert cli("schedules", "unset", "k").out.startswith("schedule k was as its handler says; next: ")
+    assert cli("schedules", "unset", "k").out.startswith("schedule k already has its handler's settings; next: ")
 
 
 def test_what_is_listed_next_is_what_is_planned(cli: Cli, db: Database) -> None:

@@ -29,7 +29,7 @@ def test_a_cancel_says_which_jobs_it_skips(db, cli):
     db.execute("""select supervisor.declare_follow_ups('{"sync": {"parameter": "ended", "job": {"kind": "undo"}}}')""")
     db.execute("select supervisor.cancel_job(%s)", [enqueue(db, "sync", count=2)])
     for how in ("--dry-run", "--yes"):
-        assert "skipping 2 follow-up jobs" in cli("jobs", "cancel", "--queue", "default", how).err
+        assert "skipping 2 failure handler jobs" in cli("jobs", "cancel", "--queue", "default", how).err
     assert "skipping" not in cli("jobs", "cancel", "--kind", "undo", "--yes").err
     enqueue(db, "k", count=2, ordering_key="one")
     assert "skipping 2 waiting jobs" in cli("jobs", "cancel", "--status", "scheduled", "--yes").err

@@ -58,12 +58,14 @@ def test_an_operator_finds_the_messages_of_an_ended_job_and_hands_them_on(cli: C
     db.execute("select supervisor.send(%s, '[b]line')", [ended])
     db.execute("select supervisor.cancel_job(array[%s::bigint])", [ended])
     assert "[b]line" in cli("jobs", "unreceived").out
-    assert cli("jobs", "hand-on", str(ended), str(other)).out == f"1 handed on to job {other}\n"
+    assert cli("jobs", "hand-on", str(ended), str(other)).out == f"1 moved to job {other}\n"
     assert cli("jobs", "unreceived", "--json").document == {"unreceived": []}
-    cli("jobs", "hand-on", str(ended), str(other)).refused(exit_codes.FAILED, "has left no message")
+    cli("jobs", "hand-on", str(ended), str(other)).refused(exit_codes.FAILED, "has no unreceived messages")
 
 
-@pytest.mark.parametrize(("flags", "said"), [((), "keep their keys"), (("--new-keys",), "get new keys")])
+@pytest.mark.parametrize(
+    ("flags", "said"), [((), "keep their idempotency keys"), (("--new-keys",), "get new idempotency keys")]
+)
 def test_a_retry_from_a_step_says_what_becomes_of_the_keys(cli, db, flags, said):
     [job_id] = enqueue(db, "k")
     begun(db, job_id, "charge")
@@ -85,7 +87,7 @@ def test_a_job_that_waits_says_for_what_and_a_signal_lets_it_go_on(cli: Cli, db:
     [step] = cli("jobs", "show", str(job_id), "--json").document["steps"]
     assert (step["state"], step["signal"], step["until"], step["value"]) == ("waiting", ODD, None, None)
 
-    cli("signal", ODD, "{by: ann}").refused(exit_codes.USAGE, "VALUE-JSON is not JSON", "quotes of its own")
+    cli("signal", ODD, "{by: ann}").refused(exit_codes.USAGE, "VALUE-JSON is not JSON", "its own quotes")
     cli("signal", "").refused(exit_codes.USAGE, "name: must not be empty")
     cli("signal", "x" * 600).refused(exit_codes.USAGE, "600 bytes", "limit is 512")
     assert cli("signal", ODD, '{"by": "ann"}').out == "sent\n"
@@ -93,7 +95,7 @@ def test_a_job_that_waits_says_for_what_and_a_signal_lets_it_go_on(cli: Cli, db:
     assert cli("jobs", "show", str(job_id), "--json").document["result"] == {"by": "ann"}
     again = cli("signal", ODD, '"no"', "--json")
     assert (again.code, json.loads(again.out)) == (exit_codes.FAILED, {"name": ODD, "first": False})
-    assert "the first one counts" in cli("signal", ODD).err
+    assert "keeps its first value" in cli("signal", ODD).err
 
 
 def test_a_person_answers_for_a_step_in_doubt_with_the_printed_command(cli: Cli, db: Database, service: Start) -> None:
@@ -114,7 +116,7 @@ def test_a_person_answers_for_a_step_in_doubt_with_the_printed_command(cli: Cli,
         exit_codes.USAGE, f"job {job_id} has no step 'typo' in doubt, only pay"
     )
     cli("jobs", "answer", "999", "pay", "--again").refused(exit_codes.FAILED, "job 999 is not in schema")
-    assert cli(*command[1:-1], "70").out == f"job {job_id} put back\n"
+    assert cli(*command[1:-1], "70").out == f"job {job_id} queued again\n"
     db.wait_for("select status from supervisor.jobs where id = %s", "done", params=[job_id])
     assert cli("jobs", "show", str(job_id), "--json").document["result"] == 70
     late = cli("jobs", "answer", str(job_id), "pay", "--again")
@@ -136,12 +138,12 @@ def test_a_dead_job_begins_again_at_a_step_or_at_its_start(cli: Cli, db: Databas
     assert db.statuses() == {"dead": 4}, "all of a batch or none"
     cli("jobs", "retry", str(first), "--from", "a", "--from-start").refused(exit_codes.USAGE, "one of the two")
 
-    assert cli("jobs", "retry", str(first), "--from", f"{ODD}#2").out == "1 put back\n"
+    assert cli("jobs", "retry", str(first), "--from", f"{ODD}#2").out == "1 queued again\n"
     assert left(db, first) == ["a1", f"{ODD}1"]
-    assert cli("jobs", "retry", str(third), "--from-start").out == "1 put back\n"
+    assert cli("jobs", "retry", str(third), "--from-start").out == "1 queued again\n"
     assert left(db, third) == []
     living = cli("jobs", "retry", str(third), "--from", "a")
-    assert (living.code, living.out) == (exit_codes.FAILED, "0 put back\n")
+    assert (living.code, living.out) == (exit_codes.FAILED, "0 queued again\n")
 
 
 def test_a_name_stands_for_its_first_use_and_never_for_two(cli: Cli, db: Database) -> None:

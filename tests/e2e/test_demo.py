@@ -119,7 +119,7 @@ def test_a_service_that_ends_is_a_failure_with_its_reason(db: Database, demo: St
     out, err = process.communicate(timeout=DEADLINE_S)
     document = json.loads(out)
     assert (process.returncode, document["ok"]) == (exit_codes.FAILED, False), err
-    assert "the service ended with code -9" in document["failure"]
+    assert "the supervisor exited with code -9" in document["failure"]
     nothing_left(db)
 
 

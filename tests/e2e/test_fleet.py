@@ -96,7 +96,7 @@ def test_two_names_for_one_database_are_refused_and_neither_is_given(unnamed: Fl
     twice = make_conninfo(unnamed["eu"].conninfo, application_name="twice")
     ran = commands(tmp_path, listed(unnamed, us=twice))("migrate", "--json")
     assert (ran.code, json.loads(ran.out)["failed"]) == (exit_codes.CONFIG, ["eu", "us"])
-    assert "eu and us lead to the same database" in ran.err
+    assert "eu and us point to the same database" in ran.err
     assert enqueue(unnamed["eu"], "t.effect") == [1]
     assert enqueue(unnamed["asia"], "t.effect")[0] in ids_of("asia")
 
@@ -191,7 +191,7 @@ def test_a_server_that_refuses_the_login_is_not_down_but_one_without_a_free_conn
         page.wait_json("/", lambda data: [one["state"] for one in data["databases"]] == list(expected.values()))
 
     ran = commands(tmp_path, listed({"us": db}, eu=wrong["password"]))("migrate", "--skip-down")
-    assert (ran.code, "its address in SUPERVISOR_DATABASES_FILE" in ran.err) == (exit_codes.UNAVAILABLE, True)
+    assert (ran.code, "its connection string in SUPERVISOR_DATABASES_FILE" in ran.err) == (exit_codes.UNAVAILABLE, True)
     assert commands(tmp_path, listed({"us": db, "full": blank_db}))("migrate", "--skip-down").code == 0
 
 
@@ -201,7 +201,7 @@ def test_a_database_that_a_pooler_keeps_waiting_is_skipped_with_a_word_on_its_lo
         waits = make_conninfo(db.conninfo, host="127.0.0.1", port=silent.getsockname()[1])
         cli = commands(tmp_path, listed({"us": db}, eu=waits), SUPERVISOR_CONNECT_TIMEOUT_S="2")
         ran = cli("migrate", "--skip-down")
-    assert (ran.code, "see the pooler's log" in ran.err) == (0, True)
+    assert (ran.code, "check the pooler's log" in ran.err) == (0, True)
 
 
 def test_a_database_that_has_answered_is_not_called_down(db: Database) -> None:

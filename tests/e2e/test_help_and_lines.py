@@ -67,14 +67,14 @@ def test_each_line_becomes_a_job_however_the_file_was_saved(db: Database, enqueu
 @pytest.mark.parametrize("bad", [b'{"n": ', b"[1]", b'{"n": "\xe9"}', b'{"n": "\\u0000"}', b'{"n": [1]}'])
 def test_a_bad_line_is_named_and_no_job_is_added(db: Database, enqueue: Enqueue, bad: bytes) -> None:
     code, said = enqueue(b'{"n": 1}\n\n' + bad + b'\n{"n": 4}\n', "--unique-key", "k:{n}")
-    assert (code, "line 3" in said, "No job was added" in said) == (2, True, True), said
+    assert (code, "line 3" in said, "No job was enqueued" in said) == (2, True, True), said
     assert db.value("select count(*) from supervisor.job") == 0
 
 
 def test_lines_whose_unique_key_is_taken_are_reported(enqueue: Enqueue) -> None:
     content = b'{"n": 1}\n{"n": 2}\n{"n": 1}\n'
     _, said = enqueue(content, "--unique-key", "a:{n}")
-    assert said == "2 jobs enqueued; 1 not, because another job holds the unique key (first in line 3)\n"
+    assert said == "2 jobs enqueued; 1 skipped, because another job holds the unique key (first on line 3)\n"
     answer = json.loads(enqueue(content, "--unique-key", "b:{n}", "--json")[1])
     assert [(one["line"], one["created"]) for one in answer["jobs"]] == [(1, True), (2, True), (3, False)]
 

@@ -130,10 +130,10 @@ async def test_an_operator_changes_only_what_a_dry_run_has_shown(
         assert (would["retried"], would["missing"]) == (done["retried"], done["missing"]) == (1, [10**9])
 
         code = (await ask(client, "jobs_retry", ids=[second]))["confirm"]
-        assert "no code of a dry run" in await refused(client, "jobs_retry", kind="mail", confirm=code)
-        assert "no code of a dry run" in await refused(client, "jobs_retry", kind="mail", confirm="yes")
+        assert "does not match a dry run" in await refused(client, "jobs_retry", kind="mail", confirm=code)
+        assert "does not match a dry run" in await refused(client, "jobs_retry", kind="mail", confirm="yes")
         assert (await ask(client, "jobs_retry", ids=[second], confirm=code))["retried"] == 1
-        assert "no code of a dry run" in await refused(client, "jobs_retry", ids=[second], confirm=code)
+        assert "does not match a dry run" in await refused(client, "jobs_retry", ids=[second], confirm=code)
 
         would, done = await both("jobs_retry", kind="mail")
         assert (would["first"], done["retried"]) == ([third], 1)

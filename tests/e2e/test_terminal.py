@@ -119,7 +119,7 @@ def test_a_file_of_powershell_reaches_handlers_and_the_dashboard_through_reload(
         terminal.type(CTRL_C)
         assert terminal.ends() == exit_codes.OK
         [warning] = [line for line in terminal.text.splitlines() if "env_file" in line]
-    assert "sets SUPERVISOR_QUEUES too, and wins" in warning
+    assert "sets SUPERVISOR_QUEUES too, which takes precedence" in warning
 
 
 @pytest.mark.parametrize(
@@ -161,7 +161,7 @@ def test_the_help_groups_the_commands(tmp_path: Path) -> None:
     with Terminal(["--help"], tmp_path, {}) as terminal:
         assert terminal.ends() == exit_codes.OK
         text = terminal.text
-    order = ["─ Run jobs", "│ run ", "─ Look at them", "│ status ", "│ jobs ", "─ Control them", "│ queues "]
+    order = ["─ Run jobs", "│ run ", "─ Inspect jobs", "│ status ", "│ jobs ", "─ Control jobs", "│ queues "]
     assert sorted(order, key=text.index) == order
     assert "─ Commands" not in text
 

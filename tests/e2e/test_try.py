@@ -130,7 +130,7 @@ def test_the_debugger_opens_in_the_failed_task_of_a_group(env: dict[str, str]) -
     [
         ('{"last": "select 1; commit"}', "COMMIT or ROLLBACK was not sent"),
         ('{"last": "commit", "by": "cursor"}', "COMMIT or ROLLBACK was not sent"),
-        ('{"last": "commit", "by": "libpq"}', "the handler has ended the transaction"),
+        ('{"last": "commit", "by": "libpq"}', "the handler ended the transaction"),
     ],
 )
 def test_a_commit_of_the_handler_keeps_nothing(cli: Cli, db: Database, payload: str, said: str) -> None:

@@ -182,7 +182,7 @@ def test_the_dashboard_serves_until_ctrl_c(windows: dict[str, str]) -> None:
 def test_what_needs_the_service_is_refused_in_one_line(python: Python, windows: dict[str, str]) -> None:
     refused = python("-m", "supervisor", "run", code=exit_codes.CONFIG)
     assert (
-        refused.stdout + refused.stderr == "supervisor: the service does not run on Windows: use WSL or a container\n"
+        refused.stdout + refused.stderr == "supervisor: a supervisor does not run on Windows: use WSL or a container\n"
     )
     entered = python("-c", "import supervisor; supervisor.supervisor_service().__enter__()", code=1)
     assert "PlatformUnsupported: the service does not run on Windows" in entered.stderr

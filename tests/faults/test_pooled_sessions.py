@@ -68,7 +68,7 @@ def test_a_service_and_the_commands_leave_nothing(db, pooled, service, tmp_path)
     assert left_behind(pooled) == []
     cli = Cli(tmp_path, SUPERVISOR_DATABASE_URL=pooled, SUPERVISOR_HANDLERS=HANDLERS)
     for words, said in (
-        ("check", "all would go on"),
+        ("check", "all are compatible"),
         (f"jobs retry {dead} --rehearse 1", "Cancel"),
         ('try end.work {"act":"well"}', "done"),
         ("doctor", "pooler"),

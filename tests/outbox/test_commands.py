@@ -69,10 +69,10 @@ def test_status_and_doctor_say_what_is_wrong(db: Database) -> None:
     publish_many(db.connect(), [NewEvent("a", {"n": 1})])
     state = answer(db, "outbox", "status")
     assert (state["pending"], state["parked"], state["unled"], state["relays"]) == (1, 2, 64, [])
-    assert "64 of the outbox's 64 parts have no relay" in command(db, "outbox", "status")[1]
+    assert "64 of the outbox's 64 partitions have no relay" in command(db, "outbox", "status")[1]
     code, out, _ = command(db, "doctor", "--json")
     found = [finding for finding in json.loads(out)["findings"] if finding["check"] == "outbox"]
     assert code != 0
     assert {finding["level"] for finding in found} == {"problem"}
     assert "no relay runs" in found[0]["what"]
-    assert "2 events were refused by the broker and are parked" in found[1]["what"]
+    assert "2 events were rejected by the broker and parked" in found[1]["what"]

@@ -38,10 +38,10 @@ def test_an_address_of_keys_and_values_has_a_line_of_its_own() -> None:
     [
         ({"databases": US}, "does not begin with a name"),
         ({"databases": "password=first-secret host=db"}, "without a name"),
-        ({"databases": f"eu={EU},{US}"}, "two addresses"),
+        ({"databases": f"eu={EU},{US}"}, "two connection strings"),
         ({"databases": f"eu={EU},eu={US}"}, "named twice"),
         ({"databases": f'{{"eu": "{EU}", "eu": "{US}"}}'}, "named twice"),
-        ({"databases": f"eu={EU},us={EU}"}, "the same address"),
+        ({"databases": f"eu={EU},us={EU}"}, "the same connection string"),
         ({"databases": f"e.u={EU}"}, "letters, digits"),
         ({"databases": f"{{eu: {EU}}}"}, "not JSON"),
         ({"databases": "{}"}, "names no database"),

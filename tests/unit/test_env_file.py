@@ -55,9 +55,9 @@ def test_a_value_is_what_its_writer_meant(tmp_path: Path, line: str, value: str)
     [
         (b"A: hush", "line 2: is not NAME=value"),
         (b"hush", "line 2: is not NAME=value"),
-        (b'A="hush\nB="b"', "line 2: A does not end with the quote"),
-        (b"A='hu'sh'", "line 2: A does not end with the quote"),
-        (b"A=${hush}", "names no variable that is set"),
+        (b'A="hush\nB="b"', "line 2: A has no matching closing quote"),
+        (b"A='hu'sh'", "line 2: A has no matching closing quote"),
+        (b"A=${hush}", "refers to an unset variable"),
         (b"A=hush$HOME", "single quotes"),
         (b"A=hush\xe4", "line 2: A has a character that is not UTF-8"),
         ("A=hush\r\n".encode("utf-16-le"), "mixes encodings"),

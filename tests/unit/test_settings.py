@@ -140,7 +140,7 @@ def test_the_variables_that_the_service_sets_itself_are_not_told() -> None:
 
 def test_misspelt_variables_are_told_and_strangers_are_not() -> None:
     lines = unknown_variables({"SUPERVISOR_CONCURENCY": "4", "SUPERVISOR_PORT": "tcp://1.2.3.4:1", "PATH": "/bin"})
-    assert lines == ["SUPERVISOR_CONCURENCY is not a setting and has no effect: is SUPERVISOR_CONCURRENCY meant?"]
+    assert lines == ["SUPERVISOR_CONCURENCY is not a setting and has no effect: did you mean SUPERVISOR_CONCURRENCY?"]
 
 
 def test_queues() -> None:
@@ -231,7 +231,7 @@ def test_weights_and_kinds_are_taken_from_json_too() -> None:
     assert Settings.load(consume='{"orders.>": "order"}', consume_url="nats://b").consume == (("orders.>", "order"),)
     assert parse_queues('["[odd]"]') == (("[odd]", 1),), "any name can be written as JSON"
     assert parse_queues("jobs[eu],it's") == (("jobs[eu]", 1), ("it's", 1))
-    for text, reason in (("a,b,", "comma too many"), ('a,b"', "quote"), ("[a,b]", "shell"), ("[]", "queue")):
+    for text, reason in (("a,b,", "the extra comma"), ('a,b"', "quote"), ("[a,b]", "shell"), ("[]", "queue")):
         with pytest.raises(ValueError, match=reason):
             parse_queues(text)
 
@@ -243,7 +243,7 @@ def test_units_are_taken_where_they_can_be_meant_in_one_way() -> None:
     assert Settings.load(max_rss_mb="300MiB").max_rss_mb == 300
     for setting, text in (("drain_timeout_s", "5M"), ("drain_timeout_s", "5 apples"), ("max_rss_mb", "1GB")):
         [line] = problems(**{setting: text})
-        assert line.startswith(f"SUPERVISOR_{setting.upper()}={text}: is not a number with a unit that fits")
+        assert line.startswith(f"SUPERVISOR_{setting.upper()}={text}: is not a number with a valid unit")
     [line] = problems(concurrency="5s")
     assert line.startswith("SUPERVISOR_CONCURRENCY=5s: ")
 
@@ -284,7 +284,7 @@ def test_each_variable_that_is_no_setting_is_named_with_the_nearest_one() -> Non
     }
     for name, setting in meant.items():
         [line] = unknown_variables({name: "4"})
-        assert f"is {setting} meant?" in line
+        assert f"did you mean {setting}?" in line
         assert line.isprintable()
     [line] = unknown_variables({"SUPERVISOR_THREADS_PER_CORE": "4"})
     assert "docs/settings.md" in line

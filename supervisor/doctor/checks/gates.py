@@ -6,7 +6,7 @@ from typing import Final
 
 from supervisor.db.queries.doctor import identifier
 from supervisor.doctor.context import Context
-from supervisor.doctor.report import Verdict, note, ok, problem, warning
+from supervisor.doctor.report import Verdict, counted, note, ok, problem, warning
 from supervisor.runtime.formatting import count, length
 
 _NAMES: Final = 5
@@ -51,13 +51,19 @@ async def keys(context: Context) -> Iterable[Verdict]:
     if not held:
         return [ok("no dead job holds an ordering key")]
     if not blocking:
-        return [note(f"{count(len(held))} dead jobs hold their ordering keys, and no job waits behind them")]
+        return [
+            note(
+                f"{counted(len(held), 'dead job holds its ordering key', 'dead jobs hold their ordering keys')}, but "
+                "no other job is blocked"
+            )
+        ]
     named = ", ".join(f"{_key(one.key)} (job {one.job_id}, {count(one.behind)} behind it)" for one in blocking[:_NAMES])
     more = f" and {count(len(blocking) - _NAMES)} more" if len(blocking) > _NAMES else ""
     ids = _ids([one.job_id for one in blocking])
     return [
         warning(
-            f"dead jobs hold {count(len(blocking))} ordering keys that jobs wait for: {named}{more}",
+            f"dead jobs hold {counted(len(blocking), 'ordering key', 'ordering keys')} that jobs wait for: "
+            f"{named}{more}",
             f"fix the cause, then `supervisor jobs retry {ids}`; or let the next jobs run without them: `supervisor "
             f"jobs release-order {ids}`",
         )
@@ -75,9 +81,9 @@ async def parents(context: Context) -> Iterable[Verdict]:
     more = f" and {count(len(dead) - _NAMES)} more" if len(dead) > _NAMES else ""
     return [
         warning(
-            f"{count(len(children))} jobs (ids "
-            f"{', '.join(map(str, children[:_NAMES]))}{', ...' if len(children) > _NAMES else ''}) wait for "
-            f"prerequisite jobs that did not succeed: {named}{more}",
+            f"{counted(len(children), 'job', 'jobs')} (ids "
+            f"{', '.join(map(str, children[:_NAMES]))}{', ...' if len(children) > _NAMES else ''}) cannot run because "
+            f"of prerequisite jobs that did not succeed: {named}{more}",
             f"fix the cause, then `supervisor jobs retry {_ids(list(dead))}`; or cancel the waiting jobs: `supervisor "
             f"jobs cancel {_ids(children)}`. They are also cancelled when their prerequisite jobs are deleted",
         )
@@ -96,8 +102,8 @@ async def odd(context: Context) -> Iterable[Verdict]:
         ids = ", ".join(map(str, gone[:_IDS]))
         verdicts.append(
             problem(
-                f"{count(len(gone))} deleted jobs still hold their keys (ids {ids}"
-                f"{', ...' if gone[_IDS:] else ''}): other jobs of these keys wait for them",
+                f"{counted(len(gone), 'deleted job still holds its key', 'deleted jobs still hold their keys')} (ids "
+                f"{ids}{', ...' if gone[_IDS:] else ''}): other jobs with these keys are blocked",
                 f"`with gone as (delete from {schema}.gated g where g.job_id in ({ids}) returning g.ordering_key, "
                 f"g.concurrency_key) insert into {schema}.gate_note (gate, key) select 2, ordering_key from gone "
                 "where ordering_key is not null union all select 3, concurrency_key from gone "
@@ -107,8 +113,8 @@ async def odd(context: Context) -> Iterable[Verdict]:
     if stuck := found["stuck"]:
         verdicts.append(
             problem(
-                f"{count(len(stuck))} jobs are blocked without a reason, and no supervisor will unblock them (ids "
-                f"{', '.join(map(str, stuck[:_NAMES]))}{', ...' if stuck[_NAMES:] else ''})",
+                f"{counted(len(stuck), 'job is', 'jobs are')} blocked without a reason, and will not be unblocked "
+                f"automatically (ids {', '.join(map(str, stuck[:_NAMES]))}{', ...' if stuck[_NAMES:] else ''})",
                 f"`supervisor jobs reschedule {_ids(stuck)}`, which makes them due now",
             )
         )

@@ -4,8 +4,8 @@ from collections.abc import Iterable
 
 from supervisor.db.queries.doctor import identifier
 from supervisor.doctor.context import Context
-from supervisor.doctor.report import Verdict, note, ok, problem, warning
-from supervisor.runtime.formatting import count, length
+from supervisor.doctor.report import Verdict, counted, note, ok, problem, warning
+from supervisor.runtime.formatting import length
 from supervisor.settings import ALL_QUEUES
 
 _NAMES = 10
@@ -29,8 +29,8 @@ async def presence(context: Context) -> Iterable[Verdict]:
     if facts.late_sessions:
         found.append(
             warning(
-                f"{count(facts.late_sessions)} workers' leases expired more than {length(limits.late_s)} ago, and no "
-                "supervisor has queued their jobs again",
+                f"{counted(facts.late_sessions, 'worker lease', 'worker leases')} expired more than "
+                f"{length(limits.late_s)} ago, and no supervisor has queued the jobs again",
                 "run a supervisor, which does that within seconds: `supervisor run`",
             )
         )
@@ -38,8 +38,8 @@ async def presence(context: Context) -> Iterable[Verdict]:
         table = f"{identifier(context.schema)}.waiting"
         found.append(
             warning(
-                f"{count(facts.wishes)} supervisors have exited but are still registered for notifications, so every "
-                "enqueue sends a notification that they cannot receive",
+                f"{counted(facts.wishes, 'supervisor has exited but is', 'supervisors have exited but are')} still "
+                "registered for notifications, so every enqueue sends a notification needlessly",
                 "run a supervisor, which removes these entries within a minute, or "
                 f"`delete from {table} w where not exists "
                 f"(select from {identifier(context.schema)}.parent p where p.id = w.parent and p.expires_at > now())`",
@@ -54,7 +54,7 @@ async def presence(context: Context) -> Iterable[Verdict]:
                 "if no other supervisor runs these queues, add them, or *, to SUPERVISOR_QUEUES",
             )
         )
-    return found or [ok(f"{count(facts.living)} supervisors run: {_some(facts.names)}")]
+    return found or [ok(f"{counted(facts.living, 'supervisor runs', 'supervisors run')}: {_some(facts.names)}")]
 
 
 async def leases(context: Context) -> Iterable[Verdict]:
@@ -65,8 +65,8 @@ async def leases(context: Context) -> Iterable[Verdict]:
         return [ok("every running job belongs to a live worker")]
     return [
         problem(
-            f"{count(strays)} jobs have been leased to dead workers for more than {length(limits.late_s)} (ids "
-            f"{', '.join(map(str, examples))}), and no supervisor has queued them again",
+            f"{counted(strays, 'job has', 'jobs have')} been leased to dead workers for more than "
+            f"{length(limits.late_s)} (ids {', '.join(map(str, examples))}), and no supervisor has queued them again",
             "run a supervisor, which does that within a minute: `supervisor run`",
         )
     ]

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from supervisor.doctor.context import Context
-from supervisor.doctor.report import Verdict, ok, problem, warning
+from supervisor.doctor.report import Verdict, counted, ok, problem, warning
 from supervisor.runtime.formatting import count, length
 
 
@@ -20,7 +20,8 @@ async def outbox(context: Context) -> Iterable[Verdict]:
     if state.pending and not state.relays and not by_debezium:
         found.append(
             problem(
-                f"{count(state.pending)} events wait to be published, the oldest for {length(late)}, and no relay runs",
+                f"{counted(state.pending, 'event waits', 'events wait')} to be published, the oldest for "
+                f"{length(late)}, and no relay runs",
                 "set SUPERVISOR_OUTBOX_URL for a supervisor, or start a relay: `supervisor relay`",
             )
         )
@@ -28,7 +29,7 @@ async def outbox(context: Context) -> Iterable[Verdict]:
         found.append(
             problem(
                 f"{count(state.down)} of {count(state.relays)} relays cannot reach their broker; "
-                f"{count(state.pending)} events wait",
+                f"{counted(state.pending, 'event waits', 'events wait')}",
                 "see their errors: `supervisor outbox status`",
             )
         )
@@ -43,15 +44,16 @@ async def outbox(context: Context) -> Iterable[Verdict]:
     elif state.pending and late > limits.waited_s and not state.parked:
         found.append(
             warning(
-                f"{count(state.pending)} events wait to be published, the oldest for {length(late)}",
+                f"{counted(state.pending, 'event waits', 'events wait')} to be published, the oldest for "
+                f"{length(late)}",
                 "see whether the relay keeps up, and whether it has errors: `supervisor outbox status`",
             )
         )
     if state.parked:
         found.append(
             problem(
-                f"{count(state.parked)} events were rejected by the broker and are parked, the oldest for "
-                f"{length(state.parked_oldest_s)}; later events with the same keys wait if "
+                f"{counted(state.parked, 'event was', 'events were')} rejected by the broker and parked, the oldest "
+                f"for {length(state.parked_oldest_s)}; later events with the same keys wait if "
                 "SUPERVISOR_OUTBOX_AFTER_PARKING is hold",
                 "see why: `supervisor outbox list`; then `supervisor outbox replay --all`, or drop them",
             )
@@ -59,11 +61,13 @@ async def outbox(context: Context) -> Iterable[Verdict]:
     if state.inbox_parked:
         found.append(
             warning(
-                f"{count(state.inbox_parked)} events from a broker could not be turned into jobs",
+                f"{counted(state.inbox_parked, 'event', 'events')} from a broker could not be turned into jobs",
                 f"see why: `select topic, event_id, reason from {context.settings.schema_}.inbox_parked`",
             )
         )
     if not found:
-        how = "no relay runs" if not state.relays else f"{count(state.relays)} relays run"
-        found.append(ok(f"{count(state.pending)} events wait to be published, none is parked; {how}"))
+        how = "no relay runs" if not state.relays else counted(state.relays, "relay runs", "relays run")
+        found.append(
+            ok(f"{counted(state.pending, 'event waits', 'events wait')} to be published, none is parked; {how}")
+        )
     return found

@@ -6,8 +6,8 @@ from supervisor.db.queries.database_health import Slot
 from supervisor.db.queries.debezium import DebeziumState, publication
 from supervisor.db.queries.doctor import identifier, literal
 from supervisor.doctor.context import Context
-from supervisor.doctor.report import Verdict, note, ok, problem, warning
-from supervisor.runtime.formatting import count, length, size
+from supervisor.doctor.report import Verdict, counted, note, ok, problem, warning
+from supervisor.runtime.formatting import length, size
 
 
 async def slots(context: Context) -> Iterable[Verdict]:
@@ -53,8 +53,8 @@ async def debezium(context: Context) -> Iterable[Verdict]:
     if pending := (await context.db.outbox()).pending:
         return [
             problem(
-                f"{count(pending)} events stayed in the outbox while the slot or the publication was missing, and "
-                "later ones wait behind them",
+                f"{counted(pending, 'event', 'events')} stayed in the outbox while the slot or the publication was "
+                "missing, and later events are blocked",
                 "move them to the log: `supervisor outbox switch debezium`",
             )
         ]

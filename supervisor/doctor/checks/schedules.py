@@ -4,7 +4,7 @@ import shlex
 from collections.abc import Iterable
 
 from supervisor.doctor.context import Context
-from supervisor.doctor.report import Verdict, note, ok, problem, warning
+from supervisor.doctor.report import Verdict, counted, note, ok, problem, warning
 from supervisor.errors import InvalidSchedule
 from supervisor.model.cron_pitfalls import pitfalls
 from supervisor.model.timetable import Timetable, misleading_step
@@ -77,7 +77,7 @@ async def schedules(context: Context) -> Iterable[Verdict]:
             )
         )
     if not found:
-        found.append(ok(f"{count(len(live))} schedules, none overdue"))
+        found.append(ok(f"{counted(len(live), 'schedule', 'schedules')}, none overdue"))
     return found
 
 
