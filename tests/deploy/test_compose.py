@@ -142,7 +142,7 @@ def test_a_replica_has_the_connections_that_the_operations_page_counts(stack: St
         "and application_name not like '%dashboard%'), (select count(*)::int from supervisor.parent)"
     )
     page = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8")
-    told = re.search(r"`(\d+) \+ processes` per replica; idle, `(\d+) \+ processes`", page)
+    told = re.search(r"`(\d+) \+ processes` connections, and an idle supervisor uses `(\d+) \+ processes`", page)
     assert told
     assert int(told[1]) == MOST_LINKS + 3, "the shared ones, that of renewals, LISTEN, a vacuum"
     processes = 2
