@@ -58,8 +58,10 @@ def job_41(db: Database) -> dict[str, str]:
 
 
 def a_failure(db: Database) -> dict[str, str]:
-    jobs.dead(db, "email.welcome", '{"user_id": 7}')
-    return {"3a3b0ba566eb": db.value("select failure::text from supervisor.failed_job")}
+    db.execute("alter table supervisor.job alter id restart 41")
+    for _ in range(2):  # the page retries job 41 by its id, and the other job by its failure
+        jobs.dead(db, "email.welcome", '{"user_id": 7}')
+    return {"3a3b0ba566eb": db.value("select distinct failure::text from supervisor.failed_job")}
 
 
 SEND_WELCOME = """
@@ -98,18 +100,24 @@ STAGES = {
         afterwards=f"{WITH_A_CLIENT}assert client.get('/ops/jobs/jobs.json', headers={BEARER}).status_code == 200",
     ),
     "dead-jobs.md": Stage(jobs=a_failure),
+    "debugging.md": Stage(jobs=job_41),
     "deleting.md": Stage(jobs=job_41),
     "doctor.md": Stage(exit_codes=(0, 3)),  # it warns, because the servers of the tests have fsync off
     "durable.md": Stage(sql="create table orders (id int, approved_by text)"),
     "enqueue.md": Stage(SEND_WELCOME, "create table customer (id int)"),
     "fastapi.md": Stage(afterwards=WITH_A_CLIENT + "pass"),
-    "handlers.md": Stage(sql="create table report (id int)"),
+    "handlers.md": Stage("from unittest.mock import Mock\npayments = Mock()", "create table report (id int)"),
     "messages.md": Stage(
         "job_id = conn.execute(\"select id from supervisor.enqueue('draft.review')\").fetchone()[0]",
         "create table drafts (id int, approved_by text)",
     ),
+    "order.md": Stage(
+        "from unittest.mock import AsyncMock\nclient = AsyncMock()\n"
+        "client.summarize.return_value.usage.total_tokens = 1200"
+    ),
     "outbox.md": Stage(sql="create table orders (id int, total int)"),
-    "results.md": Stage(A_POOL_AND_A_WORKER),
+    "results.md": Stage(A_POOL_AND_A_WORKER, "create table report (id int)"),
+    "retries.md": Stage("from unittest.mock import Mock\nbilling, videos = Mock(), Mock()"),
     "roles.md": Stage(roles=("shop_web", "shop_jobs", *(f"supervisor_{purpose}" for purpose in PURPOSES))),
 }
 

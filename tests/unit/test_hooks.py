@@ -356,10 +356,10 @@ def test_a_test_runs_the_hooks_that_its_handler_uses_and_can_replace_them() -> N
 
 
 def test_the_examples_of_the_page_run_as_they_are_printed(capsys: pytest.CaptureFixture[str]) -> None:
-    application, its_test = (block.code for block in examples("hooks.md", __file__))
+    start_hook, around, error_hook, its_test = (block.code for block in examples("hooks.md", __file__))
     names: dict[str, Any] = {"__name__": "page"}
-    exec(application, names)
-    exec(its_test, names)
+    for code in (start_hook, around, error_hook, its_test):
+        exec(code, names)
     assert capsys.readouterr().out == "customer None\n"
     assert run(names["fetch"], url="no address").reason == "error"
     assert "attempt 1 of job 0 failed: UnsupportedProtocol" in capsys.readouterr().out

@@ -1,0 +1,66 @@
+"""The guides to retries and periodic jobs: their tables, and the examples that need more than one successful job."""
+
+import re
+from datetime import UTC, datetime, timedelta
+from typing import Any
+from unittest.mock import Mock
+
+import psycopg
+import pytest
+
+from manual.pages import DOCS
+from supervisor import Backoff
+from supervisor.model.cron import check_missed
+from supervisor.model.timetable import Timetable
+from supervisor.testing import drain, run
+from tests.support.database import Database
+from tests.support.pages import examples
+
+UNITS = {"s": 1, "min": 60, "h": 3600}
+
+
+def declared(page: str, **names: Any) -> dict[str, Any]:
+    """Run the example of *page*, and return the names that it defines."""
+    [example] = examples(page, __file__)
+    names["__name__"] = "page"
+    exec(example.code, names)
+    return names
+
+
+def test_the_table_of_delays_shows_the_default_backoff() -> None:
+    page = (DOCS / "retries.md").read_text(encoding="utf-8")
+    rows = re.findall(r"(?m)^\| (\d+) \| (\d+) (\w+) \| (\d+) (\w+) \|$", page)
+    assert len(rows) == 9
+    for attempt, delay, delay_unit, total, total_unit in rows:
+        delays = [Backoff().upper(number) for number in range(1, int(attempt) + 1)]
+        assert round(delays[-1] / UNITS[delay_unit]) == int(delay)
+        assert round(sum(delays) / UNITS[total_unit]) == int(total)
+
+
+def test_the_alert_is_sent_once_after_the_last_attempt(db: Database) -> None:
+    chat, prices = Mock(), Mock()
+    prices.fetch.side_effect = ConnectionError("no route")
+    names = declared("retries.md", chat=chat, prices=prices)
+    with psycopg.connect(db.conninfo) as conn:
+        job = names["fetch_prices"].enqueue(conn)
+        while drain(conn, ahead=timedelta(minutes=5)):  # each call makes one attempt
+            pass
+    assert prices.fetch.call_count == 3
+    [call] = chat.post.call_args_list
+    assert call.args[0].startswith(f"Job {job.id} (prices.fetch) failed: ConnectionError: no route")
+
+
+def test_a_periodic_job_reads_its_scheduled_time(capsys: pytest.CaptureFixture[str]) -> None:
+    export = declared("cron.md")["export_usage"]
+    assert run(export.at(headers={"tick": "2030-01-31T02:00:00Z"}), region="eu").status == "done"
+    assert capsys.readouterr().out == "exporting the usage of eu up to 02:00\n"
+
+
+@pytest.mark.parametrize(("missed", "hours"), [("once", [11]), ("skip", []), (24, [9, 10, 11])])
+def test_the_table_of_missed_runs_shows_what_is_enqueued(missed: str | int, hours: list[int]) -> None:
+    first = datetime(2030, 1, 31, 9, tzinfo=UTC)
+    due = Timetable("0 * * * *").due(first, first.replace(hour=11, minute=30), check_missed(missed))
+    assert [tick.hour for tick in due.fire] == hours
+    page = (DOCS / "cron.md").read_text(encoding="utf-8")
+    [jobs] = re.findall(rf'(?m)^\| `missed="?{missed}"?`.* \| (.+) \|$', page)
+    assert [int(hour) for hour in re.findall(r"(\d\d):00", jobs)] == hours
