@@ -15,16 +15,16 @@ from supervisor.db.schema.rights import FUNCTIONS as GRANTED
 from supervisor.db.statements import DEFAULT_SCHEMA, render, scripts
 
 _INTRODUCTION: Final = """\
-Programs in any language can add jobs and give commands with these functions. A call takes effect when its transaction
-commits. Give optional parameters by name, as in `priority => 5`. The schema is `supervisor` unless `SUPERVISOR_SCHEMA`
-names another.
+Use these functions to enqueue and manage jobs from any language that can connect to PostgreSQL. A call takes effect
+when its transaction commits. Pass optional parameters by name, as in `priority => 5`. The schema is `supervisor` unless
+you have set `SUPERVISOR_SCHEMA`.
 
-Later releases keep what is on this page. They may add parameters and columns at the end. The other functions and tables
-of the schema belong to pg-supervisor: you may look at the tables, but they can change with any release."""
+Everything on this page is a stable interface, although later releases may add parameters and columns at the end. All
+other functions and tables in the schema are internal. You can read those tables, but any release may change them."""
 
 FUNCTIONS: Final = {
     "Add jobs and events": ("enqueue", "enqueue_many", "enqueue_batch", "publish"),
-    "Talk to jobs": ("signal", "remove_signal", "send", "send_or_start", "await_results"),
+    "Signals, messages and results": ("signal", "remove_signal", "send", "send_or_start", "await_results"),
     "Commands for jobs": ("cancel_jobs", "retry_jobs", "correct_job", "answer_step", "release_order", "delete_job"),
     "Queues and workers": ("pause_queue", "resume_queue", "set_queue", "unset_queue", "set_slots"),
     "Schedules": (
@@ -38,63 +38,64 @@ FUNCTIONS: Final = {
 
 _TIME: Final = "timestamptz"
 RELATIONS: Final = {
-    ("view", "jobs", "Every job that is kept, in any state."): (
+    ("view", "jobs", "Every job in any state, until retention removes it."): (
         ("id", "bigint", "The job's id."),
-        ("status", "text", "`queued`, `running`, `done`, `dead` or `cancelled`. A job that waits is `queued`."),
+        ("status", "text", "`queued`, `running`, `done`, `dead` or `cancelled`. Blocked jobs are `queued`."),
         ("queue, kind", "text", "Its queue, and the name of its handler."),
-        ("priority", "smallint", "A smaller number runs sooner."),
+        ("priority", "smallint", "Lower numbers run first."),
         ("run_at", _TIME, "When it is or was due."),
         ("attempts, max_attempts", "integer", "How many attempts it has used, and how many it may use."),
-        ("crashes, max_crashes", "integer", "How often its process has died, and how often that may happen."),
-        ("suspect", "boolean", "It ran beside other jobs in a worker that died, and runs alone next."),
-        ("claims", "bigint", "How often a worker has claimed it. This is the fencing token of its run."),
-        ("locked_by", "text", "The worker that holds it."),
+        ("crashes, max_crashes", "integer", "How many worker crashes it has had, and the limit."),
+        ("suspect", "boolean", "It may have crashed a worker that ran several jobs, so it runs alone next."),
+        ("claims", "bigint", "How many times it has been claimed. This is the fencing token of its run."),
+        ("locked_by", "text", "The worker that has claimed it."),
         ("locked_until", _TIME, "When that worker's lease expires, unless it is renewed."),
         ("unique_key", "text", "Its unique key."),
-        ("timeout", "interval", "How long one run may take, if the enqueue has set that. Null once it is done."),
-        ("created_at, started_at, finished_at", _TIME, "When it was enqueued, last started, and ended."),
+        ("timeout", "interval", "The timeout for one run, if one was set when enqueueing. Null once it is done."),
+        ("created_at, started_at, finished_at", _TIME, "When it was enqueued, last started, and finished."),
         ("reason", "text", "Why it is dead or cancelled."),
-        ("last_error", "text", "Its newest error."),
-        ("errors", "jsonb", "Its last ten errors at most, the oldest first."),
-        ("cancel_at", _TIME, "When it was asked to stop while it ran."),
-        ("payload, headers", "jsonb", "As they are stored. A done job needs `@workflow` or `SUPERVISOR_KEEP_PAYLOAD`."),
+        ("last_error", "text", "Its most recent error."),
+        ("errors", "jsonb", "Its last ten errors and operator actions, oldest first."),
+        ("cancel_at", _TIME, "When cancellation was requested for the running job."),
+        ("payload, headers", "jsonb", "Kept after success only with `@workflow` or `SUPERVISOR_KEEP_PAYLOAD`."),
         (
             "waits_for",
             "text",
-            "`parents`, `order`, `concurrency`, `rate`, `need`, `sleep`, `signal`, `message` or `jobs`.",
+            "What blocks it: `parents` (prerequisite jobs), `order`, `concurrency`, `rate`, `need` (a dependency), "
+            "`sleep`, `signal`, `message` or `jobs` (child jobs).",
         ),
         ("ordering_key, concurrency_key, rate_key", "text", "Its keys, while it is queued or running."),
-        ("progress", "real", "The fraction that its run has last given to `job.progress`."),
-        ("progress_note", "text", "The note that came with that fraction."),
+        ("progress", "real", "The fraction that its current run last passed to `job.progress`."),
+        ("progress_note", "text", "The note that was passed with that fraction."),
         ("progress_at", _TIME, "When the progress was stored."),
-        ("result_until", _TIME, "Until when its result is or was kept."),
-        ("fair_key", "text", "The key by which it takes turns in its queue."),
-        ("fair_weight", "smallint", "How many turns that key gets while others get one."),
-        ("tags", "text[]", "Its labels."),
-        ("finish_within", "interval", "How long after it was due it must be done."),
+        ("result_until", _TIME, "When its result expires or expired."),
+        ("fair_key", "text", "Its key for fair scheduling within its queue."),
+        ("fair_weight", "smallint", "That key's relative share of the queue."),
+        ("tags", "text[]", "Its tags."),
+        ("finish_within", "interval", "Its deadline, counted from when it was due."),
     ),
-    ("table", "schedule", "Every cron entry. Read it freely, but change it only with the functions above."): (
-        ("name, kind", "text", "The name of the entry, and the kind of its jobs."),
-        ("cron, tz", "text", "When it is due, as its handler or its application defines it."),
-        ("missed", "integer", "How many missed ticks are fired later at most."),
-        ("queue, unique_key", "text", "Those of its jobs."),
-        ("priority, max_attempts, max_crashes", "integer", "Those of its jobs."),
+    ("table", "schedule", "Every schedule. You can read this table, but change it only with the functions above."): (
+        ("name, kind", "text", "The schedule's name, and the kind of its jobs."),
+        ("cron, tz", "text", "Its timing, as its handler or your application defines it."),
+        ("missed", "integer", "How many missed runs are made up at most."),
+        ("queue, unique_key", "text", "The queue and unique key of its jobs."),
+        ("priority, max_attempts, max_crashes", "integer", "The values that its jobs get."),
         ("payload, options", "jsonb", "The arguments of its jobs, and their other options."),
-        ("set_cron, set_tz", "text", "What an operator has set in place of `cron` and `tz`."),
-        ("set_missed", "integer", "What an operator has set in place of `missed`."),
-        ("set_at, paused_at", _TIME, "When an operator changed it, and when it was paused."),
-        ("set_by, paused_by", "text", "Who did that."),
-        ("retired_at", _TIME, "Since when no running supervisor declares it."),
-        ("revision", "bigint", "It grows with each change of when the entry is due."),
-        ("next_at", _TIME, "Its next tick. Null until a supervisor has computed that."),
-        ("plan_from", _TIME, "The time after which that tick will be."),
-        ("problem", "text", "Why the next tick cannot be computed."),
-        ("fired, skipped", "bigint", "How many of its ticks were fired, and how many were not."),
-        ("last_tick, last_at", _TIME, "The last tick that was fired, and when that happened."),
-        ("last_job", "bigint", "The job of that tick."),
-        ("created_at, updated_at", _TIME, "When the row was made, and when it was last changed."),
-        ("added_at", _TIME, "When an application added the entry. Null if a handler declares it."),
-        ("jitter, set_jitter", "double precision", "The jitter in seconds: as defined, and as an operator has set it."),
+        ("set_cron, set_tz", "text", "An operator's overrides of `cron` and `tz`."),
+        ("set_missed", "integer", "An operator's override of `missed`."),
+        ("set_at, paused_at", _TIME, "When it was overridden, and when it was paused."),
+        ("set_by, paused_by", "text", "Who overrode it, and who paused it."),
+        ("retired_at", _TIME, "When it was retired because no running supervisor declares it."),
+        ("revision", "bigint", "A counter that increases whenever the schedule is changed."),
+        ("next_at", _TIME, "Its next scheduled time. Null until a supervisor has computed it."),
+        ("plan_from", _TIME, "The time from which `next_at` will be computed."),
+        ("problem", "text", "Why `next_at` cannot be computed."),
+        ("fired, skipped", "bigint", "How many scheduled times enqueued a job, and how many were skipped."),
+        ("last_tick, last_at", _TIME, "The last scheduled time that enqueued a job, and when it did so."),
+        ("last_job", "bigint", "The id of its most recent scheduled job."),
+        ("created_at, updated_at", _TIME, "When the row was created, and when it was last changed."),
+        ("added_at", _TIME, "When your application added it. Null if a handler declares it."),
+        ("jitter, set_jitter", "double precision", "The jitter in seconds: as defined, and an operator's override."),
     ),
 }
 """For the sort, the name and the summary of a relation: the names, the type and the meaning of its columns."""
@@ -147,11 +148,11 @@ def _sentence(text: str) -> str:
 def _parameters(text: str, names: list[str]) -> str:
     """A list with a line for each `name: meaning` of *text*."""
     one = f"(?:{'|'.join(names)})"
-    first, *rest = re.split(rf"(?:^|(?<=[.;] ))({one}(?:, {one})*)(?::|(?=, and the keys)) ?", " ".join(text.split()))
+    first, *rest = re.split(rf"(?:^|(?<=[.;] ))({one}(?:, {one})*): ?", " ".join(text.split()))
     lines = [markdown.inline(first)] if first else []
     for named, meaning in zip(rest[::2], rest[1::2], strict=True):
         shown = ", ".join(f"`{name}`" for name in named.split(", "))
-        lines.append(shown + ("" if meaning.startswith(",") else ": ") + markdown.inline(meaning))
+        lines.append(f"{shown}: {markdown.inline(meaning)}")
     return markdown.bullets(lines)
 
 

@@ -1,10 +1,10 @@
--- Internal functions of the published release that this release drops, before it installs its own.
+-- Drops obsolete internal functions of the published release, before this release installs its own.
 --
--- List a function here only while a database of a published release can have it. tests/upgrade/test_stored.py checks
--- that an upgraded database has the same functions as a new one.
+-- List a function here only while a database of a published release can still contain it. tests/upgrade/test_stored.py
+-- checks that an upgraded database has the same functions as a new one.
 --
--- Elsewhere: functions that have gained parameters, or have another result (999_replaced.sql); those that a call
--- may need which is under way during the migration (998_previous.sql).
+-- Elsewhere: functions that gained parameters or changed their result type (999_replaced.sql); functions kept for calls
+-- that are in progress during the migration (998_previous.sql).
 
 -- The published release does not call these.
 drop function if exists
@@ -12,7 +12,7 @@ drop function if exists
     {schema}.work(bigint, bigint[], bigint[], float8[], integer, text[], smallint[], timestamptz[], bigint[], integer, interval,
                   integer);
 
--- Only other functions call these, and they now call a form with other parameters.
+-- Only other functions called these, and they now call an overload with different parameters.
 drop function if exists
     {schema}.add_gated(bigint, timestamptz, text, boolean, text, integer, text, integer, interval, bigint[], text),
     {schema}.cancel_waiting(timestamptz, integer),

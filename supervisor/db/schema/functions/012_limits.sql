@@ -1,10 +1,10 @@
--- The limits of JSON values, for programs that call the functions directly. Python checks the same before it sends a
--- statement (model/payload.py), and docs/limits.md lists them.
+-- Size and depth limits for callers that use the SQL functions directly. The Python client makes the same checks before
+-- it sends a statement (model/payload.py), and docs/limits.md lists them.
 --
--- What must hold   Nothing that Python has accepted is refused here: that would abort the caller's transaction.
+-- What must hold   These checks never reject what Python accepted, because that would abort the caller's transaction.
 
--- unless_kept: return the problem of a value beyond a limit, or warn of it if the database keeps the point sql_limits
--- (supervisor/compatibility.py). Internal.
+-- unless_kept: return p_problem, the error text for an exceeded limit. If the database is in compatibility mode for
+-- sql_limits (supervisor/compatibility.py), raise a warning and return null instead. Internal.
 create or replace function {schema}.unless_kept(p_problem text) returns text
 language plpgsql stable as $fn$
 begin
@@ -19,10 +19,10 @@ begin
 end
 $fn$;
 
--- size_problem: describe a JSON text that has more than p_most bytes; null if it has not. Internal.
+-- size_problem: an error text if a JSON text is larger than p_most bytes, otherwise null. Internal.
 --
--- Python measures its own compact text. So the spaces and the zeros that jsonb adds do not count, and neither does the
--- third that encryption adds. An escape counts as the UTF-8 of its character, and indentation does not count.
+-- Python measures compact JSON, so this ignores indentation, the spaces and zeros that jsonb adds, and the one-third
+-- overhead of encryption. An escape sequence counts as the UTF-8 length of its character.
 create or replace function {schema}.size_problem(p_field text, p_text text, p_most integer) returns text
 language plpgsql immutable as $fn$
 declare
@@ -46,9 +46,9 @@ begin
 end
 $fn$;
 
--- json_problem: describe a value that is too large or too deep; null if it is neither. Internal; PostgreSQL inlines it.
+-- json_problem: an error text if a value is too large or too deeply nested, otherwise null. Internal; inlined.
 --
--- Most values are so small that they can be neither, and pay for one comparison.
+-- Most values are too small to exceed either limit, and cost only one comparison.
 create or replace function {schema}.json_problem(p_field text, p_value jsonb, p_most integer) returns text
 language sql stable as $fn$
     select case
@@ -58,9 +58,9 @@ language sql stable as $fn$
     end
 $fn$;
 
--- name_problem: describe a name that is not one line without spaces around it; null if it is. Internal.
+-- name_problem: an error text if a name has control characters or surrounding spaces, otherwise null. Internal.
 --
--- In another encoding than UTF-8, only the characters of ASCII are known.
+-- If the database encoding is not UTF-8, only ASCII characters are checked.
 create or replace function {schema}.name_problem(p_field text, p_name text) returns text
 language plpgsql stable as $fn$
 begin
@@ -78,8 +78,8 @@ begin
 end
 $fn$;
 
--- type_problem: name the first option of a job in JSON whose value cannot be read as its type; null if there is none.
--- Internal, for a caller whose own reading has failed.
+-- type_problem: an error text for the first option of a JSON job that cannot be cast to its type, otherwise null.
+-- Internal; used to explain a cast that failed in the caller.
 create or replace function {schema}.type_problem(p_job jsonb) returns text
 language plpgsql stable as $fn$
 declare
@@ -94,9 +94,9 @@ exception when data_exception then
 end
 $fn$;
 
--- warn_of_unknown: warn of the names in a JSON array of jobs that are no options. Internal.
+-- warn_of_unknown: raise a warning for keys in a JSON array of jobs that are not job options. Internal.
 --
--- They are not refused: earlier releases have ignored them, and a later one may know them.
+-- Unknown keys are not rejected, because earlier releases ignored them and a later release may support them.
 create or replace function {schema}.warn_of_unknown(p_jobs jsonb) returns void
 language plpgsql as $fn$
 declare
@@ -111,7 +111,7 @@ begin
 end
 $fn$;
 
--- delay_problem: describe a delay that is too long; null if it is not. Internal; PostgreSQL inlines it.
+-- delay_problem: an error text if a delay is too long, otherwise null. Internal; inlined.
 create or replace function {schema}.delay_problem(p_delay_s float8) returns text
 language sql stable as $fn$
     select case when p_delay_s > 316224000 then {schema}.unless_kept('delay must be at most 3660 days. For a later time, give run_at') end
@@ -123,7 +123,7 @@ language plpgsql as $fn$
 declare
     v_problem text := {schema}.size_problem('value', p_value::text, {max_step_bytes});
 begin
-    -- json takes escapes that jsonb refuses. Only the depth matters here.
+    -- json accepts escapes that jsonb rejects. They are replaced, because only the depth matters here.
     if v_problem is null and replace(p_value::text, E'\\u', E'\\n')::jsonb @? {too_deep} then
         v_problem := 'value is nested deeper than {max_depth} levels';
     end if;

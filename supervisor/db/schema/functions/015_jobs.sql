@@ -1,25 +1,26 @@
--- The view of jobs for people, and two functions that other SQL uses.
+-- The public view `jobs`, and two helpers that other SQL uses.
 
--- parked_at: the run_at of jobs that wait at a gate. It is the latest possible time, and finite, because some drivers
--- cannot read infinity.
+-- parked_at: the run_at of parked jobs, which are blocked and must not be claimed (046_gate.sql). It is later than any
+-- real time, but finite, because some drivers cannot read infinity.
 create or replace function {schema}.parked_at() returns timestamptz
 language sql immutable as $fn$
     select {parked_at}
 $fn$;
 
--- own_priority: the priority that a job was given. For a suspect, this removes what was added to it.
+-- own_priority: the priority with which a job was enqueued. A suspect is a job that may have crashed its worker. Its
+-- stored priority has an offset, which this removes.
 create or replace function {schema}.own_priority(p_priority smallint) returns smallint
 language sql immutable as $fn$
     select (case when p_priority > {suspects} / 2 then p_priority - {suspects} else p_priority end)::smallint
 $fn$;
 
--- jobs: a view of all jobs in every state, for people.
+-- jobs: a view of all jobs in every state.
 --
--- Columns  keep their order, names and types, because other views may depend on them. Columns that later releases add
---          to a job are appended automatically (job_columns.py).
--- Rights   those of the caller, who may not have the right to call functions. So the view computes the priority itself.
--- Locks    Replacing a view waits for every transaction that reads it, and a dump may read it for long. So it is
---          replaced only if its text has changed. The comment of the view holds a digest for this check.
+-- Columns  never change order, name or type, because users' views may depend on them. Job columns that later releases
+--          add are appended automatically (job_columns.py).
+-- Rights   those of the caller, who may lack EXECUTE on our functions. The view therefore computes the priority inline.
+-- Locks    Replacing a view waits for every transaction that reads it, such as a long dump. The view is therefore
+--          replaced only if its text changed, which is detected by a digest in its comment.
 do $do$
 declare
     v_text    constant text := $view$

@@ -1,15 +1,15 @@
--- Finding jobs by id, whatever the length of the history.
+-- Looking up jobs by id without locking the whole history, which has one partition per day.
 --
--- A statement that names history or the view jobs locks every day of the history until its transaction ends, unless it
--- is planned with a time. So these functions first find out when the jobs were done, and then read only those days.
+-- A statement on history or the view jobs locks every partition until its transaction ends, unless the planner can
+-- prune by finished_at. These functions first find out when the jobs finished, and then read only those partitions.
 --
--- What must hold   All are stable, so they see one snapshot, and miss no job that moves between tables.
---                  A search of many days stands in a block that is rolled back, which frees its locks.
+-- What must hold   All are STABLE, so they use one snapshot and cannot miss a job that moves between tables.
+--                  A search of many partitions runs in a block that is rolled back (QS003) to release its locks.
 -- Rights           those of the caller, unless a function says otherwise.
 
--- likely_day: the first day (UTC) on which a job with this id or a higher one was done, found by halving. Internal.
+-- likely_day: binary search for the first day (UTC) on which a job with this id or a higher one finished. Internal.
 --
--- Most jobs are done on the day on which they get their id. Days without new jobs can mislead it.
+-- This is a guess: most jobs finish on the day they are enqueued, and days without new jobs can mislead the search.
 create or replace function {schema}.likely_day(p_id bigint) returns timestamptz
 language plpgsql stable as $fn$
 declare
@@ -33,12 +33,12 @@ begin
 end
 $fn$;
 
--- done_at: the times at which those of these jobs were done that the history has. Internal.
+-- done_at: the finished_at values of the given jobs that are in the history. Internal.
 --
--- Order    It reads yesterday and today, then the likely day and the next, and all days only for ids that are still missing.
--- Locks    none of the history afterwards.
+-- Order    It reads yesterday and today, then likely_day and the day after, and then all days for ids still missing.
+-- Locks    none on the history after it returns.
 -- Index    job_pkey, dead_letter_pkey, history_id.
--- Rights   those of its owner: a caller may have a right only to the view jobs.
+-- Rights   those of its owner, because the caller may only have access to the view jobs.
 create or replace function {schema}.done_at(p_ids bigint[]) returns timestamptz[]
 language plpgsql stable security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
@@ -89,7 +89,7 @@ exception when sqlstate 'QS003' then
 end
 $fn$;
 
--- jobs_of: the rows of the view jobs with these ids, in no order. Internal.
+-- jobs_of: the rows of the view jobs with these ids, unordered. Internal.
 --
 -- Locks    none afterwards.
 create or replace function {schema}.jobs_of(p_ids bigint[]) returns setof {schema}.jobs
@@ -100,7 +100,7 @@ declare
     v_times timestamptz[];
 begin
     for v_id in select distinct unnest(p_ids) loop
-        -- Only a condition on the time keeps the planner from locking the days.
+        -- Only a condition on finished_at stops the planner from locking the partitions.
         return query select * from {schema}.jobs j where j.id = v_id and (j.status <> 'done' or j.finished_at = '-infinity');
         if not found then
             v_left := v_left || v_id;
@@ -119,12 +119,12 @@ exception when sqlstate 'QS003' then
 end
 $fn$;
 
--- done_span: from when until when the next jobs of the history were done, in the order of ids. Internal.
+-- done_span: the range of finished_at among the next p_window jobs of the history, in id order. Internal.
 --
--- Params   as those of find_jobs. p_from: only jobs that were done since then.
--- Returns  also the highest of their ids. All are null if there is no such job.
+-- Params   as in find_jobs. p_from: ignore jobs that finished earlier.
+-- Returns  also the highest id among them. All values are null if there are no jobs.
 -- Locks    none afterwards.
--- Index    history_id: one descent for each day, with a plan that is kept.
+-- Index    history_id: one descent per partition, with a cached plan.
 create or replace function {schema}.done_span(p_after bigint, p_upto bigint, p_window integer, p_from timestamptz,
                                               out since timestamptz, out until timestamptz, out highest bigint)
 language plpgsql stable {pinned_scans} set enable_sort = off as $fn$
@@ -145,11 +145,11 @@ exception when sqlstate 'QS003' then
 end
 $fn$;
 
--- done_by: the next jobs of the history with this kind, queue or key, of those that were done between two times. Internal.
+-- done_by: the next jobs of the history with this kind, queue or key that finished between two times. Internal.
 --
 -- Locks    none afterwards.
--- Index    history_by_key, or those of index_day: one descent for each day. Each statement is spelled out so that its plan is
---          kept: to plan for a year takes far longer than to read.
+-- Index    history_by_key, or those built by index_day: one descent per partition. Each statement is static so that its
+--          plan is cached: planning for a year of partitions takes far longer than reading them.
 create or replace function {schema}.done_by(p_by text, p_name text, p_from timestamptz, p_before timestamptz,
                                             p_after bigint, p_upto bigint, p_most integer)
 returns setof {schema}.history language plpgsql stable {pinned_scans} set enable_sort = off as $fn$
@@ -181,10 +181,10 @@ exception when sqlstate 'QS003' then
 end
 $fn$;
 
--- done_with_tags: the ids of the jobs of the history that have all these tags. Internal.
+-- done_with_tags: the ids of the jobs in the history that have all these tags. Internal.
 --
 -- Locks    none afterwards.
--- Index    history_tags: one descent for each day, with a plan that is kept.
+-- Index    history_tags: one descent per partition, with a cached plan.
 create or replace function {schema}.done_with_tags(p_tags text[]) returns setof bigint
 language plpgsql stable {pinned_scans} set enable_bitmapscan = on as $fn$
 begin
@@ -195,7 +195,7 @@ exception when sqlstate 'QS003' then
 end
 $fn$;
 
--- done_lately: the runs that were done between two times of one day, from a page of its partition on. Internal.
+-- done_lately: the runs that finished between two times of one day, from heap page p_page onwards. Internal.
 create or replace function {schema}.done_lately(p_since timestamptz, p_before timestamptz, p_page bigint)
 returns table (queue text, priority smallint, kind text, started_at timestamptz, took_s float8)
 language plpgsql stable as $fn$

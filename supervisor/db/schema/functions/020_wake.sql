@@ -1,10 +1,12 @@
--- wake_text: the text of a notification that a queue has jobs. Internal; PostgreSQL inlines it.
+-- Wake-ups: the notifications that tell idle supervisors about new jobs. A lane is the jobs of one queue and priority,
+-- and its low-water mark is the position from which claims read it (050_work.sql).
+
+-- wake_text: the payload of a wake-up. Internal; inlined.
 --
--- Returns  {"queue", "priorities", "at", "kind", "job"}, and no data of jobs. "at" is the earliest run_at that the
---          statement wrote, in epoch seconds. If it lies in the future, the supervisor prepares for it; if it lies in
---          the past, the supervisor sets its low-water marks back. Without "priorities", the supervisor polls all lanes.
---          "kind" is set only if all jobs have the same kind; a supervisor that leaves this kind to others then wakes no
---          worker. "job" is the id of a job that was added alone, so that a worker can claim it without a search.
+-- Returns  {"queue", "priorities", "at", "kind", "job"}, never job data. "at" is the earliest run_at written, in epoch
+--          seconds. The supervisor prepares for a future time, and rewinds its low-water marks to a past one. Without
+--          "priorities", it polls all lanes. "kind" is set if all jobs share one kind, so that a supervisor that leaves
+--          that kind to others wakes no worker. "job" is set for a single job, which a worker can then claim by id.
 create or replace function {schema}.wake_text(p_queue text, p_priorities smallint[], p_at timestamptz, p_kind text, p_job bigint)
 returns text
 language sql stable as $fn$
@@ -12,12 +14,11 @@ language sql stable as $fn$
                              'at', extract(epoch from p_at))::text
 $fn$;
 
--- wake: tell waiting supervisors that a queue has jobs.
+-- wake: tell idle supervisors that a queue has jobs.
 --
 -- Sends    one notification on {channel}. It leaves the priorities out if there are more than 50.
--- Silent   if no supervisor waits. The notification queue has one lock for the whole server, and busy workers find the
---          job anyway. Also silent if the caller has set pg_supervisor.notify to off: a transaction that notifies
---          cannot be prepared for two-phase commit.
+-- Silent   if no supervisor is idle, because NOTIFY takes a server-wide lock and busy workers find the job anyway. Also
+--          if the caller set pg_supervisor.notify to off, because a transaction that notifies cannot be prepared.
 create or replace function {schema}.wake(p_queue text, p_priorities smallint[], p_at timestamptz, p_kind text default null,
                                          p_job bigint default null)
 returns void
@@ -30,11 +31,11 @@ begin
 end
 $fn$;
 
--- job_enqueued: send one wake-up per queue and statement, for any number of inserted rows.
+-- job_enqueued: statement trigger that sends one wake-up per queue, however many rows were inserted.
 --
--- It is silent while enqueue_many sends several statements, because that wakes at its end. It is silent for jobs at
--- gates too, because they cannot be claimed yet; add_gated_many reports them. The function runs with the rights of its
--- owner, because a role that inserts jobs may not be able to read which supervisors wait.
+-- It sends nothing during a multi-statement enqueue_many, which sends its own wake-ups at the end. It ignores blocked
+-- jobs, which cannot be claimed yet and are announced by add_gated_many. It runs with its owner's rights, because a
+-- role that inserts jobs may not be allowed to read the table `waiting`.
 create or replace function {schema}.job_enqueued() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 begin
@@ -42,7 +43,7 @@ begin
        or not exists (select from {schema}.waiting) then
         return null;
     end if;
-    -- Most statements add one job. To group this one row would make the whole enqueue a tenth slower.
+    -- Most statements insert one job. Grouping that single row would make the whole enqueue a tenth slower.
     perform pg_notify({channel}, {schema}.wake_text(n.queue, array[n.priority], n.run_at, n.kind, n.id))
        from inserted n
       where n.gated is not true and not exists (select from inserted offset 1);

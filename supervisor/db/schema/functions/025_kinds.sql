@@ -1,21 +1,20 @@
--- Kinds: which supervisors have handlers for them, and which options the handlers declare for their jobs.
+-- Job kinds: which kinds the running supervisors have handlers for, and the default options that those handlers
+-- declare.
 
--- declare_kinds: a supervisor declares the kinds for which it has handlers, and learns which kinds only others have.
+-- declare_kinds: register the kinds that a supervisor has handlers for, and return the kinds that only others have.
 --
--- Params   kinds: a JSON object with each kind and the options that its handler declares, as enqueue_many takes them,
---          and under `arguments` those that its keys name (filled_key). `when_dead` (062_follow_ups.sql), `kill_after`
---          (048_finish_by.sql), `parameters` (083_correct.sql) and `diagnostics` (for the doctor and the check for
---          stuck jobs) are no options of its jobs.
---          Former names of handlers are included. ttl_s: for how many seconds this is valid unless it is repeated.
--- Rule     Two sets of handlers may declare a kind differently. Then the set that appeared last applies, until its last
---          supervisor has stopped. A set that was away for 15 minutes counts as new. So during a deploy the old release
---          cannot override the new one, and after a rollback the old release applies again.
--- Returns  the kinds that other supervisors have and this one has not; whether this exact set is new among the running
---          supervisors.
--- Sends    one notification if the set is new. Then every supervisor asks again at once. For older releases the
---          notification cancels job 0, which does not exist.
--- Locks    one row of handler_version. If another session is changing `handler` at this moment, this call leaves the
---          change to it, or to the next call. Only a new set waits for it.
+-- Params   kinds: a JSON object that maps each kind, including former names, to its handler's options in the format of
+--          enqueue_many. These keys are not job options: `arguments` (filled_key), `when_dead` (062_follow_ups.sql),
+--          `kill_after` (048_finish_by.sql), `parameters` (083_correct.sql) and `diagnostics` (for the doctor and the
+--          stuck-job check). ttl_s: seconds until the declaration expires unless it is repeated.
+-- Rule     If two sets of handlers declare a kind differently, the newer set wins until its last supervisor stops. A
+--          set that was absent for 15 minutes counts as new. The old release therefore cannot override the new one
+--          during a deploy, but applies again after a rollback.
+-- Returns  the kinds that only other supervisors have, and whether no running supervisor had this exact set before.
+-- Sends    one notification if the set is new, which makes every supervisor call this again. Older releases read the
+--          notification as a cancellation of job 0, which does not exist.
+-- Locks    one row of handler_version. If another session is updating `handler`, this call leaves the update to that
+--          session or to the next call. Only a call with a new set waits.
 create or replace function {schema}.declare_kinds(p_kinds jsonb, p_ttl_s float8, out others text[], out is_new boolean)
 language plpgsql as $fn$
 declare
@@ -32,7 +31,7 @@ begin
         on conflict (digest) do update
        set first_seen = case when v.expires_at < v_now - v_memory then v_now else v.first_seen end,
            expires_at = greatest(v.expires_at, excluded.expires_at);
-    if is_new then  -- its workers claim after this call, and a job that they bury has to get its follow-up
+    if is_new then  -- its workers claim next, and a job that they fail must find its failure handler
         perform pg_advisory_xact_lock(hashtextextended('pg-supervisor kinds ' || {schema_literal}, 0));
     end if;
     if pg_try_advisory_xact_lock(hashtextextended('pg-supervisor kinds ' || {schema_literal}, 0)) then
@@ -65,14 +64,14 @@ begin
 end
 $fn$;
 
--- filled_key: a key with the job's arguments in place of the names in braces. Internal.
+-- filled_key: fill in a key template, replacing each name in braces with that argument of the job. Internal.
 --
--- Params   p_option: how errors name the key. p_arguments: those that the handler's keys name, in the form of Arguments
---          in supervisor/model/keys.py, which has the same rule. All names in the payload are arguments too.
---          p_declared: whether the key is the handler's. If the payload is encrypted, the producer has filled the keys
---          that it gives.
--- Raises   22023, if the key names an argument that is missing, or that cannot be part of a key. A fair_key only decides
---          whose turn it is. So there such braces stay as they are, with a warning.
+-- Params   p_option: the key's name in errors. p_arguments: the arguments that the handler's templates refer to, in the
+--          format of Arguments in supervisor/model/keys.py, which follows the same rules. Every name in the payload is
+--          an argument too. p_declared: whether the template is the handler's. For an encrypted payload, the producer
+--          has already filled in the keys that it passes.
+-- Raises   22023 if an argument is missing or cannot be part of a key. A fair_key only affects scheduling order, so it
+--          keeps its braces and causes a warning instead.
 create or replace function {schema}.filled_key(p_option text, p_key text, p_payload jsonb, p_arguments jsonb, p_declared boolean)
 returns text
 language plpgsql immutable as $fn$
@@ -125,11 +124,11 @@ begin
 end
 $fn$;
 
--- filled_tags: a JSON array of tags with the job's arguments in place of the names in braces. Internal.
+-- filled_tags: fill in the templates in a JSON array of tags, as filled_key does. Internal.
 --
--- A tag that cannot be filled, or that would be no valid tag then, stays as it is, with a warning.
--- Params   p_own: those that the job has brought. If the payload is encrypted, its producer has filled these, and has
---          added those of the handler. So a tag of the handler is left out if one of these has its form.
+-- A tag that cannot be filled in, or would become invalid, keeps its braces and causes a warning.
+-- Params   p_own: the tags that the producer passed. For an encrypted payload, the producer has already filled these in
+--          and added the handler's tags, so a handler's template is dropped if it matches one of p_own.
 create or replace function {schema}.filled_tags(p_tags jsonb, p_own jsonb, p_payload jsonb, p_arguments jsonb) returns jsonb
 language plpgsql immutable as $fn$
 declare
@@ -159,9 +158,9 @@ begin
 end
 $fn$;
 
--- completed: one element of a bulk with what its handler declares, and with its keys and tags filled. Internal.
+-- completed: one job of a bulk enqueue, with the handler's defaults applied and its templates filled in. Internal.
 --
--- Params   p_options: what the handler declares; null: nothing. p_place: how errors name the element.
+-- Params   p_options: the handler's declared options, or null. p_place: the prefix that identifies the job in errors.
 create or replace function {schema}.completed(p_job jsonb, p_options jsonb, p_place text) returns jsonb
 language plpgsql immutable as $fn$
 declare
@@ -183,7 +182,7 @@ begin
 end
 $fn$;
 
--- all_declared: do what `completed` does, for each element of a bulk that is not to be taken as_given. Internal.
+-- all_declared: apply `completed` to each job of a bulk enqueue that does not set as_given. Internal.
 create or replace function {schema}.all_declared(p_jobs jsonb) returns jsonb
 language plpgsql stable as $fn$
 begin
@@ -210,14 +209,13 @@ language sql stable as $fn$
                 else {schema}.completed(p_job, (select h.options from {schema}.handler h where h.kind = p_job ->> 'kind'), p_place) end
 $fn$;
 
--- declared_for: the options that are declared for these kinds; null if there are none. For clients that write rows
--- themselves.
+-- declared_for: the declared options of these kinds, or null if there are none. For clients that insert rows directly.
 create or replace function {schema}.declared_for(p_kinds text[]) returns jsonb
 language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
     select jsonb_object_agg(h.kind, h.options) from {schema}.handler h where h.kind = any (p_kinds)
 $fn$;
 
--- running_kinds: the kinds for which running services have handlers.
+-- running_kinds: the kinds for which running supervisors have handlers.
 create or replace function {schema}.running_kinds() returns text[]
 language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
     select array(select distinct k.kind
@@ -227,7 +225,7 @@ language sql stable security definer set search_path = pg_catalog, pg_temp as $f
                   order by k.kind)
 $fn$;
 
--- was_served: whether a service has ever declared its kinds here. Only a later service removes an expired set.
+-- was_served: whether any supervisor has ever declared its kinds here. Only a later supervisor removes an expired set.
 create or replace function {schema}.was_served() returns boolean
 language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
     select exists (select from {schema}.handler_version)

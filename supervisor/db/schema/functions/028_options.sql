@@ -1,10 +1,9 @@
--- The rules of a job's options: what a job takes from its handler, and what is wrong with a new job. Python applies the
--- same rules before it sends one (model/options.py).
+-- Job options: merging in the handler's defaults, and validating a new job. Each function named `*problem` returns an
+-- error text, or null if all is valid. The Python client applies the same rules (model/options.py).
 
--- as_declared: add the options that the handler declares to one element of a bulk, unless the element sets them itself.
--- Internal.
+-- as_declared: add the handler's declared options to one job of a bulk enqueue, unless the job sets them. Internal.
 --
--- Options that belong to a key apply only if the job or the handler sets that key. The tags of both add up.
+-- An option that depends on a key applies only if the job or the handler sets that key. Tags from both are combined.
 create or replace function {schema}.as_declared(p_job jsonb, p_options jsonb) returns jsonb
 language plpgsql immutable as $fn$
 declare
@@ -21,11 +20,11 @@ begin
 end
 $fn$;
 
--- problem: describe what is wrong with a new job; null if nothing is. Internal.
+-- problem: validate the common options of a new job. Internal.
 --
--- PostgreSQL inlines this function, so that a bulk is checked in one pass. This works only with ::text beside each ||,
--- because for other types || is not immutable. The table has constraints for the same rules. They protect against raw
--- inserts, but their errors quote the whole row, with the payload.
+-- PostgreSQL inlines this function, so a bulk enqueue is checked in one pass. Inlining needs ::text on each operand of
+-- ||, which is not immutable for other types. The table's constraints enforce the same rules for raw inserts, but their
+-- errors quote the whole row, including the payload.
 create or replace function {schema}.problem(
     p_kind text, p_payload jsonb, p_queue text, p_priority integer, p_run_at timestamptz, p_both boolean,
     p_max_attempts integer, p_max_crashes integer, p_timeout_s float8, p_unique_key text, p_on_conflict text, p_headers jsonb
@@ -57,9 +56,9 @@ language sql stable as $fn$
     end
 $fn$;
 
--- options_problem: check the other options: keys, limits, parents, and how long a key is held. Internal.
+-- options_problem: validate the remaining options: keys, limits, prerequisites, uniqueness and tags. Internal; inlined.
 --
--- It is separate from `problem`, so that jobs without such options do not pay for it. PostgreSQL inlines it too.
+-- It is separate from `problem`, so that jobs without these options do not pay for it.
 create or replace function {schema}.options_problem(p_unique_key text, {more_parameters}) returns text
 language sql stable as $fn$
     select case
@@ -133,10 +132,10 @@ language sql stable as $fn$
       from jsonb_to_record(p_job) as x (kind text, {plain_record}, {rest_record})
 $fn$;
 
--- parents_problem: describe what is wrong with the parents of a new job; null if nothing is. Internal.
+-- parents_problem: validate the ids of a new job's prerequisites (`after`). Internal.
 --
--- An id that was never given out is refused. A parent that has ended is fine. A named database has given out none
--- between its earlier ids and its range (naming.py): those are the ids of other databases.
+-- A finished job is valid, but an id that was never issued is not. A named database (naming.py) issues ids from its own
+-- range, so the ids between its earlier ones and that range belong to other databases and are rejected too.
 create or replace function {schema}.parents_problem(p_after bigint[]) returns text
 language sql {pinned_scans} as $fn$
     select 'after: no job has the id ' || a.id
@@ -149,10 +148,9 @@ language sql {pinned_scans} as $fn$
      order by a.id limit 1
 $fn$;
 
--- circle_problem: describe whether an existing job would wait for itself; null if it would not. Internal.
+-- circle_problem: check whether new prerequisites would make an existing job wait for itself. Internal.
 --
--- This follows the links from p_after upwards. It stops after 10,000 further jobs, and then refuses, because the answer
--- is not known.
+-- It follows the links from p_after transitively. After 10,000 further jobs it gives up and reports an error.
 create or replace function {schema}.circle_problem(p_id bigint, p_after bigint[]) returns text
 language sql as $fn$
     with recursive up (id) as (
@@ -166,8 +164,7 @@ language sql as $fn$
       from walked w
 $fn$;
 
--- after_problem: check the parents of jobs before the jobs are added. For clients whose transaction must survive a
--- refusal.
+-- after_problem: validate prerequisites before enqueueing, for clients whose transaction an error must not abort.
 --
 -- Params   jobs: a JSON array of objects with after, unique_key and on_conflict, as enqueue_many takes them.
 -- Returns  a row for each job with a problem: ord (from 1), problem.

@@ -1,18 +1,17 @@
--- Unique keys: which job holds one, and what becomes of a new job that asks for it.
+-- Unique keys: finding the job that holds a key, and handling a new job that conflicts with it.
 
--- order_links: let only one transaction at a time give new parents to existing jobs. Internal; called before any key is
--- taken.
+-- order_links: serialize transactions that give existing jobs new prerequisites. Internal; call it before taking a key.
 --
--- Two transactions do not see each other's links, and together they could close a circle.
+-- Concurrent transactions cannot see each other's links, so together they could create a cycle.
 create or replace function {schema}.order_links() returns void
 language sql as $fn$
     select pg_advisory_xact_lock(hashtextextended('pg-supervisor links ' || {schema_literal}, 0))
 $fn$;
 
--- key_holder: the job for which a row of unique_hold holds a key, and its state; no row if the key is free. Internal.
+-- key_holder: the job that holds a key through unique_hold, and its state. No row if there is none. Internal.
 --
--- A queued job that has begun its steps holds its key as a running one does: it will not read again what its steps have
--- read. Its state is still queued, so it can be replaced.
+-- A queued workflow that has begun steps counts as running for unique_states, because it will not read again what its
+-- steps have read. Its returned state is still queued, so it can be replaced.
 create or replace function {schema}.key_holder(p_key text) returns table (id bigint, state text)
 language sql stable as $fn$
     select h.job_id, s.state
@@ -28,7 +27,7 @@ language sql stable as $fn$
        and (s.state in ('queued', 'running') or h.until > clock_timestamp())
 $fn$;
 
--- unique_holders: the jobs that hold a key, by their own rows or by unique_hold. Internal.
+-- unique_holders: the jobs that hold a key, either in job.unique_key or through unique_hold. Internal.
 create or replace function {schema}.unique_holders(p_key text) returns bigint[]
 language plpgsql stable {pinned_scans} as $fn$
 begin
@@ -36,27 +35,25 @@ begin
 end
 $fn$;
 
--- key_of: the unique key of a queued job, from its row or from unique_hold. Internal. Callers that lock several jobs do
--- it in the order of these keys, as bulks do.
+-- key_of: the unique key of a queued job, from its row or from unique_hold. Internal. To avoid deadlocks with bulk
+-- enqueues, callers that lock several jobs lock them in the order of these keys.
 create or replace function {schema}.key_of(p_id bigint, p_key text) returns text
 language sql stable as $fn$
     select coalesce(p_key, (select h.unique_key from {schema}.unique_hold h where h.job_id = p_id)) collate "C"
 $fn$;
 
--- add_keyed: add one job with a unique_key, or find the job that holds the key. Internal. If it replaces a job, it
--- sends no wake-up.
+-- add_keyed: insert one job with a unique_key, or find the job that holds the key. Internal. It sends no wake-up for a
+-- job that it replaces.
 --
--- A key can be held in two places. If a job holds its key while it is queued or running, which is usual, the key is in
--- the job's own row, under a unique index. If it holds the key for a time, or in other states, the key is in
--- unique_hold. But every transaction that takes a key first inserts it into the index, if only for a moment, and then
--- reads unique_hold. So if two transactions use one key, the second one waits for the first, and then sees what that
--- one did.
+-- A key is stored in one of two places. A key that is held while the job is queued or running, the usual case, is in
+-- job.unique_key under a unique index. A key that is held for a period or in other states is in unique_hold. Every
+-- transaction that takes a key first inserts it into the index, if only briefly, and then reads unique_hold. Of two
+-- transactions with the same key, the second therefore waits for the first and then sees its result.
 --
--- The function works in rounds. It reads unique_hold, which saves most inserts that would fail. It tries the index,
--- reads unique_hold again, and then the job that holds the key. If that job ends in between, the next round begins.
--- Params   p_id, p: as for add_job. p_gated: whether the job has gates. Then p_gate has its keys, without id and gate.
--- Returns  one row: the id of the new job or of the job that holds the key, whether a job was created, whether one was
---          replaced.
+-- Each iteration reads unique_hold (which avoids most failing inserts), tries the insert, reads unique_hold again, and
+-- then reads the job that holds the key. If that job finishes in between, the loop starts over.
+-- Params   p_id, p: as in add_job. p_gated: whether the job has gates. If so, p_gate has its keys, without id and gate.
+-- Returns  one row: the id of the new job or of the key's holder, and whether a job was created or replaced.
 create or replace function {schema}.add_keyed(p_id bigint, p record, p_gated boolean, p_gate {schema}.gated)
 returns table (id bigint, created boolean, replaced boolean)
 language plpgsql {pinned_scans} as $fn$
@@ -123,14 +120,14 @@ begin
             continue when not found;
         end if;
         if p.on_conflict = 'replace' and v_state = 'queued' then
-            -- If a claim commits after a statement has read the job, that statement locks the running job, even with
-            -- SKIP LOCKED. The end of the run would then wait for this transaction, or deadlock with it. So the lock is
-            -- taken in a block, and an error undoes it. The block costs a subtransaction. It is left out for a job that
-            -- is not due within a second and waits at no gate, because claims do not take such a job.
+            -- If a claim commits after our statement has read the job, the statement locks the running job, even with
+            -- SKIP LOCKED. Its acknowledgement would then wait for us or deadlock. The lock is therefore taken in a
+            -- block, so that an error can release it. The block costs a subtransaction, so it is skipped for a job that
+            -- no claim can take: one that is not due within a second and is not parked.
             select j.id, j.unique_key, j.gated into id, v_key, v_ungate from {schema}.job j
              where j.id = v_other and j.lease is null
                and j.run_at > clock_timestamp() + interval '1 second'
-               and (j.run_at < {schema}.parked_at()) is true  -- so that job_lane does not fit
+               and (j.run_at < {schema}.parked_at()) is true  -- so that job_lane is not used
                for update skip locked;  -- a weaker lock is not enough: see 046_gate.sql
             if not found then
                 begin
@@ -144,8 +141,7 @@ begin
                     continue;
                 end;
             end if;
-            -- If another producer had locked the job, it may have replaced it too. Then the row has another key now, or
-            -- none.
+            -- Another producer that had locked the job may have replaced it, which changes or clears its key.
             continue when v_key is distinct from p.unique_key
                       and not exists (select from {schema}.key_holder(p.unique_key) h where h.id = v_other);
             v_problem := case when cardinality(p.after) > 0 then {schema}.circle_problem(v_other, p.after) end;
@@ -156,13 +152,13 @@ begin
                 declare
                     c_callers constant text := current_setting('lock_timeout');
                 begin
-                    -- Others take the key in the index first and this row second. To wait for them would deadlock.
+                    -- Other transactions lock the index entry first and this row second, so waiting could deadlock.
                     perform set_config('lock_timeout', '50ms', true);
                     update {schema}.job j set unique_key = p.unique_key where j.id = v_other;
                     perform set_config('lock_timeout', c_callers, true);
                 exception when unique_violation or lock_not_available then
-                    -- Another job took the key while this one ran, or another transaction is trying to take it. So this
-                    -- job keeps its hold in unique_hold.
+                    -- Another job took the key while this job was running, or a transaction is trying to take it now.
+                    -- This job keeps its key in unique_hold instead.
                     v_row_holds := false;
                     v_held := true;
                 end;
@@ -175,8 +171,8 @@ begin
                 perform {schema}.ungate(v_other);
             end if;
             delete from {schema}.need_job w where w.job_id = v_other;
-            -- The row becomes another job with the same id. So attempts and crashes of the old job do not count. The keys
-            -- of steps contain created_at, and a run may have used one even if it has stored no step.
+            -- The row becomes a new job with the same id, so attempts and crashes are reset. created_at changes too: it
+            -- is part of idempotency keys, and a run may have used one without recording a step.
             update {schema}.job j
                set kind = p.kind, payload = p.payload, queue = p.queue, priority = p.priority, run_at = v_run_at,
                    max_attempts = p.max_attempts, max_crashes = p.max_crashes, timeout = p.timeout, headers = p.headers,
@@ -216,8 +212,7 @@ begin
 end
 $fn$;
 
--- hold_key: store which job holds a key, until when, and in which states. Internal. The caller has the key in the
--- index.
+-- hold_key: record which job holds a key, until when, and in which states. Internal; the caller owns the index entry.
 create or replace function {schema}.hold_key(p_key text, p_id bigint, p_now timestamptz, p_keep interval, p_states text[])
 returns void
 language sql as $fn$
@@ -227,10 +222,10 @@ language sql as $fn$
        set job_id = excluded.job_id, until = excluded.until, states = excluded.states
 $fn$;
 
--- prune_holds: remove a short batch of keys that are no longer held. Internal, for prune_piece.
+-- prune_holds: delete a small batch of expired rows of unique_hold. Internal; called by prune_piece.
 --
--- After its time a key is held only while its job is queued or running. So the row stays, with only these two states,
--- and is checked again later. If the job's own row has the key, the row of unique_hold is removed.
+-- An expired key is still held while its job is queued or running. In that case the row is reduced to those two states
+-- and checked again later, unless the key is also in the job's own row.
 create or replace function {schema}.prune_holds(p_limit integer) returns bigint
 language plpgsql {pinned_joins} as $fn$
 declare

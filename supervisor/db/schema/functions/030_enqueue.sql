@@ -1,38 +1,41 @@
--- enqueue: add one job in the caller's transaction. Programs in every language can call it.
+-- Enqueueing a single job. model/options.py defines the types and the order of the options.
+
+-- enqueue: enqueue one job in the caller's transaction. See docs/enqueue.md for a guide to the options.
 --
--- Options  model/options.py has their types and their order. docs/enqueue.md describes them all.
--- Params   kind: the name of the handler. payload: its arguments, as a JSON object. headers: a JSON object beside them.
---          run_at, delay: a point in time, or the time from now. Without either, or with a time in the past, the job
---          is due now. priority: -100 to 100, a lower number runs sooner. timeout: how long one run may take.
---          progress_timeout: how long a run may go without reporting progress.
---          tags: labels by which the job is found.
---          queue, priority, max_attempts, max_crashes, and the keys with their options: if they are not given, the
---          values that the handler declares apply (025_kinds.sql). If it declares none, these are default, 0, 20, 3 and
---          no keys. Each key and tag may name arguments of the job in braces (filled_key).
---          as_given: take nothing from the handler, and fill no key. Use it if your client has applied
---          the defaults and filled the keys itself.
---          unique_key: at most one queued or running job has it. on_conflict: what happens if another job has it: skip
---          (keep that job), replace (a queued job gets the new kind, payload, place and limits, and forgets its steps;
---          a running or ended job is kept), raise (an error).
---          unique_states: the states in which a job holds its key, of queued, running, done, dead and cancelled. The
---          default is the first two, and with unique_for the first three. unique_for: how long after the enqueue an
---          ended job holds its key. For these states, a job that has begun its steps is running until it ends.
---          ordering_key: jobs with the same key run one at a time, in the order of their ids. on_dead: whether a dead
---          job lets the next one run, or holds it.
---          concurrency_key, concurrency_limit: at most so many jobs with the same key run at a time.
---          rate_key, rate_limit, rate_period: at most so many jobs with the same key start in any such period, evenly
---          spread. rate_cost: how much of the limit this job uses up; the default is 1.
---          fair_key: jobs of different keys take turns in their queue. fair_weight: how many turns the key gets while
---          others get one, 1 to 10.
---          after: ids of jobs that must be done first. after_failed: what happens if one of them is dead or cancelled:
---          hold (wait for its retry), cancel, run.
---          start_within: if the job has not started so long after it was due, it is cancelled as expired.
---          finish_within: if it is not done so long after it was due, it is stopped, and is dead.
--- Returns  one row: the id of the new job or of the job that has the unique_key, and whether a job was created.
--- Locks    If another open transaction has just used the unique_key, this waits for its end, which decides whether a
---          job is created here. No other key is locked. A replacement that has parents waits for others like it.
--- Rights   It runs with the rights of its owner, in the caller's transaction. A producer needs only EXECUTE, and no
---          right to any table.
+-- Options that you omit take the values that the job's handler declares. Keys and tags can be templates that refer to
+-- the job's arguments in braces.
+--
+-- Params   kind: the job's type, which selects its handler. payload: the handler's arguments, as a JSON object.
+--          headers: metadata, as a JSON object. queue: the queue's name. The default is `default`. priority: -100 to
+--          100, where lower numbers run first. The default is 0.
+--          run_at, delay: when the job is due, as a time or as an interval from now. If you pass neither, or a time in
+--          the past, it is due immediately. timeout: how long one run may take. progress_timeout: how long a run may go
+--          without reporting progress. tags: labels for finding the job.
+--          max_attempts, max_crashes: how many failed attempts (default 20) or worker crashes (default 3) make the job
+--          dead. as_given: ignore the handler's declared options and leave templates as they are. Use it if your client
+--          has already applied both.
+--          unique_key: at most one queued or running job can have this key. on_conflict: what to do if the key is
+--          taken. `skip` keeps the existing job, and `raise` raises an error. `replace` overwrites a queued job with
+--          the new kind, payload and options and discards its recorded steps, but keeps a running or finished job.
+--          unique_states: the states in which the job holds its key, out of `queued`, `running`, `done`, `dead` and
+--          `cancelled`. The default is the first two, or the first three with `unique_for`. A workflow that has begun a
+--          step counts as running until it finishes. unique_for: how long a finished job holds its key, counted from
+--          the enqueue.
+--          ordering_key: jobs with the same key run one at a time, in id order. on_dead: whether a dead job lets the
+--          next job of its key run (`next`) or blocks it (`hold`).
+--          concurrency_key, concurrency_limit: at most `concurrency_limit` jobs with the same key run at once.
+--          rate_key, rate_limit, rate_period: at most `rate_limit` jobs with the same key start in any `rate_period`,
+--          evenly spaced. rate_cost: how much of the limit this job uses. The default is 1.
+--          fair_key: jobs with different keys are scheduled round-robin within their queue. fair_weight: the key's
+--          relative share, 1 to 10.
+--          after: the ids of prerequisite jobs, which must succeed first. after_failed: what to do if a prerequisite is
+--          dead or cancelled: wait for it to be retried (`hold`), `cancel` this job, or `run` it anyway.
+--          start_within: cancel the job as expired if it has not started this long after it was due.
+--          finish_within: stop the job and mark it dead if it has not succeeded this long after it was due.
+-- Returns  one row with the `id` of the new job, or of the job that holds the unique key, and whether it was `created`.
+-- Locks    If another open transaction has just used the unique_key, this waits for it to commit or roll back. No other
+--          key is locked. Replacements that have prerequisites are serialized (order_links).
+-- Rights   those of its owner. A producer needs only EXECUTE, and no table privileges.
 create or replace function {schema}.enqueue(kind text, payload jsonb default '{}', {all_signature})
 returns table (id bigint, created boolean)
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
@@ -47,7 +50,7 @@ declare
     v_job      record;
     v_added    record;
 begin
-    -- What is not given comes from the handler's declared values, and then from the defaults.
+    -- Omitted options come from the handler's declared values, and then from the defaults.
     if num_nulls(nullif(enqueue.as_given, false), enqueue.queue, enqueue.priority, enqueue.max_attempts, enqueue.max_crashes) > 0 then
         select coalesce(enqueue.queue, h.options ->> 'queue', 'default'),
                coalesce(enqueue.priority, (h.options ->> 'priority')::integer, 0),
@@ -64,8 +67,8 @@ begin
         end if;
     end if;
 
-    -- Most jobs set few options. PostgreSQL prepares every part of an expression again in each transaction. So these
-    -- checks have few parts, and cover only what is usual. If one fails, or is null, the full checks follow below.
+    -- Fast path. PostgreSQL prepares every node of an expression again in each transaction, so these checks are small
+    -- and cover only the common case. If the result is false or null, the full checks follow below.
     v_usual := array[enqueue.after_failed, jsonb_typeof(enqueue.payload), jsonb_typeof(enqueue.headers)] = '{hold,object,object}'
         and enqueue.on_conflict = any ('{skip,replace,raise}')
         and 1 <= all (array[octet_length(enqueue.kind), octet_length(enqueue.queue), enqueue.max_attempts, enqueue.max_crashes])
@@ -84,7 +87,7 @@ begin
     end if;
 
     v_run_at := greatest(v_now, coalesce(enqueue.run_at, v_now + enqueue.delay));
-    -- The next most usual jobs have no other options than a time within a year, and keys that need no limits.
+    -- Second fast path: the only options are a due time within a year, and keys that have no limits.
     if (v_usual and v_run_at < v_now + interval '365 days' and (enqueue.run_at is null or enqueue.delay is null)
         and v_options = num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.unique_key, enqueue.ordering_key, enqueue.fair_key)
         and ('' = any (array[enqueue.unique_key, enqueue.ordering_key, enqueue.fair_key])) is not true
@@ -105,7 +108,7 @@ begin
             enqueue.headers := enqueue.headers || jsonb_build_object({progress_header}, extract(epoch from enqueue.progress_timeout)::float8);
         end if;
     end if;
-    if v_options = num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.timeout) then  -- a row is all that it needs
+    if v_options = num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.timeout) then  -- a plain insert is enough
         insert into {schema}.job as j (kind, payload, queue, priority, max_attempts, max_crashes, headers, run_at, created_at, timeout)
         values (enqueue.kind, enqueue.payload, enqueue.queue, enqueue.priority, enqueue.max_attempts, enqueue.max_crashes, enqueue.headers,
                 v_run_at, v_now, enqueue.timeout)
@@ -130,12 +133,12 @@ begin
 end
 $fn$;
 
--- add_job: add one checked job with all that its options need, or find the job that holds its unique_key. Internal.
+-- add_job: insert one validated job with any options, or find the job that holds its unique_key. Internal.
 --
--- Params   p: the columns of new_job, and the other options as enqueue has them. p_id: the id that a bulk has reserved for
---          a job with a unique_key; null: the next one.
--- Returns  id and created, as enqueue. claimable: whether a job was added or replaced, and waits at no gate.
--- Sends    a wake-up for a job that it has replaced, unless that is part of a bulk. For a new row the trigger sends it.
+-- Params   p: the columns of new_job, plus the other options of enqueue. p_id: the id that a bulk enqueue reserved for
+--          a job with a unique_key, or null to take the next id.
+-- Returns  id and created, as enqueue. claimable: whether a job was inserted or replaced and is not parked.
+-- Sends    a wake-up for a replaced job, except in a bulk enqueue. For a new row, the trigger sends it.
 create or replace function {schema}.add_job(p_id bigint, p record, out id bigint, out created boolean, out claimable boolean)
 language plpgsql as $fn$
 #variable_conflict use_column
@@ -143,14 +146,14 @@ declare
     v_gated    constant boolean := num_nonnulls(p.ordering_key, p.concurrency_key, p.rate_key, nullif(p.after, '{}')) > 0;
     v_gate     {schema}.gated;
     v_place    timestamptz;  -- the job's place in its lane, by its fair_key
-    v_holders  bigint[] := '{}';  -- the job that it replaces does not stand before it
+    v_holders  bigint[] := '{}';  -- the job being replaced, which must not count as ahead of it
     v_replaced boolean;
 begin
     if v_gated then
         v_gate := row(null, null, p.run_at, p.ordering_key, coalesce(p.on_dead = 'hold', false), p.concurrency_key, p.concurrency_limit,
                       p.rate_key, p.rate_limit, p.rate_period, p.rate_cost, null, null, null);
     end if;
-    -- A job that is moved to its place leaves an index entry, which each later enqueue of the transaction reads.
+    -- Compute the fair position first. Moving the job later leaves a dead index entry for later enqueues to read.
     if p.fair_key is not null and not v_gated and p.run_at <= p.created_at then
         if p.on_conflict = 'replace' then
             v_holders := {schema}.unique_holders(p.unique_key);

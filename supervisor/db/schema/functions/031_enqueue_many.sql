@@ -1,12 +1,10 @@
--- Bulks: many jobs in one statement, with the same result as if enqueue (030_enqueue.sql) was called for each.
+-- Bulk enqueue: many jobs in one statement, with the same result as calling enqueue (030_enqueue.sql) for each.
 --
---   plain jobs                    one insert
---   jobs without a unique_key     one insert, and one call each for their gates, start limits and turns
---   jobs with a unique_key        the same, through add_all_keyed; one by one where that cannot decide
+--   jobs with only basic options  one insert
+--   jobs without a unique_key     one insert, then one call each for gates, deadlines and fair positions
+--   jobs with a unique_key        the same, through add_all_keyed; one at a time if that cannot resolve a conflict
 
--- new_job: the first values of a job's columns, from an element of a bulk. Internal.
---
--- PostgreSQL inlines this function, so that each bulk is read in one pass.
+-- new_job: the initial column values for one element of a bulk enqueue. Internal; inlined, so the input is read once.
 create or replace function {schema}.new_job(p_job jsonb, p_now timestamptz) returns table (
     kind text, payload jsonb, queue text, priority integer, run_at timestamptz, created_at timestamptz, max_attempts integer,
     max_crashes integer, timeout interval, headers jsonb
@@ -19,14 +17,14 @@ create or replace function {schema}.new_job(p_job jsonb, p_now timestamptz) retu
       from jsonb_to_record(p_job) as x (kind text, payload jsonb, {plain_record})
 $fn$;
 
--- names_gate: whether the job of an element must wait at a gate. Internal.
+-- names_gate: whether an element has options that can block it at a gate (046_gate.sql). Internal.
 create or replace function {schema}.names_gate(p_job jsonb) returns boolean
 language sql immutable as $fn$
     select p_job ->> 'ordering_key' is not null or p_job ->> 'concurrency_key' is not null or p_job ->> 'rate_key' is not null
         or coalesce(p_job ->> 'after', '[]') <> '[]'
 $fn$;
 
--- new_jobs: the jobs of a bulk with all their options, in the types of enqueue. Internal; PostgreSQL inlines it.
+-- new_jobs: the jobs of a bulk enqueue with all their options, in the parameter types of enqueue. Internal; inlined.
 --
 -- Params   p_jobs: the elements. p_each: null, or `each` of enqueue_many; then p_jobs has one element.
 create or replace function {schema}.new_jobs(p_jobs jsonb, p_each jsonb, p_now timestamptz) returns table (
@@ -44,9 +42,9 @@ create or replace function {schema}.new_jobs(p_jobs jsonb, p_each jsonb, p_now t
                 with ordinality as own (payload, {keys_names}, ord) on true
 $fn$;
 
--- long_form: the elements that `like` and `each` of enqueue_many stand for. Internal; PostgreSQL inlines it.
+-- long_form: expand `like` and `each` of enqueue_many into one element per job. Internal; inlined.
 --
--- Returns  job: the element. payload, keys_fit: for checks that need not build it.
+-- Returns  job: the element. payload, keys_fit: for checks that can avoid building the element.
 create or replace function {schema}.long_form(p_like jsonb, p_each jsonb)
 returns table (ord bigint, job jsonb, payload jsonb, keys_fit boolean)
 language sql stable as $fn$
@@ -67,7 +65,7 @@ begin
             or case when jsonb_typeof(k.keys) = 'array' then jsonb_array_length(k.keys) <> v_count else true end) then
         return 'each must have an array of payloads, and may have arrays of the same length for the keys that like has';
     end if;
-    -- The full check is needed only where a job's own values are not plainly right.
+    -- Run the full check only for jobs whose payload or keys fail the quick check.
     return (select format('job %s: %s', p.ord, p.problem)
               from (select l.ord, {schema}.problem(l.job) as problem
                       from {schema}.long_form(p_like, p_each) l
@@ -79,16 +77,16 @@ begin
 end
 $fn$;
 
--- add_all_keyed: add the jobs of a bulk that have a unique_key, by the set. Internal. It does what add_keyed does for
--- each, except for their gates. It sends no wake-up.
+-- add_all_keyed: the set-based form of add_keyed, for a bulk enqueue. Internal. It sets up no gates and sends no
+-- wake-up.
 --
--- It takes the keys in their order, and then looks who holds each. If that does not decide every job, it undoes all, and
--- so frees the keys: to take one of them later, out of order, could deadlock with another bulk. Its first try
--- expects all keys to be free, because `on conflict` searches the index twice for each job.
--- Params   p_jobs, p_each, p_now: as for new_jobs. p_ids: an id for each job of the bulk. p_keyed: how many have a key.
---          Their unique_states have queued and running. The transaction is read committed.
--- Returns  ids: p_ids, with the holder's id where a job was skipped. Null if nothing was done: a job is to replace another
---          one or to raise, or a key has changed hands meanwhile. The other arrays: the lanes to wake.
+-- It takes the keys in sorted order, and then checks who holds each. If any conflict remains unresolved, it rolls
+-- everything back to release the keys, because taking one later, out of order, could deadlock with another bulk
+-- enqueue. The first pass assumes that all keys are free, because `on conflict` searches the index twice per job.
+-- Params   p_jobs, p_each, p_now: as in new_jobs. p_ids: an id for each job. p_keyed: how many have a key. Their
+--          unique_states must include queued and running, and the transaction must be READ COMMITTED.
+-- Returns  ids: p_ids, with the holder's id for each skipped job. Null if nothing was done, because a conflict needs
+--          `replace` or `raise`, or a key changed hands meanwhile. The other arrays: the lanes to wake.
 create or replace function {schema}.add_all_keyed(
     p_jobs jsonb, p_each jsonb, p_now timestamptz, p_ids bigint[], p_keyed integer,
     out ids bigint[], out queues text[], out priorities smallint[], out ats timestamptz[]
@@ -96,7 +94,7 @@ create or replace function {schema}.add_all_keyed(
 declare
     v_holds   constant boolean := exists (select from {schema}.unique_hold h order by h.unique_key);
     v_all_new boolean := not v_holds;  -- as far as is known
-    v_before  bigint[];  -- who held each key when the insert began; 0: nobody. Null: all jobs were added
+    v_before  bigint[];  -- each key's holder when the insert began, or 0. Null if all jobs were inserted
     v_decided boolean;
 begin
     loop
@@ -177,15 +175,15 @@ begin
 end
 $fn$;
 
--- enqueue_many: add many jobs in one statement. The result is the same as if enqueue was called for each.
+-- enqueue_many: enqueue many jobs in one statement. The result is the same as calling `enqueue` for each.
 --
--- Params   jobs: a JSON array of objects with the names of enqueue's parameters. run_at is ISO text; delay, timeout,
---          progress_timeout, rate_period, unique_for, start_within and finish_within are seconds; after is an array of ids.
---          Jobs that differ only in payloads and keys are read much faster as {"like": one such object, "each":
---          {"payload": [...], "unique_key": [...]}}. The keys of `each` replace those of `like`.
--- Returns  one row per job: ord (from 1), id, created.
--- Order    The ids rise with the position. Jobs with a unique_key are added after the others, in the order of their
---          keys. So two bulks with common keys cannot deadlock.
+-- Params   jobs: a JSON array of objects whose keys are the parameter names of `enqueue`. Write `run_at` as ISO 8601
+--          text, `after` as an array of ids, and every interval as a number of seconds. If the jobs differ only in
+--          their payloads and keys, this form is much faster: `{"like": {"kind": "mail"}, "each": {"payload": [...],
+--          "unique_key": [...]}}`. A key in `each` must also be set in `like`, and overrides it.
+-- Returns  one row per job, with its position `ord` (from 1), its `id` and whether it was `created`.
+-- Order    Ids increase with the position. Jobs with a unique_key are inserted last, sorted by key, so two calls with
+--          overlapping keys cannot deadlock.
 -- Sends    at most one notification per queue, and one for gates.
 -- Rights   as enqueue.
 create or replace function {schema}.enqueue_many(jobs jsonb) returns table (ord integer, id bigint, created boolean)
@@ -227,7 +225,7 @@ begin
             raise exception '%', v_problem using errcode = '22023';
         end if;
         enqueue_many.jobs := jsonb_build_array(v_like);
-        -- Keys and tags that name arguments are filled from each payload, so such jobs need the long form.
+        -- Templates in keys and tags are filled in from each payload, so such jobs need the long form.
         if v_like -> 'as_given' is distinct from 'true' and ((v_each - 'payload')::text like '{%{%' or exists (
             select from unnest(array[{keys_texts}, 'tags']) as k (name)
              where concat(v_like ->> k.name, (select h.options ->> k.name from {schema}.handler h where h.kind = v_like ->> 'kind')) like '%{%')) then
@@ -285,7 +283,7 @@ begin
         end if;
     end;
     if v_problem is null and v_plain and v_each is null then
-        -- All jobs are plain rows. So one statement adds them, and its trigger sends the wake-ups.
+        -- All jobs have only basic options, so one statement inserts them and its trigger sends the wake-ups.
         return query
         with added as (
             insert into {schema}.job as j (run_at, {new_columns})
@@ -321,15 +319,15 @@ begin
       from jsonb_array_elements(enqueue_many.jobs) as e (job),
            (select coalesce(jsonb_array_length(v_each -> 'payload'), 1) as times offset 0) k;
 
-    -- Unique keys take several inserts. Then the trigger stays silent, and one wake-up per queue is sent at the end. A
-    -- failure undoes this setting too.
+    -- Unique keys need several inserts, so silence the trigger and send one wake-up per queue at the end. An error
+    -- rolls this setting back too.
     if v_has.keyed > 0 then
         perform set_config('pg_supervisor.quiet', 'on', true);
     end if;
     v_ids := array(select nextval('{schema}.job_id_seq') from (select generate_series(1, v_has.jobs)) n);
     v_answers := v_ids;
     if v_has.keyed < v_has.jobs then
-        if v_has.turns and v_has.keyed = 0 then  -- else it is not known yet which jobs are added
+        if v_has.turns and v_has.keyed = 0 then  -- with unique keys, some jobs may yet be skipped
             select {schema}.turn_places(array_agg(n.queue), array_agg(n.priority), array_agg(n.key), array_agg(n.fair_weight), '{}')
               into v_places
               from (select n.queue, n.priority, n.fair_weight,
@@ -358,7 +356,7 @@ begin
         v_at := v_at || v_added.ats;
     end if;
 
-    -- What the jobs need that were added by the set.
+    -- Add gates and deadlines for the jobs that the set-based inserts created.
     if v_has.gates then
         select array_agg(row(v_ids[n.ord], null, n.run_at, n.ordering_key, coalesce(n.on_dead = 'hold', false), n.concurrency_key,
                              n.concurrency_limit, n.rate_key, n.rate_limit, n.rate_period, n.rate_cost, null, null, null)::{schema}.gated
@@ -377,7 +375,7 @@ begin
         perform {schema}.add_gated_many(v_gates, v_children, v_parents, v_failed);
     end if;
     if v_has.limits then
-        perform {schema}.limit_finish(v_ids);  -- an id that has got no row is passed over
+        perform {schema}.limit_finish(v_ids);  -- ids without a row are skipped
         perform {schema}.limit_start(array_agg(v_ids[n.ord]), array_agg(n.start_within))
            from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
           where n.start_within is not null and (n.unique_key is null or not v_singly and v_answers[n.ord] = v_ids[n.ord])
@@ -403,7 +401,7 @@ begin
         perform {schema}.await_place(v_places);
     end if;
     if v_has.turns and (v_places is null or '-infinity' = any (v_places)) then
-        -- add_job has gone by the order of the unique keys, so its due jobs take their turns again. The others have their notes.
+        -- add_job placed its due jobs in unique key order, so place them again by id. Later jobs already have notes.
         perform {schema}.take_turns(array_agg(v_answers[n.ord]))
            from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
           where n.fair_key is not null and not n.gated and coalesce(v_places[n.ord], '-infinity') = '-infinity'
@@ -420,12 +418,12 @@ begin
 end
 $fn$;
 
--- enqueue_batch: add jobs, and one more job that runs when all of them have ended.
+-- enqueue_batch: enqueue a group of jobs, and a callback job that runs when all of them have finished.
 --
--- Params   jobs: as for enqueue_many; may be empty. callback: the job that runs last, in the same form. Its
---          after_failed is `run` unless it is set. It also waits for the jobs in its own after. parents: ids of jobs of
---          the group that were added earlier, any number.
--- Returns  one row per element of jobs, as enqueue_many, and one row with ord 0 for the callback.
+-- Params   jobs: as in `enqueue_many`, and may be empty. callback: the job that runs last, in the same format. Its
+--          `after_failed` defaults to `run`, and it also waits for the jobs in its own `after`. parents: the ids of any
+--          number of already enqueued jobs that belong to the group.
+-- Returns  one row per element of `jobs`, as `enqueue_many` does, and a row with `ord` 0 for the callback.
 -- Rights   as enqueue.
 create or replace function {schema}.enqueue_batch(jobs jsonb, callback jsonb, parents bigint[] default '{}')
 returns table (ord integer, id bigint, created boolean)

@@ -1,8 +1,10 @@
--- open_session: open the session of a worker process. The worker makes its id, a random number of 63 bits. So even if a
--- failover loses the last seconds, no id is used twice.
+-- Worker sessions and their leases. A session is a row of the table `session`, not a database connection. Claimed jobs
+-- point to it (job.lease), so renewing that one row renews the lease on all of a worker's jobs.
+
+-- open_session: open a worker's session. The id is a random 63-bit number that the worker chooses, so no id is reused
+-- even if a failover loses the last commits.
 --
--- If the call is repeated with the same id after a lost answer, it renews the session. If the session was closed
--- meanwhile, it stays closed.
+-- Repeating the call after a lost response renews the session. A closed session stays closed.
 create or replace function {schema}.open_session(p_id bigint, p_parent bigint, p_name text, p_lease_s float8) returns void
 language sql as $fn$
     insert into {schema}.session as s (id, parent, name, expires_at, lease_s)
@@ -12,15 +14,15 @@ language sql as $fn$
      where s.closed_at is null
 $fn$;
 
--- journal_release: the release whose form of steps the workers of a supervisor read. Internal.
+-- journal_release: the release whose format of recorded steps a supervisor's workers understand. Internal.
 --
--- One that runs from a checkout does not know its version. So what it reports decides: 0.3.0 was the first with its keys.
+-- A supervisor that runs from a checkout has no version, so p_detail comes first. 0.3.0 was the first to report `keys`.
 create or replace function {schema}.journal_release(p_version text, p_detail jsonb) returns text
 language sql immutable as $fn$
     select coalesce(p_detail ->> 'journal', case when p_detail ? 'keys' then '0.3' when p_detail <> '{}' then '0.2' end, left(p_version, 3))
 $fn$;
 
--- note_release: remember until when supervisors of release 0.2.0 may run, because their rows go with them. Internal.
+-- note_release: record until when supervisors of 0.2.0 may be running, because their own rows get deleted. Internal.
 --
 -- Rights   those of its owner.
 create or replace function {schema}.note_release() returns void
@@ -35,17 +37,16 @@ begin
 end
 $fn$;
 
--- look: note that a supervisor checks the leases now, and renew leases that passed while no supervisor checked.
+-- look: record that a supervisor is checking leases, and extend the leases that expired while nobody was checking.
 --
--- A supervisor renews three times per lease. So while any supervisor works, two checks are never half a lease apart. If
--- the gap is longer than that, and longer than a restart takes, all supervisors or the database stood still, and no
--- lease could be renewed. Then each lease that passed meanwhile gets its whole length again. This happens only once
--- between two renewals of a session. So a dead worker's lease still ends if checks are rare, because other supervisors
--- have much longer leases. If a lease ends later than its whole length from now, the clock was set back, and the lease
--- is shortened to that length.
+-- Supervisors renew three times per lease, so checks are normally less than half a lease apart. A longer gap (which
+-- must also exceed the time of a restart) means that the database or all supervisors were stalled and could not renew.
+-- Each lease that expired in the gap then gets its full length again, but only once between two renewals. A dead
+-- worker's lease therefore still expires if checks are rare because other supervisors use much longer leases. A lease
+-- that ends more than its full length from now means that the clock was set back, and is shortened.
 --
--- Returns  the time of this check. Only leases that had passed by then may count as lost; if the caller is suspended
---          right afterwards, this does not change. null: another supervisor checks at this moment.
+-- Returns  the time of this check, or null if another supervisor is checking. Only leases that had expired by that time
+--          may be treated as lost, even if the caller is suspended right afterwards.
 -- Locks    the one row of look, and the rows of session that it changes. Never waits.
 create or replace function {schema}.look() returns timestamptz
 language plpgsql as $fn$
@@ -76,13 +77,12 @@ begin
 end
 $fn$;
 
--- renew: renew the sessions of living workers, in one statement for all workers of a supervisor.
+-- renew: renew the sessions of all of a supervisor's live workers in one statement.
 --
--- Returns  the ids that were renewed. If an id is missing, the session was reaped or ended. This is final, and its
---          worker must stop what it runs. A lease that has passed is renewed if the session was not reaped yet, because
---          the session still holds its jobs.
--- Locks    each session's row, in the order of ids. The reaper takes the same lock, so only one of the two succeeds.
---          Also the rows that look locks.
+-- Returns  the renewed ids. A missing session is closed for good, and its worker must stop its jobs. An expired session
+--          that has not been reaped yet still holds its jobs, so it is renewed.
+-- Locks    each session's row, in id order. reap takes the same lock, so only one of the two succeeds. Also those of
+--          look.
 create or replace function {schema}.renew(p_ids bigint[], p_lease_s float8) returns setof bigint
 language sql as $fn$
     select {schema}.look();
@@ -95,8 +95,8 @@ language sql as $fn$
     returning s.id
 $fn$;
 
--- close_session: close the session of a worker that needs it no longer. If it still holds jobs, from a claim whose
--- answer was lost, the next sweep releases them without a charge.
+-- close_session: close a session that its worker no longer needs. If it still holds jobs, from a claim whose response
+-- was lost, the next sweep releases them without counting an attempt or a crash.
 create or replace function {schema}.close_session(p_id bigint) returns void
 language sql as $fn$
     select {schema}.note_release();
@@ -105,12 +105,12 @@ language sql as $fn$
      where id = p_id and closed_at is null
 $fn$;
 
--- move_session: continue with a new session after an answer was lost.
+-- move_session: switch to a new session after the response to a claim was lost.
 --
--- A claim whose answer was lost has leased jobs that the worker does not know. The jobs that it does know move to the
--- new session. The old session ends, and a sweep releases the jobs that it still holds.
--- Params   ids, claims: the known jobs, each once, and their tokens. If the call is repeated with the same new id,
---          because its own answer was lost, it returns the same.
+-- That claim may have leased jobs that the worker does not know about. The known jobs move to the new session. The old
+-- session is closed, and a sweep releases the jobs left in it.
+-- Params   ids, claims: the known jobs, each once, and their fencing tokens. The call is idempotent for the same new
+--          id.
 -- Returns  the ids that the new session holds. If an id is missing, the job's lease was lost.
 create or replace function {schema}.move_session(p_old bigint, p_new bigint, p_parent bigint, p_name text, p_lease_s float8,
                                                  p_ids bigint[], p_claims bigint[]) returns setof bigint
@@ -132,12 +132,11 @@ $fn$;
 
 -- reap: close the sessions that were not renewed in time.
 --
--- Params   p_at: the time that look returned. Sessions whose leases had passed by then are closed; null: none of these.
---          p_gone: supervisors whose processes are certainly dead, and their workers too. Their sessions are closed at
---          once. p_living: sessions of the caller's own living workers. They stay open even if their renewal is late,
---          because the caller renews them itself.
--- Returns  the ids and names of the closed sessions. The sweep frees their jobs, and decides which jobs are charged
---          (070_sweep.sql).
+-- Params   p_at: the time that look returned. Sessions that had expired by then are closed; null: none for expiry.
+--          p_gone: supervisors known to be dead along with their workers, whose sessions are closed immediately.
+--          p_living: sessions of the caller's own live workers. They stay open even if late, because the caller renews
+--          them.
+-- Returns  the ids and names of the closed sessions. The sweep recovers their jobs and counts crashes (070_sweep.sql).
 create or replace function {schema}.reap(p_at timestamptz, p_gone bigint[], p_living bigint[]) returns table (id bigint, name text)
 language sql as $fn$
     update {schema}.session s

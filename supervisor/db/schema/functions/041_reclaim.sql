@@ -1,14 +1,16 @@
--- reclaim: give a worker back the jobs that it is still running although it has lost their leases.
+-- Recovery of jobs that kept running during a database outage.
+
+-- reclaim: give a worker back the jobs that it is still running although it lost their leases.
 --
--- A task that runs at most once keeps running while its supervisor cannot reach the database. Another supervisor cannot
--- tell that from a lost machine, so it treats the job as crashed. When the worker is back, this function makes the job
--- running again under the same token and removes the record of the crash. The result is then stored as usual.
+-- An at-most-once task keeps running while its supervisor cannot reach the database. Other supervisors cannot tell that
+-- from a lost machine, so they record a crash. When the worker reconnects, this function makes the job running again
+-- with the same fencing token and removes the crash. The result is then stored as usual.
 --
--- Moves    dead (crashes) or queued -> running. A job that the closed session still holds changes its session.
--- Params   p_session: the worker's new session. If it is closed, the error QS001 is raised and nothing happens.
---          p_ids, p_claims: the jobs and their tokens.
--- Returns  the ids that p_session holds now. An id is missing if the job has been claimed again, cancelled or deleted, or
---          if another job has taken its unique_key.
+-- Moves    dead (crashes) or queued -> running. A job that the closed session still holds moves to the new session.
+-- Params   p_session: the worker's new session. If it is closed, the error QS001 is raised and nothing happens. p_ids,
+--          p_claims: the jobs and their tokens.
+-- Returns  the ids that p_session holds now. An id is missing if the job has been claimed again, cancelled or deleted,
+--          or if another job has taken its unique_key.
 -- Locks    the rows of these jobs, in the order of ids.
 -- Rights   those of its owner: a worker may not add rows to job.
 create or replace function {schema}.reclaim(p_session bigint, p_ids bigint[], p_claims bigint[]) returns setof bigint
@@ -27,7 +29,7 @@ begin
             return next r.id;
             continue;
         end if;
-        -- The last event tells a job that the sweep has queued from one that waits for its own retry.
+        -- The last event distinguishes a job that the sweep requeued from one that is waiting for a normal retry.
         update {schema}.job j
            set lease = p_session, had_slot = true, run_at = clock_timestamp(), started_at = clock_timestamp(),
                attempts = j.attempts + 1, crashes = j.crashes - (j.errors -> -1 ->> 'event' = 'crashed')::integer,
@@ -45,7 +47,7 @@ begin
                 on conflict do nothing;
             continue when not found;
             delete from {schema}.dead_letter d where d.id = r.id;
-            -- They would report a failure that has not happened.
+            -- Cancel the failure handlers, which would report a failure that did not happen.
             perform {schema}.cancel_job(array[v_follow_up, v_alert], null);
         end if;
         update {schema}.job j

@@ -1,13 +1,15 @@
--- set_slots: change how many jobs each worker runs at a time, without a restart. A command of operators:
+-- Worker concurrency at run time. A slot is a worker's capacity for one running job.
+
+-- set_slots: change how many jobs each worker runs at once, without a restart.
 --
 --     select * from supervisor.set_slots(20);                         -- all running supervisors
 --     select * from supervisor.set_slots(5, service => 'reports');    -- those with this name
 --
--- Params   slots: 1 to 1000; null: as their settings say. service: a SUPERVISOR_NAME; null: all.
--- Returns  the names of the supervisors that get the new value.
--- When     at the commit. It lasts until the supervisor ends. Fewer slots interrupt no job.
--- Sends    one notification, which cancels job 0 for older releases. If it is lost, supervisors learn it from their next
---          heartbeat.
+-- Params   slots: 1 to 1000, or null to go back to the configured value. service: a `SUPERVISOR_NAME`, or null for all
+--          supervisors.
+-- Returns  the names of the affected supervisors.
+-- When     on commit, until the supervisor stops. Lowering the value does not interrupt running jobs.
+-- Sends    one notification, which older releases read as a cancellation of job 0. The next heartbeat is the fallback.
 -- Rights   those of its owner, as retry_job.
 create or replace function {schema}.set_slots(slots integer, service text default null) returns setof text
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$

@@ -1,8 +1,7 @@
--- Items on which upkeep has failed, so that they hold up no others (db/chores.py). Nothing is lost: the item itself stays
--- where it is, and its chore passes over it for a time.
+-- Skipping items on which a maintenance task (a chore, db/chores.py) has failed, so that they do not block the other
+-- items. Nothing is lost: the item stays where it is, and the task ignores it for a while.
 
--- put_aside: let a chore pass over an item: for 5 seconds, and four times as long after each further failure, up to 15
--- minutes. Internal.
+-- put_aside: make a task skip an item for 5 seconds, times four after each further failure, up to 15 minutes. Internal.
 create or replace function {schema}.put_aside(p_chore text, p_item text) returns void
 language sql as $fn$
     insert into {schema}.set_aside as a (chore, item, pause, until)
@@ -11,7 +10,7 @@ language sql as $fn$
        set pause = least(4 * a.pause, interval '15 minutes'), until = clock_timestamp() + least(4 * a.pause, interval '15 minutes')
 $fn$;
 
--- items_aside: the items that a chore passes over now. Internal.
+-- items_aside: the items that a task currently skips. Internal.
 create or replace function {schema}.items_aside(p_chore text) returns text[]
 language plpgsql as $fn$
 begin

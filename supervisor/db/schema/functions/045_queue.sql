@@ -1,12 +1,12 @@
--- Settings of queues: a pause, how many jobs may run at one time, and how many may start in a period. They apply to the
--- whole cluster.
+-- Queue settings, which apply to the whole cluster: pause, concurrency limit (max_running) and rate limit. A queue with
+-- max_running has that many permits, one per running job. The table `place` records which runs hold them.
 --
--- What must hold   A claim that began before a limit was set may be invisible to the transaction that sets the limit.
---                  So each claim holds a shared lock (claims_key) from the moment when it reads the settings until its
---                  end. The jobs that already run are counted only after all claims have ended that may not have seen
---                  the limit: await_claims, then running_of, then count_queue. Until then nothing is claimed from the
---                  queue, so the number of running jobs can only fall.
--- Who counts       supervisors, as soon as they hear of the limit, and `supervisor queues set`.
+-- What must hold   A transaction that sets a limit may not see claims that are in progress. Every claim therefore holds
+--                  a shared advisory lock (claims_key) from before it reads the settings until it commits. Running jobs
+--                  are counted only after all claims that may have missed the limit have ended: await_claims, then
+--                  running_of, then count_queue. Until then nothing is claimed from the queue, so the count can only
+--                  fall.
+-- Who counts       supervisors, as soon as they learn of the limit, and `supervisor queues set`.
 -- Rights           Functions for operators and readers run with the rights of their owner, as retry_job does.
 
 -- claims_key: the key of the advisory lock that claims share. Internal.
@@ -15,7 +15,7 @@ language sql immutable as $fn$
     select hashtextextended('pg-supervisor claims ' || {schema_literal}, 0)
 $fn$;
 
--- check_queue: refuse a name that the queue of a job cannot have. Internal.
+-- check_queue: raise an error for an invalid queue name. Internal.
 create or replace function {schema}.check_queue(p_queue text) returns void
 language plpgsql as $fn$
 begin
@@ -26,10 +26,10 @@ begin
 end
 $fn$;
 
--- tell_queue: announce the present settings of a queue. Internal.
+-- tell_queue: announce a queue's current settings. Internal.
 --
--- Sends    one notification. Older releases do not know "settings" and take it for a wake-up. It is sent even if no
---          supervisor waits for wake-ups, because busy supervisors must hear of it too.
+-- Sends    one notification, even if no supervisor is idle, because busy ones need it too. Older releases ignore
+--          "settings" and treat it as a wake-up.
 create or replace function {schema}.tell_queue(p_queue text) returns void
 language plpgsql as $fn$
 declare
@@ -54,11 +54,11 @@ language sql as $fn$
      where q.name = p_queue and q.paused_at is null and num_nonnulls(q.max_running, q.rate_limit, q.max_per_worker) = 0
 $fn$;
 
--- pause_queue: let no more jobs of a queue be claimed. Running jobs go on, and jobs can still be added.
+-- pause_queue: stop workers from claiming a queue's jobs. Running jobs continue, and you can still enqueue.
 --
--- Params   by: who pauses the queue, for people to see; at most 200 bytes.
--- Returns  whether this call paused the queue. If it was paused already, the first pause keeps its time and name.
--- When     A claim that is under way at the commit may still succeed. Claimed jobs that have not started go back.
+-- Params   by: who is pausing the queue, for display. At most 200 bytes.
+-- Returns  true if this call paused the queue. If it was already paused, the original time and name are kept.
+-- When     on commit, although a claim in progress may still succeed. Claimed jobs that have not started are released.
 create or replace function {schema}.pause_queue(queue text, by text default null) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 #variable_conflict use_column
@@ -82,7 +82,7 @@ begin
 end
 $fn$;
 
--- resume_queue: let jobs of a paused queue be claimed again, at once and in the whole cluster.
+-- resume_queue: resume a paused queue immediately, in the whole cluster.
 --
 -- Returns  whether the queue was paused.
 create or replace function {schema}.resume_queue(queue text) returns boolean
@@ -102,14 +102,14 @@ begin
 end
 $fn$;
 
--- set_queue: set limits of a queue. A limit that is null stays as it is; unset_queue removes limits.
+-- set_queue: set a queue's limits. A null argument leaves that limit unchanged. Use `unset_queue` to remove a limit.
 --
--- Params   max_running: how many jobs of the queue may run at one time in the whole cluster, 1 to 10000. rate_limit,
---          rate_period: how many of its jobs may start in any such period, evenly spread (047_pace.sql): 1 to 1000000
---          jobs, in 1 second to 366 days. The default period is the one that was set before, or 1 second.
---          max_per_worker: how many of its jobs each worker runs at a time, 1 to 1000.
--- When     from the commit on. Jobs that already run count for max_running. They do not count for a rate if the queue
---          had none. A lower limit interrupts no job, but no further job starts until fewer jobs run.
+-- Params   max_running: how many of the queue's jobs may run at once in the whole cluster, 1 to 10000. rate_limit,
+--          rate_period: at most `rate_limit` jobs (1 to 1000000) start in any `rate_period` (1 second to 366 days),
+--          evenly spaced (047_pace.sql). The period defaults to its previous value, or 1 second. max_per_worker: how
+--          many of the queue's jobs each worker runs at once, 1 to 1000.
+-- When     on commit. Running jobs count towards `max_running`, but not towards a rate limit if the queue had none.
+--          Lowering a limit does not interrupt running jobs: new jobs wait until the queue is below the limit.
 create or replace function {schema}.set_queue(
     queue          text,
     max_running    integer  default null,
@@ -160,9 +160,9 @@ begin
 end
 $fn$;
 
--- unset_queue: remove limits of a queue. A paused queue stays paused.
+-- unset_queue: remove limits from a queue. A paused queue stays paused.
 --
--- Params   what: max_running, max_per_worker or rate; null: all.
+-- Params   what: `max_running`, `max_per_worker` or `rate`, or null for all three.
 -- Returns  whether there was anything to remove.
 create or replace function {schema}.unset_queue(queue text, what text default null) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
@@ -198,9 +198,9 @@ begin
 end
 $fn$;
 
--- held_places: the permits of a queue that are in use, as this statement sees them. Internal.
+-- held_places: the permits of a queue that are in use, in this statement's snapshot. Internal.
 --
--- Returns  one row. turn: the turn of the row that was read; 0: there is none. ids and tokens: those of the runs.
+-- Returns  one row. turn: the sequence number of the latest row of `place`, or 0. ids, tokens: the runs with a permit.
 -- Index    place_pkey from its end; job_pkey once per permit of the last claim.
 create or replace function {schema}.held_places(p_queue text) returns table (turn bigint, ids bigint[], tokens bigint[])
 language plpgsql security definer
@@ -212,8 +212,8 @@ declare
 begin
     select p.turn, p.ids, p.tokens into turn, v_ids, v_tokens from {schema}.place p
      where p.queue = p_queue order by p.turn desc limit 1;
-    -- If a run ends between the two statements, it counts as ended, so there is only more room. The rows are looked up
-    -- one by one: for a join the server might read all jobs at each claim.
+    -- A run that finishes between the two statements counts as finished, which is safe. The jobs are looked up one by
+    -- one, because a join might scan all jobs on every claim.
     select coalesce(array_agg(held.id), '{}'), coalesce(array_agg(held.token), '{}') into ids, tokens
       from unnest(v_ids, v_tokens) as held (id, token)
      cross join lateral (
@@ -223,9 +223,8 @@ begin
 end
 $fn$;
 
--- free_places: how many jobs of a queue may start now, by max_running and by its rate. null: it has neither. 0: it is
--- paused, or its running jobs are not counted yet. The answer may be outdated at once, unless the caller has called
--- hold_places.
+-- free_places: how many jobs max_running and the rate limit allow to start now. null: the queue has neither limit. 0
+-- also if it is paused or not counted yet. The result can be stale unless the caller has called hold_places.
 create or replace function {schema}.free_places(p_queue text) returns integer
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 declare
@@ -242,15 +241,14 @@ begin
 end
 $fn$;
 
--- hold_places: keep other claims away from a queue with a limit until this transaction ends. Internal.
+-- hold_places: lock a limited queue against other claims until this transaction ends. Internal.
 --
--- Returns  free: how many permits the caller may give out. This is also 0 if another claim, or a change of the
---          settings, has locked the queue: nothing waits here, because acknowledgements would wait too. It does not
---          include the rate; the caller asks pace_of for that. turn, ids, tokens: as held_places; null if the queue has
---          only a rate.
--- Locks    the queue's row, with SKIP LOCKED, and only if a first check finds a free permit. So claims of a full queue
---          write nothing. After the lock a statement of its own reads the permits: a snapshot from before the lock may
---          not show what the last holder of the lock has written.
+-- Returns  free: how many permits the caller may hand out, ignoring the rate limit (see pace_of). It is 0 if another
+--          claim or a settings change has locked the queue, because waiting would delay acknowledgements too. turn,
+--          ids, tokens: as in held_places; null if the queue has only a rate limit.
+-- Locks    the queue's row, with SKIP LOCKED, and only if a first check finds a free permit, so claims on a full queue
+--          write nothing. The permits are then read in a new statement, because a snapshot from before the lock may
+--          miss what the previous lock holder wrote.
 create or replace function {schema}.hold_places(p_queue text)
 returns table (free integer, turn bigint, ids bigint[], tokens bigint[])
 language plpgsql as $fn$
@@ -288,18 +286,17 @@ begin
 end
 $fn$;
 
--- await_claims: wait until every claim that is under way has ended. Later claims wait behind this, so it gives up after
--- 200 ms with error 55P03; then try again later. Call it in a transaction of its own, because the lock ends with the
--- transaction.
+-- await_claims: wait for all claims in progress to end. New claims queue behind this lock, so it gives up after 200 ms
+-- with 55P03, and the caller retries later. Call it in its own transaction, which releases the lock.
 create or replace function {schema}.await_claims() returns void
 language sql security definer set search_path = pg_catalog, pg_temp set lock_timeout = '200ms' as $fn$
     select pg_advisory_xact_lock({schema}.claims_key())
 $fn$;
 
--- running_of: find the running jobs of a queue. It reads p_most rows of the queue at a time, in the order of its lanes.
+-- running_of: find a queue's running jobs, reading p_most rows per call in index order.
 --
 -- Params   priority, at, id: continue after this row; null: start.
--- Returns  one row: ids and tokens of runs, and the row after which to continue. Its priority is null if all is read.
+-- Returns  one row: the ids and fencing tokens of the runs, and the cursor for the next call (null at the end).
 -- Index    job_lane.
 create or replace function {schema}.running_of(p_queue text, p_priority smallint, p_at timestamptz, p_id bigint, p_most integer)
 returns table (ids bigint[], tokens bigint[], priority smallint, at timestamptz, id bigint)
@@ -323,10 +320,10 @@ begin
 end
 $fn$;
 
--- count_queue: store the jobs that already ran when a limit was set. Then claims may begin.
+-- count_queue: record the jobs that were already running when a limit was set, which lets claims resume.
 --
 -- Params   p_at: limited_at of the limit for which the jobs were counted.
--- Returns  whether the count was stored. It is not if the limit has changed, or was counted already.
+-- Returns  false if the limit has changed since, or its jobs were already counted.
 create or replace function {schema}.count_queue(p_queue text, p_at timestamptz, p_ids bigint[], p_tokens bigint[]) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 begin

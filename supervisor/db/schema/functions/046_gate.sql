@@ -1,28 +1,29 @@
--- Gates: jobs can wait for other jobs (after), for their turn (ordering_key), for room (concurrency_key) and for their
--- time (rate_key), in this order. A job that waits is parked: its run_at is parked_at(), so claims do not reach it.
+-- Gates: the conditions that can block a queued job. A job passes up to four gates, in this order: prerequisite jobs
+-- (after), ordering_key, concurrency_key and rate_key. Its row in `gated` has its keys and its current gate.
 --
---   enqueue --parked, with a note--> its first gate --pass_*--> the next gate, or admitted (run_at is due_at or now)
---   a run ends --work()--> the next job of its keys is admitted at once, in the same transaction
---              --else----> a note
---   supervisors take the notes that are due, check their gates, and admit jobs (046_notes.sql)
+--   parked   a blocked job has run_at = parked_at(), which claims never reach. gated.due_at is its real due time
+--   admit    let a job through its last gate (gated.gate becomes null). To unpark it is to give it a real run_at
+--   note     a timer row in gate_note that makes a supervisor check a gate (046_notes.sql)
 --
--- This file moves jobs from gate to gate. Who may pass one is in 046_gate_parents.sql, _keys.sql and _rate.sql.
+--   enqueue --parked, with a note--> first gate --pass_*--> next gate, or admitted (run_at is due_at or now)
+--   a run finishes --work()--> the next job of its keys is admitted in the same transaction
+--                  --else----> a note
 --
--- What must hold   An enqueue locks no key and does not read other jobs at the gate, because a producer may keep its
---                  transaction open for long.
---                  To admit a job, a transaction must hold the lock of its key (lock_keys). It takes the lock in an
---                  earlier statement than the one that checks the gate, and keeps it until its commit. It tries the
---                  lock and never waits. If it does not get the lock, it leaves a note in its own transaction. So no
---                  job is forgotten: if a check came too early to see an end or a new job, the note causes another
---                  check later. Only the job that holds an ordering_key may hand it on without the lock: all others
---                  see the key held, before that commit and after it.
---                  A transaction that changes a row of gated, or removes a link of a waiting job, must lock that job's
---                  row. A transaction that admits jobs skips locked rows and leaves a note.
---                  A transaction that changes a job, and may delete it later, must first lock its row `for update`.
---                  With a weaker lock, `for key share` of another transaction would go on to the changed row, and the
---                  server would wait there for the delete, even with SKIP LOCKED. So a check of a gate, or a caller
---                  that waits for a result, would wait for that transaction.
--- Notes            While a job waits that could go on, there is a note, or the end of a run that is not committed yet.
+-- This file moves jobs between gates. The rules of each gate are in 046_gate_parents.sql, _keys.sql and _rate.sql.
+--
+-- What must hold   An enqueue locks no key and reads no other blocked job, because a producer's transaction may be
+--                  long.
+--                  Admitting a job requires the advisory lock on its key (lock_keys), taken in an earlier statement
+--                  than the gate check and held until commit. The lock is tried, never waited for. A transaction that
+--                  fails to get it leaves a note, so a check that missed a finished or new job is always followed by
+--                  another. Only the holder of an ordering_key may hand it on without the lock, because everyone else
+--                  sees the key as held both before and after that commit.
+--                  A transaction must lock a job's row before it changes the job's row in gated or removes one of its
+--                  links in job_after. A transaction that admits jobs skips locked rows and leaves a note.
+--                  A transaction that updates a job and may delete it later must first lock it `for update`. With a
+--                  weaker lock, another transaction's `for key share` would follow the update chain and wait for the
+--                  delete, even with SKIP LOCKED. That would stall gate checks and callers that await a result.
+-- Notes            Whenever a blocked job could proceed, there is a note for it, or an uncommitted end of a run.
 -- Rights           those of the caller, unless a function says otherwise.
 
 -- next_gate: the first gate after p_after at which a job with these keys must wait; null if there is none. Internal.
@@ -45,10 +46,9 @@ language sql immutable as $fn$
                        when {rate_gate} then p_rate_key end
 $fn$;
 
--- hold_row: lock the row of a job that may pass a gate. Internal.
+-- hold_row: try to lock the row of a job that may pass a gate. Internal.
 --
--- Returns  whether the row was locked. If another transaction has locked it, this does not wait but leaves a note,
---          because that transaction may be rolled back.
+-- Returns  whether it got the lock. If not, it leaves a note, because the lock holder may roll back.
 create or replace function {schema}.hold_row(p_id bigint, p_gate integer, p_key text) returns boolean
 language plpgsql as $fn$
 begin
@@ -65,11 +65,11 @@ $fn$;
 
 -- advance: move jobs that have passed a gate to their next gate, with a note, or admit them. Internal.
 --
--- Params   p_ids: the caller has locked their rows, and their keys of p_from. p_rows: where it has read their rows of
---          gated. A row that has changed since, before the job was locked, is left alone. p_at: the earliest start of
---          each job; null: now.
--- Returns  moved: the jobs that have left the gate. let_in: those of them that were admitted. Those that are due are
---          still parked: before its commit the caller claims them or calls unpark, and sends the wake-ups (tell_let_in).
+-- Params   p_ids: the caller has locked these jobs, and their keys at the gate p_from. p_rows: the ctids of their rows
+--          in gated. A row that changed before its job was locked is skipped. p_at: each job's earliest start; null:
+--          now.
+-- Returns  moved: the jobs that left the gate. let_in: the admitted ones. Admitted jobs that are already due stay
+--          parked, so before it commits the caller must claim or unpark them, and send wake-ups (tell_let_in).
 create or replace function {schema}.advance(p_from integer, p_ids bigint[], p_rows tid[], p_at timestamptz[],
                                             out moved bigint[], out let_in bigint[])
 language plpgsql {pinned_joins} as $fn$
@@ -96,7 +96,7 @@ begin
 end
 $fn$;
 
--- unpark: give admitted jobs their places in their lanes, if they are still parked. Internal; the caller has locked them.
+-- unpark: give admitted jobs that are still parked a real run_at. Internal; the caller has locked them.
 --
 -- Params   p_at: when each job is due; null: now.
 create or replace function {schema}.unpark(p_ids bigint[], p_at timestamptz[]) returns void
@@ -118,13 +118,13 @@ begin
 end
 $fn$;
 
--- claimable_parked: the admitted jobs that a claim can take while they are still parked. Internal.
+-- claimable_parked: the admitted jobs that a claim can take directly, without unparking them first. Internal.
 --
--- To unpark a job and then to claim it writes its row twice. But a claim that takes parked jobs after the rows of its
--- lanes must take what it would have taken otherwise. That is so if the best lane of these jobs is the last one in which
--- any job is due, and if no job of them takes turns.
--- Params   p_ids: as advance has returned them. The others: the lanes and times of the claim, as in work.
--- Returns  the lane and the row of each job, in the order in which to claim them; null: unpark the jobs first.
+-- Unparking and then claiming would write each row twice. The claim takes parked jobs after the due rows of its lanes,
+-- and that must not change which jobs it gets. This holds if no lane after the best lane of these jobs has a due job,
+-- and if none of these jobs has a fair_key.
+-- Params   p_ids: as returned by advance. The others: the lanes and times of the claim, as in work.
+-- Returns  the lane and ctid of each job, in claim order; null: unpark the jobs first.
 -- Index    job_pkey and job_lane, by the planner settings of the caller.
 create or replace function {schema}.claimable_parked(
     p_ids bigint[], p_queues text[], p_priorities smallint[], p_mark_at timestamptz[], p_mark_id bigint[], p_foreign text[],
@@ -159,8 +159,7 @@ begin
 end
 $fn$;
 
--- note_arrivals: leave notes for jobs that have come to a gate: one for each key, and one for each later time at which
--- a job is due. Internal.
+-- note_arrivals: leave notes for jobs that have reached a gate: one per key and future due time. Internal.
 --
 -- Returns  the time of the first note; null: none of the jobs is at a gate.
 create or replace function {schema}.note_arrivals(p_ids bigint[]) returns timestamptz
@@ -183,16 +182,14 @@ begin
 end
 $fn$;
 
--- in_line: the due jobs that are next at the gate of a concurrency_key or of a rate_key. Internal; the caller has locked
--- the keys.
+-- in_line: the due jobs that are next for each concurrency_key or rate_key. Internal; the caller has locked the keys.
 --
--- Order    Jobs that have been due for the longest time come first. Where one with a fair_key stands, the one whose turn
---          is next takes its place (052_turns.sql). So jobs with fair keys change places only with each other, and a
---          job without one waits no longer than for the older jobs.
+-- Order    oldest due time first. A position that belongs to a job with a fair_key goes to the job whose fair turn is
+--          next (052_turns.sql). Such jobs only swap with each other, so a job without a fair_key is never delayed.
 -- Params   p_most: how many jobs of each key.
--- Returns  the jobs by key, and in their order. n: the position of the key in p_keys. tid: the place of the row of gated.
---          most, period: the job's limit at this gate.
--- Locks    the rows of the jobs. It passes over those that are locked; the caller leaves a note for them.
+-- Returns  the jobs, in order within each key. n: the key's position in p_keys. tid: the ctid in gated. most, period:
+--          the job's limit at this gate.
+-- Locks    the jobs, with SKIP LOCKED. The caller leaves a note for skipped ones.
 -- Index    gated_concurrency_waiting or gated_rate_waiting; gated_turn_next.
 create or replace function {schema}.in_line(p_gate integer, p_keys text[], p_most integer[], p_now timestamptz)
 returns table (n integer, job_id bigint, tid tid, most integer, period interval, cost integer)
@@ -260,10 +257,10 @@ begin
 end
 $fn$;
 
--- add_gated_many: put jobs at their first gates. They were just inserted, with gated and parked_at(). Internal.
+-- add_gated_many: put newly inserted, parked jobs at their first gates. Internal.
 --
--- Params   p_jobs: their rows for the table gated; this function sets the gate. p_children, p_parents, p_failed: which
---          job waits for which parent. A pair that occurs twice counts once.
+-- Params   p_jobs: their rows for `gated`, without the gate. p_children, p_parents, p_failed: one link each, with the
+--          waiting job, its prerequisite and its after_failed. Duplicate links are ignored.
 create or replace function {schema}.add_gated_many(
     p_jobs {schema}.gated[], p_children bigint[], p_parents bigint[], p_failed text[]
 ) returns void
@@ -284,7 +281,7 @@ begin
                               else {schema}.next_gate({parents_gate}, g.ordering_key, g.concurrency_key, g.rate_key) end,
                g.due_at, g.ordering_key, coalesce(g.ordering_hold, false), g.concurrency_key, g.concurrency_limit,
                g.rate_key, g.rate_limit, g.rate_period, g.rate_cost,
-               -- The tasks of a Celery rate_limit take turns by queue (deal_turns).
+               -- Tasks under a Celery rate_limit are scheduled round-robin by queue (deal_turns).
                (select coalesce(j.fair_key, case when starts_with(g.rate_key, 'celery:') then j.queue end)
                   from {schema}.job j where j.id = g.job_id)
           from unnest(p_jobs) as g
@@ -310,7 +307,7 @@ begin
 end
 $fn$;
 
--- freed: leave notes for keys that other jobs may have now. Internal.
+-- freed: leave notes for keys that were just released, so that blocked jobs are checked. Internal.
 create or replace function {schema}.freed(p_orders text[], p_concurrencies text[]) returns void
 language plpgsql as $fn$
 begin
@@ -324,8 +321,7 @@ begin
 end
 $fn$;
 
--- ungate: remove a job from its gates and free its keys, because it is being replaced by another one. Internal; the
--- caller has locked its row.
+-- ungate: remove a job that is being replaced from its gates, and release its keys. Internal; the caller has locked it.
 create or replace function {schema}.ungate(p_id bigint) returns void
 language plpgsql as $fn$
 declare
@@ -367,12 +363,12 @@ begin
 end
 $fn$;
 
--- free_keys: free the keys of jobs with gates that are done. Internal; the caller has deleted the jobs.
+-- free_keys: release the keys of gated jobs that have succeeded. Internal; the caller has deleted the jobs.
 --
--- Params   p_started: when each job was claimed. p_hand_on: whether to admit the next jobs at once. It is false if the
---          transaction may stay open for long, because it would keep the locks of the keys.
+-- Params   p_started: when each job was claimed. p_hand_on: whether to admit the next jobs immediately. Pass false if
+--          the transaction may stay open for long, because it would hold the key locks.
 -- Returns  the ids that were admitted, as advance does.
--- Locks    keys are only tried, at most 64 of each gate per call, because the server's table of locks has a fixed size.
+-- Locks    tries at most 64 keys per gate, because the server's lock table has a fixed size.
 create or replace function {schema}.free_keys(p_ids bigint[], p_started timestamptz[], p_hand_on boolean) returns bigint[]
 language plpgsql {pinned_joins} as $fn$
 declare
@@ -415,8 +411,8 @@ begin
 end
 $fn$;
 
--- buried: a job with gates is dead or cancelled, so free its keys. A dead job may keep its ordering_key until an
--- operator decides. Internal; called by bury.
+-- buried: release the keys of a gated job that is now dead or cancelled. With on_dead = hold, a dead job keeps its
+-- ordering_key until an operator acts. Internal; called by bury_jobs.
 create or replace function {schema}.buried(p_id bigint, p_status text) returns void
 language plpgsql as $fn$
 declare
@@ -433,11 +429,10 @@ begin
 end
 $fn$;
 
--- go_back: a job with gates is queued again. If it runs later, it frees its permit of the concurrency_key and has to
--- wait for one again. With a rate_key, it has to wait for each start. Internal; the caller has locked the row, and has
--- set its run_at.
+-- go_back: return a requeued job to its gates. If it is due later, it gives up its concurrency permit and must wait for
+-- a new one. A rate_key applies to every start. Internal; the caller has locked the job and set its run_at.
 --
--- Params   p_at: when the job is due, if p_later says that this is a new time. Otherwise it keeps its old place.
+-- Params   p_at: the new due time, used only if p_later is true. Otherwise the job keeps its position.
 create or replace function {schema}.go_back(p_id bigint, p_at timestamptz, p_later boolean) returns void
 language plpgsql as $fn$
 declare
@@ -454,7 +449,7 @@ begin
     v_due := case when p_later then p_at else v_gated.due_at end;
     update {schema}.gated g set gate = v_gate, due_at = v_due where g.job_id = p_id;
     update {schema}.job j set run_at = {schema}.parked_at() where j.id = p_id;
-    if v_due < {schema}.parked_at() then  -- else it waits for a signal or for jobs, without a limit
+    if v_due < {schema}.parked_at() then  -- else it waits for a signal or child jobs, with no timeout
         insert into {schema}.gate_note (at, gate, key)
         values (greatest(clock_timestamp(), v_due), v_gate,
                 {schema}.gate_key(v_gate, p_id, null, v_gated.concurrency_key, v_gated.rate_key));
@@ -466,11 +461,9 @@ begin
 end
 $fn$;
 
--- set_due: change the due time of a job that waits at a gate, or that was admitted and has not started. Internal; the
--- caller has locked the row.
+-- set_due: change the due time of a gated job that is not running. Internal; the caller has locked the row.
 --
--- Returns  when it was due before. null: the job is admitted and holds nothing for which others wait; then the caller
---          sets its run_at.
+-- Returns  the previous due time. null: the job is admitted and needs no gate, so the caller must update its run_at.
 create or replace function {schema}.set_due(p_id bigint, p_at timestamptz) returns timestamptz
 language plpgsql as $fn$
 declare
@@ -492,9 +485,9 @@ begin
 end
 $fn$;
 
--- prune_gates: remove what gates no longer need. Internal; called by prune_piece.
+-- prune_gates: delete the gate data of removed jobs, and expired rate limit records. Internal; called by prune_piece.
 --
--- Params   p_ids: jobs whose dead letters have just been removed. p_limit: the most starts of rate keys to remove.
+-- Params   p_ids: jobs just deleted from dead_letter. p_limit: the most rate limit records to delete.
 create or replace function {schema}.prune_gates(p_ids bigint[], p_limit integer) returns bigint
 language plpgsql {pinned_joins} as $fn$
 declare

@@ -1,13 +1,13 @@
--- The gates of an ordering_key and of a concurrency_key. What holds for all gates: 046_gate.sql.
+-- The gates for ordering keys and concurrency limits. 046_gate.sql explains the terms and the rules of all gates.
 
--- pass_order: admit the next job of each ordering_key that no job holds.
+-- pass_order: admit the next job of each ordering_key that is not held.
 --
--- Params   p_locked: those of p_keys that the caller has locked. It has ended the jobs that held the others. If no job
---          waits for such a key, one may be on its way, so a note causes another check.
--- Order    by id, among the committed jobs. A job holds the key if it is admitted, if it is at a later gate, or if it
---          is dead and keeps the key. What an ended job has left to do holds it too (063_endings.sql).
--- Returns  the ids that were admitted, as advance does, here and in the next functions. If the next job's row is locked,
---          no other job may go before it; a note causes another check.
+-- Params   p_locked: the keys of p_keys that the caller has locked. It has just finished the holders of the other keys.
+--          If no job is waiting for one of those, an enqueue may be uncommitted, so a note schedules another check.
+-- Order    by id, among committed jobs. A key is held by a job that is admitted, is at a later gate, or is dead with
+--          on_dead = hold. A failed job's pending child jobs or failure handler hold it too (063_endings.sql).
+-- Returns  the admitted ids, as advance does (so do the other pass_* functions). If the next job's row is locked, no
+--          job may overtake it, and a note schedules another check.
 -- Index    gated_order_held and gated_order_waiting. The other gates have similar indexes.
 create or replace function {schema}.pass_order(p_keys text[], p_locked text[]) returns bigint[]
 language plpgsql {pinned_joins} set enable_sort = off as $fn$
@@ -51,10 +51,10 @@ begin
 end
 $fn$;
 
--- release_order: free the ordering_keys that dead jobs hold, so that the next jobs can run. A command of operators, for
--- jobs that will not be retried.
+-- release_order: release the ordering keys that these dead jobs hold, so that the next jobs can run. Use it for jobs
+-- with `on_dead => 'hold'` that you will not retry.
 --
--- Returns  the ids that held a key.
+-- Returns  the ids of the jobs that held a key.
 -- Rights   those of its owner, as retry_job.
 create or replace function {schema}.release_order(p_ids bigint[]) returns setof bigint
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
@@ -74,13 +74,12 @@ begin
 end
 $fn$;
 
--- pass_concurrency: admit as many jobs of each concurrency_key as there is room for, by the limit of each job. The
--- caller has locked the keys.
+-- pass_concurrency: admit jobs of each concurrency_key up to each job's own limit. The caller has locked the keys.
 --
--- Rounds   The limit of the job that has been due for longest says how many to take. The job after these may have a
---          higher limit, so another round follows. Where jobs take turns, only in_line knows which is first, so one is
---          always tried. If a key has room and no job passes, because they are locked or too many for one call, a note
---          causes another check.
+-- A permit is the right to run one job of a key. It is held by every job that has passed this gate.
+-- Rounds   The oldest due job's limit decides how many to take. The next job may have a higher limit, so the loop
+--          repeats. With fair keys, only in_line knows which job is first, so at least one is always tried. If a key
+--          has room but its jobs are locked or too many for one call, a note schedules another check.
 create or replace function {schema}.pass_concurrency(p_keys text[]) returns bigint[]
 language plpgsql {pinned_joins} set enable_sort = off as $fn$
 declare
@@ -90,7 +89,7 @@ declare
     v_left   integer[] := array_fill(c_most, array[cardinality(p_keys)]);
     v_room   integer[];
     v_wanted text[];     -- the keys that have room for their first job
-    v_full   integer;    -- the last key whose line has come to a job that does not fit
+    v_full   integer;    -- the last key whose next job exceeded its limit
     v_ids    bigint[];
     v_rows   tid[];
     v_passed record;

@@ -1,4 +1,5 @@
--- The gate at which a job waits for other jobs (after). What holds for all gates: 046_gate.sql.
+-- The gate for prerequisite jobs (after). A link in job_after connects a prerequisite (the parent) to the job that
+-- waits for it (the child). 046_gate.sql explains the other terms and the rules of all gates.
 
 -- cancel_child: cancel a job because of a parent that is dead or cancelled. Internal; the caller has locked its row.
 create or replace function {schema}.cancel_child(p_child bigint, p_why text) returns void
@@ -14,13 +15,12 @@ begin
 end
 $fn$;
 
--- pass_child: admit a job, or move it to its next gate, if it no longer waits for any parent. The caller has locked
--- its key.
+-- pass_child: advance a job that no longer waits for any prerequisite. The caller has locked its gate key.
 --
--- Params   p_parents: the parents that have ended; null: any of them may have ended.
--- Parents  A parent that is still in the table leaves a note when it ends. If it is ending right now, it may not have
---          seen the link, so the job is checked again. A parent that is neither in the table nor dead is done. For a
---          dead parent, the link says whether the job waits, is cancelled or goes on.
+-- Params   p_parents: the prerequisites that have finished; null: check all.
+-- Parents  A parent that is still in `job` leaves a note when it finishes. One that is finishing right now may have
+--          missed the link, so the child is checked again. A parent in neither `job` nor dead_letter has succeeded. For
+--          a dead or cancelled parent, job_after.failed says whether the child waits, is cancelled or runs.
 create or replace function {schema}.pass_child(p_child bigint, p_parents bigint[]) returns bigint[]
 language plpgsql {pinned_joins} as $fn$
 declare
@@ -69,11 +69,10 @@ begin
 end
 $fn$;
 
--- parents_ended: these jobs have left the queue, so leave notes for the jobs that wait for them, at the gate of parents
--- or in a step. Internal.
+-- parents_ended: leave notes for the jobs that wait for these finished jobs, through `after` or a gather. Internal.
 --
--- Call it in a later statement than the one that locked or deleted the rows. Links that this statement cannot see were
--- committed after that, and a check of these links meets the lock.
+-- Call it in a later statement than the one that locked or deleted the rows. A link that this statement cannot see was
+-- committed after that lock was taken, so the check of that link runs into the lock.
 create or replace function {schema}.parents_ended(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 begin
@@ -90,8 +89,8 @@ begin
 end
 $fn$;
 
--- cancel_waiting: cancel the children of dead jobs that are about to be removed, because a removed job cannot be
--- retried. Internal; called by remove_dead. If a row is locked, its links stay.
+-- cancel_waiting: cancel the jobs that wait for dead jobs which retention is about to delete, since those can never be
+-- retried. Internal; called by remove_dead. A locked job keeps its links.
 --
 -- Returns  how many links were removed: at most p_limit.
 create or replace function {schema}.cancel_waiting(p_ids bigint[], p_limit integer) returns integer

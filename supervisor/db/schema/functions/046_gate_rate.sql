@@ -1,38 +1,37 @@
--- The gate of a rate_key, and what runs have cost. What holds for all gates: 046_gate.sql.
+-- The gate for rate limits (rate_key). 046_gate.sql explains the terms and the rules of all gates.
 --
--- Starts   A job starts with its claim, by the database's clock. An admitted job that is not claimed yet is open: it may
---          start at any moment. When a run ends, its start is kept in `rate`.
--- Steps    Each start uses up a step of time: period / limit, times its cost.
--- Alone    A job with a step of a tick (20 ms) or more passes alone: when no job is open, and all earlier steps are over.
---          No job starts during its own step. It is admitted up to a tick ahead, with the exact time as its run_at.
--- Grouped  Jobs with shorter steps pass in groups, once a tick, within two bounds.
---          Evenly: the steps of all starts and open jobs end within the slack (100 ms). So late starts are made up for,
---          but no more than that. After a job that passed alone there is nothing to make up for.
---          Exactly: the period is cut into equal spans of 1 to 4 s. The open jobs and the starts of the last span cost at
---          most a span's part of the limit. So no span has more, wherever it begins, and no period has more than the limit.
--- Debts    The difference between the real and the estimated cost of ended runs (rate_owed) is added to the last start,
---          and is settled with the next one. After debts of more than the slack, that job passes alone.
+-- Starts   A job starts when it is claimed, by the database's clock. An admitted job that is not claimed yet is "open",
+--          and may start at any moment. When a run ends, its start is recorded in `rate`.
+-- Steps    Each start uses up an interval, its "step": cost * period / limit. This is unrelated to workflow steps.
+-- Alone    A job whose step is at least one tick (20 ms) is admitted alone, once no job is open and all earlier steps
+--          are over. Nothing else starts during its step. It is admitted up to a tick early, with the exact run_at.
+-- Grouped  Jobs with shorter steps are admitted in groups, once per tick, within two bounds.
+--          Spacing: the steps of all starts and open jobs must end within the slack (100 ms), which limits catching up
+--          after late starts. There is no catching up after a job that was admitted alone.
+--          Total: the period is divided into equal spans of 1 to 4 s. The open jobs and the starts of the last span may
+--          cost at most one span's share of the limit. No sliding span, and so no period, can exceed its limit.
+-- Debts    The difference between a finished run's actual and estimated cost (rate_owed) is added to the last start
+--          when the next job is admitted. If the debt exceeds the slack, that job is admitted alone.
 
--- rate_tick: the time between two groups of a rate_key, and the shortest step of a job that passes alone. Internal.
+-- rate_tick: the interval between two groups, and the shortest step of a job that is admitted alone. Internal.
 create or replace function {schema}.rate_tick() returns interval
 language sql immutable as $fn$ select interval '20 ms' $fn$;
 
--- rate_step: the time that starts of a rate_key use up, rounded up. Internal.
+-- rate_step: the interval that starts with a given total cost use up, rounded up. Internal.
 --
--- Params   p_cost: how much of p_limit they use up; null: 1. The cost, with the key's debts, delays the next start by ten
---          periods at most.
+-- Params   p_cost: their cost including debts; null: 1. It is capped, so the next start is at most ten periods away.
 create or replace function {schema}.rate_step(p_limit integer, p_period interval, p_cost bigint) returns interval
 language sql immutable as $fn$
     select interval '1 microsecond'
            * ceil(round(date_part('epoch', p_period) * 1000000) * least(greatest(p_cost, 1), 10 * p_limit::bigint) / p_limit)
 $fn$;
 
--- starts_of: the starts and the open jobs of a rate_key. Internal; PostgreSQL inlines it.
+-- starts_of: the starts and the open jobs of a rate_key. Internal; inlined.
 --
--- Returns  at: null for an open job, and for a start in the future: if the clock was set back, that must not block the
---          key. since: what this start and the later ones have cost. spent: it no longer counts, because a later job has
---          passed alone. last: no start is later. tid: its place in `rate`; null: the job is admitted or running.
---          due: when such a job was due.
+-- Returns  at: null for an open job, and for a start in the future, so that a clock set back cannot block the key.
+--          since: the cost of this and all later starts. spent: superseded by a later job that was admitted alone.
+--          last: the latest start. tid: the ctid in `rate`; null for an admitted or running job. due: that job's
+--          run_at.
 -- Reads    both tables in one statement, because the end of a run moves its start from one to the other.
 create or replace function {schema}.starts_of(p_key text)
 returns table (at timestamptz, open boolean, cost integer, grouped boolean, tid tid, due timestamptz, since bigint, spent boolean,
@@ -54,12 +53,12 @@ language sql stable as $fn$
     window later as (order by x.at desc)
 $fn$;
 
--- pass_rate: admit the next jobs of each rate_key, as far as its rate allows. The caller has locked the keys.
+-- pass_rate: admit as many jobs of each rate_key as its rate limit allows. The caller has locked the keys.
 --
--- Rates    The limit and the period of the first job in line apply to the earlier starts. A group has only jobs with the
---          same limit and period.
--- Notes    one for each key at which due jobs go on waiting. Its time follows from the key's starts or is a whole tick,
---          so several notes of one key meet in one check.
+-- Rates    The first waiting job's limit and period apply to earlier starts too. All jobs in a group have the same
+--          ones.
+-- Notes    one for each key that still has due jobs. Its time is derived from the key's starts or aligned to a tick, so
+--          that several notes for one key coincide in one check.
 create or replace function {schema}.pass_rate(p_keys text[]) returns bigint[]
 language plpgsql {pinned_joins} set enable_sort = off as $fn$
 declare
@@ -75,7 +74,7 @@ declare
     v_most    integer[] := v_room;
     v_limits  integer[];
     v_periods interval[];
-    -- by job that passes
+    -- by admitted job
     v_ids     bigint[] := '{}';
     v_rows    tid[] := '{}';
     v_at      timestamptz[] := '{}';
@@ -166,7 +165,7 @@ begin
 end
 $fn$;
 
--- pay_debts: turn the debts of a rate_key into a cost of its last start, because the next job passes. Internal.
+-- pay_debts: add the debts of a rate_key to the cost of its last start, when the next job is admitted. Internal.
 --
 -- Params   p_debts: rows of rate_owed, and p_cost their sum. p_at, p_grouped: of the last start; null: there is none.
 create or replace function {schema}.pay_debts(p_debts bigint[], p_key text, p_cost bigint, p_at timestamptz, p_grouped boolean)
@@ -179,10 +178,9 @@ begin
 end
 $fn$;
 
--- note_spent: store what runs have really cost (job.spent), for the rates of their keys. It counts when the run ends.
+-- note_spent: store the actual cost of runs (job.spent), which counts against their rate limits when they end.
 --
--- Params   p_ids, p_claims, p_spent: the runs and their costs, of one length. Runs that the session no longer holds are
---          skipped.
+-- Params   p_ids, p_claims, p_spent: parallel arrays. Runs that the session no longer holds are skipped.
 create or replace function {schema}.note_spent(p_session bigint, p_ids bigint[], p_claims bigint[], p_spent bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 begin
@@ -194,7 +192,7 @@ begin
 end
 $fn$;
 
--- owe: note that runs of a rate_key have cost more or less than estimated. Internal.
+-- owe: record the difference between the actual and the estimated cost of runs. Internal.
 --
 -- Params   p_gates: the rows of gated of the runs that have ended.
 create or replace function {schema}.owe(p_gates {schema}.gated[]) returns void
@@ -212,7 +210,7 @@ begin
 end
 $fn$;
 
--- keep_starts: store when runs of rate keys started, and their debts, because they have ended or go back. Internal.
+-- keep_starts: record the start times and debts of rate-limited runs that have ended or are being requeued. Internal.
 --
 -- Params   p_gates: their rows of gated. p_ids, p_started: jobs, and when each was claimed.
 -- Rows     Jobs of one key that were claimed together share a row.

@@ -1,9 +1,8 @@
--- Notes: the timer of the queue. A row of gate_note asks a supervisor to check something at a time: a gate
--- (046_gate.sql), a job that must have started (048_start_by.sql), a need (049_needs.sql), a fair turn (052_turns.sql),
--- or a job that waits in a step (057_steps_waking.sql).
+-- Notes: the queue's timers. A note is a row of gate_note that asks a supervisor to check something at a given time: a
+-- gate (046_gate.sql), a deadline (048_*.sql), a dependency (049_needs.sql), a job's fair position (052_turns.sql), or
+-- a waiting workflow (057_steps_waking.sql).
 
--- tell_gates: tell waiting supervisors to check a gate from p_at on. An older release does not know "gate" and takes
--- this for a wake-up of an unknown queue.
+-- tell_gates: tell idle supervisors that a note is due at p_at. Older releases see a wake-up for an unknown queue.
 create or replace function {schema}.tell_gates(p_at timestamptz) returns void
 language plpgsql as $fn$
 begin
@@ -32,19 +31,16 @@ begin
 end
 $fn$;
 
--- pass_notes: take notes that are due, check their gates, and admit the jobs that no longer have to wait.
+-- pass_notes: consume the notes that are due, check their gates, and admit the jobs that are no longer blocked.
 --
--- Params   p_from: read notes from this time on. A caller that has read all earlier notes skips their dead
---          rows, which an old snapshot may keep. p_most: the most notes to take. It also bounds the jobs that signals
---          and needs wake; a new note stands for the rest.
--- Order    The oldest notes come first. If they are late, up to three quarters are the newest ones instead, so that other
---          gates go on opening while a burst is worked off. A note that is set aside is put off.
--- Returns  looked: how many notes were taken. let_in: how many jobs were admitted. next_s: seconds until the next note;
---          null: there is none. read_ms: how long it took to find the notes. expired: [queue, kind] of each job that was
---          cancelled because it had not started in time (048_start_by.sql); null: there is none. overdue: the same for
---          jobs that are dead because of their deadline (048_finish_by.sql).
---          The setting pg_supervisor.unreceived has the answer of pass_unreceived until the transaction ends. So the
---          result keeps the form that running supervisors of earlier releases have prepared.
+-- Params   p_from: read notes from this time on, to skip dead tuples that an old snapshot may keep. p_most: the most
+--          notes to take. It also limits how many jobs signals and dependencies wake; a new note covers the rest.
+-- Order    oldest first. When notes are overdue, up to three quarters of the batch are the newest ones instead, so that
+--          a burst does not stall other gates. A note that is set aside (044_set_aside.sql) is postponed.
+-- Returns  looked: notes taken. let_in: jobs admitted. next_s: seconds until the next note, or null. read_ms: the time
+--          spent finding the notes. expired, overdue: [queue, kind] of each job that missed its start_within or its
+--          finish_within, or null. The result of pass_unreceived goes in the transaction-local setting
+--          pg_supervisor.unreceived, because older supervisors have prepared statements with this result type.
 -- Locks    keys are only tried, and locked rows are skipped.
 create or replace function {schema}.pass_notes(p_from timestamptz, p_most integer)
 returns table (looked integer, let_in integer, next_s float8, read_ms float8, expired jsonb, overdue jsonb)
@@ -52,7 +48,7 @@ language plpgsql {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
     v_now   timestamptz := clock_timestamp();
-    v_jobs  constant bigint := case when p_most > 1 then 5::bigint * p_most else 1 end;  -- so one note fails for one job
+    v_jobs  constant bigint := case when p_most > 1 then 5::bigint * p_most else 1 end;  -- so a failure affects one job
     v_rows  tid[];
     v_fresh tid[];
     v_first timestamptz;
@@ -131,7 +127,7 @@ begin
              where n.gate = {step_gate} and n.key like 'c:%'));
         v_in := v_in || {schema}.pass_steps(array(
             select distinct n.key from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {step_gate} and n.key not like 'c:%'),
-            v_jobs, case when looked = p_most then v_first end, v_aside);  -- the rest of a burst must not look new
+            v_jobs, case when looked = p_most then v_first end, v_aside);  -- the rest of a burst keeps its age
         perform set_config('pg_supervisor.unreceived', {schema}.pass_unreceived(array(
             select distinct substr(n.key, 3)::bigint from unnest(v_gates, v_notes) as n (gate, key)
              where n.gate = {step_gate} and n.key like 'j:%'))::text, true);
@@ -161,8 +157,7 @@ begin
     end if;
     perform {schema}.tell_let_in(v_in);
     let_in := cardinality(v_in);
-    -- Notes that this call has added have a later time than v_now. Notes that it has left because of p_most may have an
-    -- earlier one.
+    -- Notes that this call added are later than v_now. Notes that it left because of p_most may be earlier.
     select extract(epoch from n.at - clock_timestamp()) into next_s from {schema}.gate_note n
      where n.at >= case when looked < p_most then v_now else p_from end
      order by n.at, n.id limit 1;
@@ -170,10 +165,10 @@ begin
 end
 $fn$;
 
--- pass_gates: pass_notes for supervisors. Any number may call it, but only one at a time does the work. Two at once
--- would hinder each other: each would postpone the keys that the other has locked.
+-- pass_gates: the supervisors' entry point to pass_notes. Only one caller at a time does the work, because concurrent
+-- calls would each postpone the keys that the other has locked.
 --
--- Returns  as pass_notes. looked is -1 if another supervisor is doing the work. needs: what jobs lack (known_needs).
+-- Returns  as pass_notes. looked is -1 if another supervisor is doing the work. needs: see known_needs.
 create or replace function {schema}.pass_gates(p_from timestamptz, p_most integer)
 returns table (looked integer, let_in integer, next_s float8, read_ms float8, expired jsonb, needs jsonb, overdue jsonb)
 language plpgsql as $fn$
@@ -188,7 +183,7 @@ begin
 end
 $fn$;
 
--- set_note_aside: set aside what pass_notes does first. Of a signal that is one job, so that the others are woken.
+-- set_note_aside: make pass_notes skip its first note. For a signal, skip only one job, so that the others still wake.
 --
 -- Returns  the gate and the key of the note; no row if none is due.
 create or replace function {schema}.set_note_aside(p_from timestamptz) returns table (gate smallint, key text)

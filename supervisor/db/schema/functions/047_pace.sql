@@ -1,26 +1,24 @@
--- Rates of queues: at most n jobs of a queue are claimed in any period, evenly spread, in the whole cluster.
+-- Queue rate limits: at most n jobs of a queue are claimed in any period, evenly spaced, in the whole cluster.
 --
--- Evenly    There is one start per period / n. A late start is made up for, but only within 50 ms: a start may come up
---           to 50 ms before its turn. So after a pause, 1 + 50 ms / (period / n) jobs may start at once. (This is GCRA
---           with this tolerance.)
--- Exactly   The starts of the last period are counted too, by started_at, so that there are never more than n. They are
---           stored in about a hundred groups at most, of up to n / 50 starts each. A group counts as old as its newest
---           start. So under full load a queue reaches 98% of n, less the time that it takes, once per period, to begin
---           the next start. With n up to 50 each start is stored by itself.
--- Order     A claim that decides about starts has locked the queue's row (hold_places), and has read the clock before
---           that. Among the starts of any period, the last decision has counted all others. Starts are kept for one
---           second longer than a period, so that a claim that was delayed for so long still counts all starts of its
---           period.
--- Changes   If the rate changes, earlier starts count at once for the new one, as far as they were stored for the old
---           one. If the next turn lies further ahead than the new rate can have set it (the old rate was slower, or the
---           clock was set back), it is ignored. Starts more than 10 s in the future are ignored too.
+-- Spacing  One start is allowed every period / n, with a tolerance of 50 ms for catching up (this is GCRA). After an
+--          idle time, 1 + 50 ms / (period / n) jobs may therefore start at once.
+-- Total    The starts of the last period are also counted, by started_at, so there are never more than n. They are
+--          stored in at most about a hundred groups of up to n / 50 starts, each dated by its newest start. Under full
+--          load a queue thus reaches 98% of n, less the latency of one start per period. For n up to 50, each start is
+--          stored separately.
+-- Order    A claim reads the clock and then locks the queue's row (hold_places) before it decides, so the last decision
+--          in any period has counted all the other starts. Starts are kept one second longer than a period, so a claim
+--          that is delayed by up to a second still counts correctly.
+-- Changes  When the rate changes, the stored starts count towards the new rate immediately. A next start time that is
+--          further ahead than the new rate allows is ignored (the old rate was slower, or the clock was set back), and
+--          so are starts more than 10 s in the future.
 
--- pace_of: how many jobs of a queue may start now by its rate. Internal, but others may call it to read.
+-- pace_of: how many jobs a queue's rate limit allows to start now. Internal, but read-only and safe for others to call.
 --
--- Returns  one row. free: how many; null: there is no rate. again: when more may start. If many jobs start within 50
---          ms, this is the time for a quarter of them, so that there is no wake-up for each.
+-- Returns  one row. free: how many; null without a rate limit. again: when more may start. If many jobs start per 50
+--          ms, this is when a quarter of them may, to avoid one wake-up per job.
 -- Index    pace_pkey from its end.
--- Plans    search_path is pinned, because callers have different ones. Otherwise each change would discard the plans.
+-- Plans    search_path is pinned, because callers have different ones and each change would discard the cached plans.
 create or replace function {schema}.pace_of(p_queue text, p_now timestamptz, out free integer, out again timestamptz)
 language plpgsql security definer
 set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
@@ -54,8 +52,7 @@ begin
         continue when v_at > p_now + interval '10 s';
         continue when v_at < p_now - make_interval(secs => v_period);
         v_recent := v_recent + v_pace.counts[i];
-        -- With this group and the newer ones, there is no room for v_wanted starts. So this group must leave the period
-        -- first.
+        -- Counting this group and newer ones, v_wanted starts do not fit, so this group must age out first.
         if not v_full and v_recent > v_limit - v_wanted then
             v_full := true;
             again := greatest(again, v_at + make_interval(secs => v_period) + interval '1 microsecond');
@@ -65,8 +62,7 @@ begin
 end
 $fn$;
 
--- note_starts: store that so many jobs of a queue with a rate have been claimed now. Internal; the caller has locked
--- the queue.
+-- note_starts: record p_starts claims from a rate-limited queue. Internal; the caller has locked the queue.
 create or replace function {schema}.note_starts(p_queue text, p_starts integer, p_now timestamptz) returns void
 language plpgsql {pinned_scans} as $fn$
 declare
@@ -110,8 +106,8 @@ begin
 end
 $fn$;
 
--- starts_again: when more jobs of a queue may start. null: they wait for a permit of the queue, not for its rate. If
--- both allow more starts, another claim has locked the queue at this moment, and the answer is a little later.
+-- starts_again: when more jobs of a queue may start. null: they are blocked by max_running, not by the rate limit. If
+-- neither blocks them, another claim has the queue locked, and the result is a moment from now.
 create or replace function {schema}.starts_again(p_queue text, p_now timestamptz) returns timestamptz
 language plpgsql as $fn$
 declare

@@ -1,16 +1,15 @@
--- Jobs that must end in time (finish_within). A job that is not done by then is dead, with the reason deadline.
+-- Completion deadlines (finish_within). A job that has not succeeded in time becomes dead, with the reason deadline.
 --
---   enqueue, retry --limit_finish--> finish_by, and a note for that time --pass_notes--> end_overdue:
---       it waits: it is buried          it runs: it is asked to stop, as by a cancel, and buried when its run ends
---   a claim after that time: work() says so, and the worker ends the job with the event 'expired', without a run
+--   enqueue, retry --limit_finish--> finish_by, and a note (046_notes.sql) for that time --pass_notes--> end_overdue
+--       a queued job is marked dead; a running job is asked to stop, as by a cancel, and is dead when its run ends
+--   a claim after the deadline: work() flags it, and the worker reports the event 'expired' without running the job
 --
--- What must hold   There is a note for each finish_by, until the job has been buried or asked to stop.
---                  cancel_at = finish_by says that the deadline has asked the job to stop, and no operator.
+-- What must hold   There is a note for each finish_by until the job is dead or has been asked to stop.
+--                  cancel_at = finish_by means that the deadline, not an operator, asked the job to stop.
 
--- limit_finish: count the finish_within of jobs from the time when they are due. Internal; the caller has just added or
--- locked them.
+-- limit_finish: set finish_by to the due time plus finish_within. Internal; the caller has inserted or locked the jobs.
 --
--- Notes    They are due at tenths of a second, so that supervisors look once for many jobs.
+-- Notes    are rounded up to a tenth of a second, so that one check covers many jobs.
 create or replace function {schema}.limit_finish(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 declare
@@ -27,7 +26,7 @@ begin
         select to_timestamp(floor(extract(epoch from l.finish_by) * 10 + 1.01) / 10), {start_gate}, l.id from limited l
         returning at)
     select min(n.at) into v_first from noted n;
-    if v_first < clock_timestamp() + interval '1 minute' then  -- supervisors at rest look less often than others
+    if v_first < clock_timestamp() + interval '1 minute' then  -- idle supervisors poll less often
         perform {schema}.tell_gates(date_trunc('second', clock_timestamp()));
     end if;
 end
@@ -40,12 +39,12 @@ language sql stable as $fn$
            || coalesce(e'\n' || p_error, '')
 $fn$;
 
--- end_overdue: end the given jobs whose deadline has passed, or ask them to stop. Internal; called by pass_notes.
+-- end_overdue: mark the given jobs dead if past their deadline, or ask them to stop. Internal; called by pass_notes.
 --
--- Returns  [queue, kind] of each job that was buried.
+-- Returns  [queue, kind] of each job that is now dead.
 -- Locks    the jobs, with SKIP LOCKED. A job that is locked gets a new note.
--- Sends    for a running job what cancel_job sends. Its worker is killed after the kill_after that its service declares,
---          but not while other jobs of the same batch may go on.
+-- Sends    for a running job, the same as cancel_job. The worker is killed after the kill_after that its supervisor
+--          declares, but not while other jobs of the same batch may continue.
 create or replace function {schema}.end_overdue(p_ids bigint[]) returns jsonb
 language plpgsql {pinned_scans} as $fn$
 declare

@@ -1,16 +1,16 @@
--- Jobs that must start in time (start_within). A job that has not started by then is cancelled as expired.
+-- Start deadlines (start_within). A job that has not started in time is cancelled as expired.
 --
---   enqueue --limit_start--> start_by, and a note for that time --pass_notes--> expire_jobs: cancelled, if it still waits
---   a claim after that time: work() says so, and the worker ends the job with the event 'expired', without a run
+--   enqueue --limit_start--> start_by, and a note (046_notes.sql) --pass_notes--> expire_jobs: cancelled if queued
+--   a claim after the deadline: work() flags it, and the worker reports the event 'expired' without running the job
 --
--- What must hold   While a job with a start_by waits, there is a note for it, or it is claimed. A claimed job that goes
---                  back before it has started leaves a new note (move).
+-- What must hold   Every queued job with a start_by has a note. A claimed job that is released before it starts gets a
+--                  new note (move_jobs).
 
--- limit_start: set until when jobs must have started. Internal; the caller has just added or locked them.
+-- limit_start: set the start deadline of jobs. Internal; the caller has inserted or locked them.
 --
--- Params   arrays of one length. p_within: counted from the time when the job is due. p_due: no job counts as due before it;
---          a replaced job keeps its created_at, and its fair turn may lie long ago.
--- Notes    They are due at full seconds, so that supervisors look once for many jobs.
+-- Params   parallel arrays. p_within: counted from the job's due time. p_due: a lower bound for that due time, because
+--          a replaced job keeps its created_at and a fair position may be far in the past.
+-- Notes    are rounded up to a full second, so that one check covers many jobs.
 create or replace function {schema}.limit_start(p_ids bigint[], p_within interval[], p_due timestamptz default null) returns void
 language plpgsql {pinned_joins} as $fn$
 begin

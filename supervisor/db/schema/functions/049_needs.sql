@@ -1,21 +1,24 @@
--- Needs: what jobs need outside of the database, such as a payment provider. While it is away, they wait without a charge.
+-- A circuit breaker for external dependencies (needs=), such as a payment provider. While a dependency is unavailable,
+-- its jobs wait without using up attempts. The code calls a dependency a "need", and says that a run "lacks" it when it
+-- fails with Unavailable. Note that "closed" means blocked here, unlike in most circuit breakers.
 --
---   a run lacks it --settle--> the job waits, with a note --pass_notes--> pass_need decides:
---       watched   some jobs have failed. Others run, and their successes are reported (need_seen)
---       closed    several have failed, and none has succeeded since. Workers hold all other jobs that need it. One job
---                 is admitted every few seconds, to probe
---       opening   a job has succeeded. Growing groups of jobs are admitted, until none waits
+--   a run lacks it --settle--> the job is parked, with a note (046_notes.sql) --pass_notes--> pass_need sets the state:
+--       watched   some jobs have failed. Others still run, and report their successes (need_seen)
+--       closed    several have failed, and none has succeeded since. Workers park ("hold") its other jobs without
+--                 running them. Every few seconds one job is admitted as a probe
+--       opening   a job has succeeded. Jobs are admitted in growing groups until none is waiting
 --
--- What must hold   Only a transaction that holds the need's lock (lock_keys) changes its state. need_works changes ok_at only.
---                  While a need has a row, there is a note for it that causes the next check, at noted_at or before.
---                  Failures and successes are ordered by when their runs began, by the database's clock. So a run that
---                  began before an outage and succeeded says nothing about it.
--- Evidence         A run of a job with steps may succeed without a call of the provider, because an earlier run has made it.
---                  So it counts only if it succeeds where jobs have lacked the need (need_site).
--- A job's own fault   If a job lacks what works for others, that is a failure like any other (lacks_alone).
+-- What must hold   Changing the state requires the dependency's lock (lock_keys). need_works changes only ok_at.
+--                  Every row of `need` has a note that triggers its next check, at or before noted_at.
+--                  Failures and successes are ordered by when their runs began, by the database's clock. A success that
+--                  began before an outage is therefore no evidence of recovery.
+-- Evidence         A workflow can succeed without calling the provider, because an earlier run made the call. Its
+--                  success counts only at a call site where jobs have lacked the dependency (need_site).
+-- Own fault        If a job keeps lacking a dependency that works for others, that is an ordinary failure
+--                  (lacks_alone).
 
--- lacks_alone: whether a job lacks a need again although other jobs have succeeded since its last try. Then its
--- failures count as attempts. Internal; called by move_jobs.
+-- lacks_alone: whether a job lacks a dependency again although other jobs have succeeded since its previous run. If so,
+-- the failure counts as an attempt. Internal; called by move_jobs.
 create or replace function {schema}.lacks_alone(p_id bigint, p_started timestamptz, p_need text) returns boolean
 language plpgsql as $fn$
 begin
@@ -27,10 +30,10 @@ begin
 end
 $fn$;
 
--- wait_for_need: note that a job waits for a need, and have the need checked. Internal; called by move_jobs.
+-- wait_for_need: record that a job waits for a dependency, and schedule a check. Internal; called by move_jobs.
 --
--- Params   p_tried: whether the job has run and failed; otherwise its worker has held it. p_after_s: the pause that the
---          provider has asked for; null: not known.
+-- Params   p_tried: true if the job ran and failed, false if its worker held it back. p_after_s: the delay that the
+--          provider asked for, or null.
 create or replace function {schema}.wait_for_need(p_id bigint, p_started timestamptz, p_need text, p_tried boolean, p_after_s float8)
 returns void
 language plpgsql as $fn$
@@ -45,20 +48,20 @@ begin
            tries = excluded.tries + case when w.need = excluded.need then w.tries else 0 end,
            began_at = coalesce(excluded.began_at, case when w.need = excluded.need then w.began_at end);
     insert into {schema}.gate_note (gate, key) values ({need_gate}, p_need);
-    -- While other jobs wait, supervisors check the need often anyway.
+    -- If other jobs are already waiting, supervisors check the dependency often enough without a notification.
     if p_tried or not exists (select from {schema}.need_job w where w.need = p_need and w.waits and w.job_id <> p_id) then
         perform {schema}.tell_gates(date_trunc('second', v_now));  -- the same for many jobs, so that one notification is sent
     end if;
 end
 $fn$;
 
--- hold_jobs: do what move_jobs does at the event 'held', for many jobs at once. Internal; called by settle.
+-- hold_jobs: a faster, set-based form of move_jobs for the event 'held'. Internal; called by settle.
 --
--- When a need closes, its whole backlog passes through here, and the jobs behind it in the lane wait for that. Jobs with
--- gates, a time to start by, a cancellation or an earlier wait for a need are left to move_jobs.
+-- When a dependency closes, its whole backlog passes through here and delays the jobs behind it. Jobs with gates, a
+-- start deadline, a cancellation or an existing row in need_job are left to move_jobs.
 -- Params   as in settle.
--- Returns  the jobs that wait now.
--- Locks    all jobs of the call, as settle does and in its order.
+-- Returns  the jobs that were parked.
+-- Locks    all jobs of the call, in the same order as settle.
 create or replace function {schema}.hold_jobs(p_session bigint, p_ids bigint[], p_claims bigint[], p_events text[], p_needs text[])
 returns setof bigint
 language plpgsql as $fn$
@@ -81,7 +84,7 @@ begin
     noted as (
         insert into {schema}.gate_note (gate, key) select distinct {need_gate}, h.need from held h)
     select h.id from held h;
-    -- While other jobs wait, supervisors check the need often anyway.
+    -- If other jobs are already waiting, supervisors check the dependency often enough without a notification.
     if found and exists (
         select from unnest(p_events, p_needs) as m (event, need)
          where m.event = 'held' and not exists (
@@ -91,9 +94,10 @@ begin
 end
 $fn$;
 
--- admit_needing: admit jobs that wait for a need. Internal; called by pass_need.
+-- admit_needing: admit jobs that are waiting for a dependency. Internal; called by pass_need.
 --
--- Headers  Each job gets a header with the time of its admission. So workers run them although the need is closed.
+-- Headers  Each job gets a header with its admission time, which makes workers run it although the dependency is
+--          closed.
 -- Returns  the jobs that were admitted. The caller sends the wake-ups (tell_let_in).
 create or replace function {schema}.admit_needing(p_ids bigint[], p_need text, p_now timestamptz) returns bigint[]
 language plpgsql as $fn$
@@ -106,7 +110,7 @@ begin
       from (select j.id, coalesce(j.gated, false) as gated from {schema}.job j
              where j.id = any (p_ids) and j.lease is null and j.run_at = {schema}.parked_at()
                for no key update skip locked) f;
-    -- A job at a gate is always parked. If it has a due time, an operator or a wake-up has ended its wait.
+    -- A job at a gate is always parked. If it has a real due_at, an operator or a wake-up has already ended its wait.
     v_gated := array(select g.job_id from {schema}.gated g
                       where g.job_id = any (v_gated) and (g.gate is null or g.due_at = {schema}.parked_at()));
     foreach v_id in array v_gated loop
@@ -129,11 +133,10 @@ begin
 end
 $fn$;
 
--- pass_need: decide about a need, and admit the jobs that may run now. Internal; called by pass_notes, which has locked it.
+-- pass_need: update a dependency's state and admit the jobs that may run. Internal; pass_notes has locked it.
 --
--- Closed   when three jobs have failed, the first at least a second ago, and no run that began later has succeeded.
---          That second leaves time for the reports of other workers. If the provider has asked for a pause, the need
---          closes at once.
+-- Closed   when three jobs have failed, the first at least a second ago, and no run that began later has succeeded. The
+--          second gives other workers time to report. It closes immediately if the provider asked for a delay.
 -- Returns  the ids that were admitted. The caller sends the wake-ups.
 create or replace function {schema}.pass_need(p_name text) returns bigint[]
 language plpgsql {pinned_joins} as $fn$
@@ -220,7 +223,7 @@ begin
                         when exists (select from {schema}.need_job w where w.need = p_name and w.waits) then v_now + c_sure / 2
                         else v_now + interval '5 seconds' end;
     elsif v_most > 0 then
-        -- A job that was only held may have no call left to make. So every second probe is one that has lacked the need.
+        -- A job that was only held may have no call left to make, so every second probe is a job that has failed.
         v_ids := array(
             select w.job_id from {schema}.need_job w
              where v_need.state = 'closed' and v_need.stage % 2 = 1 and w.need = p_name and w.waits and w.tries > 0
@@ -238,13 +241,13 @@ begin
             v_need.since := v_now;
             v_again := v_now;
         else
-            v_again := v_now + interval '1 minute';  -- the next job that comes has a note of its own
+            v_again := v_now + interval '1 minute';  -- the next waiting job leaves its own note
         end if;
     end if;
     if v_ids <> '{}' then
         v_in := {schema}.admit_needing(v_ids, p_name, v_now);
     elsif v_need.state = 'watched' or greatest(v_need.since, v_need.held_until) < v_now - interval '1 hour' then
-        -- Forget the jobs that have ended, and those that have not lacked the need for an hour.
+        -- Forget jobs that have finished, or have not lacked the dependency for an hour.
         delete from {schema}.need_job w
          where w.need = p_name and not w.waits
            and (w.since < v_now - interval '1 hour' or not exists (select from {schema}.job j where j.id = w.job_id));
@@ -267,8 +270,8 @@ begin
 end
 $fn$;
 
--- recall_needs: request a check of each need whose note is late or missing, because the clock was set back or the note
--- was deleted. Internal; called by pass_gates.
+-- recall_needs: schedule a check of each dependency whose note is late or missing, because the clock was set back or
+-- the note was deleted. Internal; called by pass_gates.
 create or replace function {schema}.recall_needs() returns void
 language sql as $fn$
     insert into {schema}.gate_note (gate, key)
@@ -276,10 +279,11 @@ language sql as $fn$
      where n.stage_at > clock_timestamp() or n.noted_at < clock_timestamp() - interval '10 seconds'
 $fn$;
 
--- need_works: calls that needed something have succeeded. Called by need_seen, and by workers of release 0.2.0.
+-- need_works: record successful calls to dependencies. Called by need_seen, and by workers of release 0.2.0.
 --
--- Params   arrays of one length: names, and how many seconds ago the latest such run of each has begun.
--- Returns  the names that were noted, or have no row any more. The others are locked: the caller repeats them.
+-- Params   parallel arrays: the names, and how many seconds ago the latest successful run of each began.
+-- Returns  the names that were recorded or no longer have a row. The others were locked, and the caller must resend
+--          them.
 create or replace function {schema}.need_works(p_names text[], p_ages_s float8[]) returns text[]
 language plpgsql as $fn$
 declare
@@ -307,18 +311,19 @@ begin
 end
 $fn$;
 
--- need_seen: take what runs have shown about needs. Workers report lacks always, and successes while the need has a row.
+-- need_seen: process workers' reports on dependencies. Failures are always reported, successes while `need` has a row.
 --
--- Params   arrays of one length: names, whats, kinds (of jobs), sites, jobs, and how many seconds ago the call began.
---          what       says                                  the need works if
---          lacked     a run has lacked it at the site       -
---          run        a run without steps is done           always
---          all steps  a run has made all steps of its job   no job of the kind has lacked it in a step
---          site       a call at the site has succeeded      a job of the kind has lacked it there
---          waits      the job has reached a wait            it has lacked it, and its kind has done so between steps
---          Any success opens a closed need if no job is left that could show more. That charges no job.
--- Returns  the names that are locked: the caller repeats their reports.
--- Locks    rows of need_site, in their order; then as need_works.
+-- Params   parallel arrays: names, whats, job kinds, call sites, jobs, and how many seconds ago the call began.
+--          what       meaning                               proves that the dependency works
+--          lacked     a run lacked it at the site           never
+--          run        a job without steps succeeded         always
+--          all steps  one run executed all of the steps     if no job of the kind lacked it in a step
+--          site       a call at the site succeeded          if a job of the kind lacked it there
+--          waits      the job reached a wait                if this job lacked it, and its kind did so between steps
+--          If no job is left that could give better evidence, any success reopens the dependency, at no cost to any
+--          job.
+-- Returns  the names that were locked. The caller must resend their reports.
+-- Locks    rows of need_site, in sorted order; then as need_works.
 create or replace function {schema}.need_seen(
     p_names text[], p_whats text[], p_kinds text[], p_sites text[], p_jobs bigint[], p_ages_s float8[]
 ) returns text[]
@@ -359,19 +364,20 @@ begin
 end
 $fn$;
 
--- known_needs: what workers must know: each need that has a row, with the time when it was closed (epoch microseconds), or
--- null if jobs that need it may run. null: there is none.
+-- known_needs: for workers, a map from each dependency in `need` to the time it was closed (epoch microseconds), or to
+-- null if its jobs may run. Null if the table is empty.
 create or replace function {schema}.known_needs() returns jsonb
 language sql stable as $fn$
     select jsonb_object_agg(n.name, case when n.state <> 'watched' then (extract(epoch from n.closed_at) * 1000000)::bigint end)
       from {schema}.need n
 $fn$;
 
--- needs: the providers that are unavailable, or recently were.
+-- needs: list the dependencies (`needs=`) that are unavailable, or recently were.
 --
--- Columns  name. state: watched (some jobs have failed, all may run), closed, opening. since: when that began. until: no job
---          probes before this time. closed_by: who closed it; null: the failures of jobs. waiting: how many jobs wait.
---          error: the error of the failed jobs.
+-- Columns  one row per dependency, with its `name`. `state` is `watched` (some jobs have failed, but all may run),
+--          `closed` (unavailable, so jobs wait) or `opening` (recovering), and `since` is when that state began. No
+--          probe runs before `until`. `closed_by` is who marked it unavailable, or null if failing jobs did. `waiting`
+--          is the number of waiting jobs, and `error` is the error of a job that failed.
 create or replace function {schema}.needs()
 returns table (name text, state text, since timestamptz, until timestamptz, closed_by text, waiting bigint, error text)
 language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
@@ -380,10 +386,10 @@ language sql stable security definer set search_path = pg_catalog, pg_temp as $f
       from {schema}.need n order by n.name
 $fn$;
 
--- close_need: hold the jobs that need something, for example while its provider is maintained. A command of operators.
+-- close_need: mark a dependency as unavailable so that its jobs wait, for example during a provider's maintenance.
 --
--- Params   p_for: for how long. After that jobs probe as after an outage, so no job waits for ever.
--- Returns  whether it was open.
+-- Params   p_for: for how long, up to 31 days. After that, jobs probe the dependency as they do after an outage.
+-- Returns  false if it was already marked unavailable, otherwise true.
 -- Rights   those of its owner.
 create or replace function {schema}.close_need(p_name text, p_for interval default '1 hour', p_by text default session_user) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
@@ -417,10 +423,10 @@ begin
 end
 $fn$;
 
--- open_need: admit all jobs that wait for a need, without probes. If it is still unavailable, their failures close it
--- again. A command of operators.
+-- open_need: mark a dependency as available and release all its waiting jobs, without probing first. If it is still
+-- down, their failures mark it unavailable again.
 --
--- Returns  whether it was closed or opening.
+-- Returns  whether its state was `closed` or `opening`.
 -- Rights   those of its owner.
 create or replace function {schema}.open_need(p_name text) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
@@ -442,7 +448,7 @@ begin
 end
 $fn$;
 
--- lock_need: lock a need until the transaction ends, as lock_keys does, but wait for it. Internal.
+-- lock_need: take the same lock on a dependency as lock_keys, but wait for it. Internal.
 create or replace function {schema}.lock_need(p_name text) returns void
 language sql as $fn$
     select pg_advisory_xact_lock(hashtextextended('pg-supervisor gate ' || {schema_literal} || ' ' || {need_gate} || ' ' || p_name, 0))

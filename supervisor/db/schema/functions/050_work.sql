@@ -1,8 +1,15 @@
--- next_own: when the next job of a lane is due that the caller can run. Internal.
+-- The workers' hot path: acknowledging successful jobs and claiming the next ones.
 --
--- Params   p_after: only jobs that are due later than this. p_foreign: kinds that are left to other supervisors.
--- Returns  null: there is none. If the next hundred jobs are all of foreign kinds, this is the time of the last of
---          them. So no call reads all scheduled jobs, and the caller asks again at that time.
+--   lane     the jobs of one queue and priority, claimed in the order of (run_at, id) through the index job_lane
+--   mark     a low-water mark: the position in a lane from which a claim reads, to skip dead index entries
+--   token    job.claims, which every claim increments. It is the fencing token of that run
+--   foreign  a kind that only other supervisors have a handler for
+
+-- next_own: when the next job in a lane that the caller can run is due. Internal.
+--
+-- Params   p_after: only jobs that are due later than this. p_foreign: the foreign kinds.
+-- Returns  null if there is none. If the next hundred jobs are all foreign, it returns the time of the last one and the
+--          caller asks again then, so no call reads all scheduled jobs.
 -- Index    job_lane, by the planner settings of the caller.
 create or replace function {schema}.next_own(p_queue text, p_priority smallint, p_after timestamptz, p_foreign text[])
 returns timestamptz
@@ -26,60 +33,56 @@ $fn$;
 -- work: acknowledge finished jobs and claim the next ones, in one round trip and one commit.
 --
 -- Moves    running -> done for (ids, claims); queued -> running for up to p_limit jobs.
--- Params   p_session: the worker's session. If it is closed, the error QS001 is raised and nothing happens.
---          p_ids, p_claims, p_took: job ids, their tokens, and how many seconds each job ran; arrays of one length.
---          Each id occurs once, and the ids are ascending: a binary search finds the token of an id, because for
---          hundreds of ids a linear search would take longer than the rest.
+-- Params   p_session: the worker's session (040_session.sql). If it is closed, QS001 is raised and nothing happens.
+--          p_ids, p_claims, p_took: parallel arrays of job ids, tokens and run times in seconds. The ids must be unique
+--          and ascending, because tokens are found by binary search (a linear one would dominate for hundreds of ids).
+--          p_tids: the ctid of each acknowledged row, as its claim returned it; null: unknown.
 --          p_keep: what history keeps of a finished job: 0 nothing, 1 its row without the payload, 2 everything.
---          p_queues, p_priorities, p_mark_at, p_mark_id: the lanes to claim from, the best first, each with the
---          low-water mark from which to read. p_limit: the most jobs to claim; 0 claims none.
---          p_lookback: read at least this far back from now, because rows are committed later than the time in them.
---          p_hands: the most jobs to claim from queues with a limit. Such a job holds a permit from its claim on, so it
---          should start at once. p_tids: the place of each acknowledged row, as its claim returned it; null: not known.
---          p_slots: how many of the claimed jobs can start at once. They get had_slot: if the worker's machine is
---          lost, the other jobs may never have started (070_sweep.sql).
---          p_foreign: kinds that only other supervisors run. Their jobs are left to those, and marks move past them.
---          '{}': there are none, or the caller's release does not know about this.
---          p_running: by lane, how many jobs of the lane's queue the worker still holds, for queues with max_per_worker.
---          null: it has not counted them, so it gets no job of such a queue. "limited" tells it to count.
---          p_backlog: the position of a lane in which the worker's last claim left jobs; null: none. p_since: the time
---          of that claim. This lane is read from where other workers have come since then (053_fronts.sql).
---          p_bytes: once the large payloads add up to this, further large ones are null, and the caller releases their jobs.
---          The size of a compressed payload is known only when it is read. Jobs with a permit get theirs. null: no limit.
--- Returns  one row per claimed job, sorted by lane (lane is the position in p_queues, from 1), with the new mark of its
---          lane and the place of its row (tid). timeout_s is 0 if it is too late to start the job (048_start_by.sql).
---          Then one control row. Its lane is null, and its payload is a JSON object; its other columns have no meaning:
+--          p_queues, p_priorities, p_mark_at, p_mark_id: the lanes to claim from, best first, each with its mark.
+--          p_limit: the most jobs to claim, or 0. p_foreign: the foreign kinds, which claims and marks skip; may be
+--          '{}'.
+--          p_lookback: read at least this far back from now, because a row commits later than its run_at.
+--          p_hands: the most jobs to claim from limited queues. They hold a permit once claimed, so must start
+--          promptly.
+--          p_slots: how many of the claimed jobs can start immediately. They get had_slot. If the machine is lost, the
+--          other jobs may never have started (070_sweep.sql).
+--          p_running: per lane, how many jobs of its queue the worker holds, for max_per_worker. If it is null, the
+--          worker gets no jobs from such queues, and "limited" in the result tells it to start counting.
+--          p_backlog, p_since: the position of a lane in which the worker's last claim left jobs (or null), and the
+--          time of that claim. That lane is read from where other workers have got to since (053_fronts.sql).
+--          p_bytes: once large payloads add up to this, further large ones are returned as null and the caller releases
+--          their jobs (a compressed payload's size is unknown until read). Jobs with a permit are exempt. null: no
+--          limit.
+-- Returns  one row per claimed job, sorted by lane (its position in p_queues, from 1), with the lane's new mark and the
+--          row's ctid. timeout_s is 0 if the job has missed a deadline (048_start_by.sql). A control row follows, in
+--          which lane is null and only payload, a JSON object, is meaningful:
 --              acked      how many jobs were acknowledged
 --              bytes      the size of the large payloads that were returned
 --              lost       the ids whose lease was lost
 --              short      whether every lane was read to its end
---              next       seconds until the next job is due, or may start by its queue's rate; null: there is none
+--              next       seconds until the next job is due or its queue's rate limit allows it; null: there is none
 --              now        the database's clock when the lanes were read, in epoch seconds; later rows were not seen
---              marks      "lanes", "at", "ids": the new mark of each lane that gave a job; the rows of its jobs have it
---                         too, for older releases
+--              marks      "lanes", "at", "ids": the new mark of each lane that yielded a job (job rows repeat it for
+--                         older releases)
 --          If queues have settings (045_queue.sql), there are four more fields:
 --              unread     the lanes that were not read to their end, even if "short" is true
---              limited    the queues in this call that have a limit or a rate
---              blocked    jobs are due that wait for a permit: claim again soon
---              left       jobs are due that could have a permit, but p_hands did not allow more
--- Limits   The lanes of a paused queue are left out. The lanes of a queue with a limit are read by themselves, while
---          this transaction holds the queue's permits. All other queues only pay for one look at an index, which is
---          usually empty, and for a shared lock (045_queue.sql explains it).
--- Gates    The next job of an acknowledged job's key is admitted before the claim, so that this claim can take it,
---          often while it is still parked (046_gate.sql).
--- Speed    There are many claims of a few jobs, and callers wait for most of them. Each plpgsql expression takes about
---          a microsecond per call. So expressions that only acknowledgements need, or only queues with settings, are
---          evaluated only then.
--- Locks    only the rows that it takes; it skips rows that others have locked. Acknowledged rows are locked in the
---          order of their ids, as settle and cancel_job do. Acknowledging and claiming are separate statements, in this
---          order: as one statement they could deadlock.
--- Rows     An acknowledgement goes directly to the place of the row. Jobs of many queues lie far apart, and searching
---          job_pkey for each of them would take a fifth of the whole time per job. If a row has moved since (it was
---          cancelled or rewritten), it is found by its id. No index fits the join by place, so it always has the same
---          plan: the rows in the given order.
--- Index    job_pkey for acknowledged rows that have moved, job_lane for claims. The settings below pin the plans, so
---          missing or old statistics can never turn a claim into a scan or a sort. Acknowledgements by id have no join:
---          a plan made while the table was empty would read the whole index for each batch.
+--              limited    the queues in this call that have a concurrency or rate limit
+--              blocked    due jobs are waiting for a permit, so claim again soon
+--              left       due jobs could have had a permit, but p_hands did not allow more
+-- Limits   Paused queues are skipped. A limited queue's lanes are read in a separate statement, under the queue's lock.
+--          Other queues pay only for one probe of a usually empty index, and for a shared lock (045_queue.sql).
+-- Gates    Jobs that the acknowledgements unblock are admitted first, so this claim can take them, often while they are
+--          still parked (046_gate.sql).
+-- Speed    Claims are frequent, small and latency-sensitive, and each PL/pgSQL expression costs about a microsecond.
+--          The expressions for acknowledgements and queue settings are therefore evaluated only when needed.
+-- Locks    only the rows that it takes; claims skip locked rows. Acknowledged rows are locked in id order, as in settle
+--          and cancel_job. Acknowledging comes first, in a separate statement, because one statement could deadlock.
+-- Rows     Acknowledgements go by ctid, because searching job_pkey for scattered jobs would take a fifth of the time
+--          per job. A row that has moved (cancelled or rewritten) is found by id. No index fits the join on ctid, so
+--          its plan is always the same and visits the rows in the given order.
+-- Index    job_pkey for moved rows, job_lane for claims. The settings below pin the plans, so bad statistics cannot
+--          turn a claim into a scan or a sort. Acknowledging by id uses no join, because a plan made while the table
+--          was empty would read the whole index for each batch.
 create or replace function {schema}.work(
     p_session    bigint,
     p_ids        bigint[],
@@ -114,16 +117,16 @@ declare
     v_queues  text[] := p_queues;          -- by lane; null: its queue is paused, so the lane is left out
     v_first   integer := 1;                -- one statement claims from the lanes v_first to v_last,
     v_last    integer := cardinality(p_queues);
-    v_room    integer := p_limit;          -- at most so many jobs
+    v_room    integer := p_limit;          -- up to this many jobs
     v_next    timestamptz;
-    v_marked  integer := 0;                -- the last lane that gave a job; then the marks of these lanes:
+    v_marked  integer := 0;                -- the last lane that yielded a job; then the marks of such lanes:
     v_lanes   integer[];
     v_at      text[];
     v_at_id   bigint[];
     v_start   record;
     -- for acknowledgements
     v_acked   bigint[];
-    v_rest    bigint[];                    -- ids whose rows are not at their known place; null: none
+    v_rest    bigint[];                    -- ids whose rows are not at their known ctid; null: none
     v_lost    bigint[];
     v_gated   bigint[];                    -- the acknowledged jobs that had gates
     v_started timestamptz[];               -- and when they were claimed
@@ -136,7 +139,7 @@ declare
     v_capped  text[];                      -- those of them with a limit
     v_rated   text[];                      -- those of them with a rate
     v_each    text[];                      -- those of them with a limit within each worker
-    v_shared  text[];                      -- those of them with max_running or a rate, for which claims take turns
+    v_shared  text[];                      -- those of them with max_running or a rate, whose claims are serialized
     v_own     integer;                     -- how many more jobs of v_queue this worker may hold; null: no such limit
     v_limited text[];                      -- by lane: its queue if that has a limit, otherwise null
     v_queue   text;                        -- the queue of the present lanes, if it has a limit
@@ -158,8 +161,8 @@ begin
         raise exception 'work needs READ COMMITTED, not %', current_setting('transaction_isolation') using errcode = 'QS002';
     end if;
     if p_ids = '{}' then
-        -- Without acknowledgements nothing between the two checks can wait. So one statement does both, which saves
-        -- time for a job that a caller waits for.
+        -- With nothing to acknowledge, nothing can block between the session check and the shared lock, so one
+        -- statement does both. That lowers latency for a caller that is waiting for the job.
         perform pg_advisory_xact_lock_shared({schema}.claims_key())
            from {schema}.session s where s.id = p_session and s.closed_at is null;
     else
@@ -218,16 +221,14 @@ begin
             perform {schema}.parents_ended(v_acked);
         end if;
         if v_gated is not null then
-            -- Admit jobs only together with a claim. A handler's own transaction may stay open after its
-            -- acknowledgement.
+            -- Admit jobs only if this call also claims. Otherwise it may be in a handler's long transaction.
             v_let_in := {schema}.free_keys(v_gated, v_started, p_limit > 0 and p_queues <> '{}');
         end if;
         if exists (select from {schema}.awaited a where a.until > v_now) then
             perform {schema}.tell_awaited(v_acked);
         end if;
         if p_limit > 0 then
-            -- Take the lock before reading the settings. A transaction that counts running jobs waits for claims that
-            -- did not see its limit.
+            -- Lock before reading the settings, so that await_claims waits for claims that missed a new limit.
             perform pg_advisory_xact_lock_shared({schema}.claims_key());
         end if;
     end if;
@@ -357,7 +358,7 @@ begin
                             order by j.run_at, j.id + 0 limit v_room
                               for no key update skip locked) due
                      union all
-                    -- A parked job moves the mark only to the look-back, like a lane that has no jobs.
+                    -- A parked job advances the mark only to the look-back time, as in an empty lane.
                     select a.lane, greatest(p_mark_at[a.lane], nullif(v_floor, v_now), 'epoch'), p_mark_id[a.lane], a.tid
                       from (select unnest(v_of), unnest(v_rows)) as a (lane, tid)) x
                      limit v_room)
@@ -391,7 +392,7 @@ begin
                 end if;
                 return next;
             end loop;
-            if v_claimed = p_limit and p_foreign = '{}' then  -- other workers must not pass the jobs that this one left to them
+            if v_claimed = p_limit and p_foreign = '{}' then  -- others must not skip the foreign jobs left for them
                 id := {schema}.note_front(p_queues[lane], id);  -- an assignment costs less than a statement
             end if;
         end if;
@@ -468,7 +469,7 @@ begin
 end
 $fn$;
 
--- work in the form that releases 0.2 and 0.3 call. They need every payload.
+-- work with the signature that releases 0.2 and 0.3 call. They need every payload.
 create or replace function {schema}.work(
     p_session    bigint,
     p_ids        bigint[],
@@ -497,8 +498,8 @@ create or replace function {schema}.work(
                                 p_lookback, p_hands, p_tids, p_slots, p_foreign, p_running, p_backlog, p_since, null)
 $fn$;
 
--- work in the form that release 0.1 calls. That does not say how many jobs can start at once, so all of them
--- count as started. It has no foreign kinds, starts late jobs, and does not keep max_per_worker.
+-- work with the signature that release 0.1 calls. That release passes no slots, so all claimed jobs count as started.
+-- It has no foreign kinds, runs jobs past their start deadline, and does not obey max_per_worker.
 create or replace function {schema}.work(
     p_session    bigint,
     p_ids        bigint[],

@@ -1,11 +1,13 @@
--- claim_one: claim the job that a wake-up has named. An idle worker finds it by its id, without reading any lane.
+-- The low-latency claim of an idle worker.
+
+-- claim_one: claim the job whose id came in a wake-up, without reading any lane (050_work.sql).
 --
 -- Moves    queued -> running for p_id, if it is due and no other transaction holds it.
 -- Params   p_session: the worker's session. If it is closed, the error QS001 is raised and nothing happens. The worker
 --          has a free slot.
--- Returns  the job, and the database's clock (now); or no row. Then the worker claims by `work`, which knows the settings
---          of queues: if the job's queue has any, this function claims nothing.
--- Locks    only the row that it takes. The lock of the claims is taken before the settings are read, as in `work`.
+-- Returns  the job and the database's clock (now), or no row, in which case the worker falls back to `work`. This
+--          function never claims from a queue that has settings, because only `work` enforces them.
+-- Locks    only the row that it takes. The shared claims lock is taken before the settings are read, as in `work`.
 -- Index    job_pkey. The settings below keep a plan that was made while the table was empty from scanning it later.
 create or replace function {schema}.claim_one(p_session bigint, p_id bigint)
 returns table (

@@ -1,23 +1,21 @@
--- Fair turns: jobs with a fair_key take turns with those of other keys, by their places in the lane.
+-- Fair scheduling: jobs with different fair_keys are interleaved in their lane (the jobs of one queue and priority).
 --
---   enqueue --turn_places-->                  run_at: the job's place in its lane
---   a gate, or a due time --take_turns-->     the same
---   a permit or a rate --deal_turns-->        gated.turn: the order in which jobs pass that gate (in_line)
+--   enqueue --turn_places-->                          run_at, which is the job's place in its lane
+--   admission, or a due time --take_turns-->          the same
+--   a concurrency or rate gate --deal_turns-->        gated.turn, the order in which jobs pass that gate (in_line)
 --
--- Places    A claim takes the jobs of a lane in the order of run_at. So claims need not know of keys. The first job of a key
---           gets the place of the job that is next in the lane. Each further one comes one gap after the previous one.
---           So the jobs of each key are equally dense, and the lane takes them in turns. With the weight n the gap is
---           divided by n.
--- Gap       10 microseconds. Jobs are not claimed faster than that. Of many jobs that get their places at once, the last
---           ones may lie in the future. That time has mostly passed when they are written; await_place waits for the rest.
--- Concurrent producers do not see each other's jobs, and never wait for each other. Their jobs may get equal places.
--- Later     A job that is due later gets its place then. A note of {turn_gate} causes that; its key is the job's id.
+-- Places   Claims take jobs in run_at order and know nothing of fair keys. A key's first job gets the run_at of the job
+--          at the head of the lane, and each further job comes one gap later. All keys are thus equally dense, which
+--          gives round-robin order. A weight of n divides the gap by n.
+-- Gap      10 microseconds, since jobs are never claimed faster. In a large batch the last places may be in the future.
+--          That time has usually passed once the rows are written, and await_place waits for the rest.
+-- Races    Concurrent producers neither see nor wait for each other, so their jobs may get equal places.
+-- Later    A job due later is placed when it becomes due, by a note (046_notes.sql) of {turn_gate} with its id as key.
 
--- turn_places: the places of jobs that are due now. Internal.
+-- turn_places: compute the run_at of jobs that are due now. Internal.
 --
--- Params   p_queues, p_priorities, p_keys, p_weights: arrays of one length. A job without a key gets -infinity,
---          because null elements would make each read of the result slow.
---          p_not: jobs that are not counted as earlier ones of their keys.
+-- Params   p_queues, p_priorities, p_keys, p_weights: parallel arrays. A job without a key gets -infinity, because null
+--          elements would make subscripting the result slow. p_not: existing jobs to ignore.
 -- Returns  the places, in the same order. The first one of each key is not in the future.
 -- Index    job_fair once per key; job_lane once per lane, from its published mark.
 create or replace function {schema}.turn_places(
@@ -73,9 +71,9 @@ begin
 end
 $fn$;
 
--- await_place: return when none of the places lies in the future. Internal.
+-- await_place: sleep until none of the places is in the future. Internal.
 --
--- Until then the next job of a key would not find the last one, and would be put before it.
+-- Otherwise the key's next job would not find the latest one, and would be placed ahead of it.
 create or replace function {schema}.await_place(p_places timestamptz[]) returns void
 language plpgsql as $fn$
 begin
@@ -86,8 +84,8 @@ begin
 end
 $fn$;
 
--- take_turns: give due jobs with a fair_key their places, in the order of their ids. Where they stand now does not count.
--- Jobs that are due later get a note for that time. Internal.
+-- take_turns: move due jobs with a fair_key to their fair places, in id order, ignoring where they are now. Jobs that
+-- are due later get a note for that time. Internal.
 --
 -- Locks    the jobs, with SKIP LOCKED: a job that is being claimed needs no place.
 create or replace function {schema}.take_turns(p_ids bigint[]) returns void
@@ -105,7 +103,7 @@ begin
     for r in
         select j.id, j.queue, j.priority, j.run_at, j.fair_key, j.fair_weight from {schema}.job j
          where j.id = any (p_ids) and num_nonnulls(j.fair_key) = 1 and j.lease is null
-           and (j.run_at < {schema}.parked_at()) is true  -- so that job_lane does not fit
+           and (j.run_at < {schema}.parked_at()) is true  -- so that job_lane is not used
          order by j.id
            for update skip locked
     loop
@@ -134,13 +132,12 @@ begin
 end
 $fn$;
 
--- deal_turns: give turns to the due jobs with a fair_key that wait for a permit or a rate. Internal; the caller has
--- locked the key.
+-- deal_turns: set gated.turn for due jobs with a fair_key at a concurrency or rate gate. Internal; the key is locked.
 --
--- Turns    A job comes one round after the last job of its fair_key at this gate, or after the job that is next there.
---          With the weight n a round has n turns. A job loses its turn when it passes the gate or gets another due time.
--- Celery   At the rate limit of a Celery task, each priority has a range of turns of its own, and the queues take turns
---          within that range. So an urgent task overtakes a backlog, as it does at a broker. All other jobs share one range.
+-- Turns    A job comes one round after the last job of its fair_key at this gate, or after the job at the head. With
+--          weight n, a key gets n turns per round. A job loses its turn when it passes the gate or is rescheduled.
+-- Celery   Under a Celery rate limit, each priority has its own range of turns, within which the queues alternate. An
+--          urgent task thus overtakes a backlog, as with a broker. All other jobs share one range.
 -- Locks    the jobs, with SKIP LOCKED. A note causes another call for those that are left.
 -- Index    gated_turn_wanted, gated_turn_next; gated_turn_last once per fair_key.
 create or replace function {schema}.deal_turns(p_gate integer, p_key text, p_now timestamptz) returns void

@@ -1,15 +1,16 @@
--- finish_with_results: acknowledge finished jobs and store what their handlers returned, in one commit.
+-- Job results and progress: storing them, finishing a job in its handler's transaction, and waiting for a result.
+
+-- finish_with_results: acknowledge finished jobs and store their handlers' return values, in one commit.
 --
--- It is separate from work, so that the many acknowledgements without a result do not pay for it. It also ends jobs in a
--- handler's own transaction.
+-- It is separate from work so that jobs without results do not pay for it. It can also run in a handler's transaction.
 --
 -- Moves    running -> done for (ids, claims).
--- Params   p_session, p_ids, p_claims, p_took, p_keep: as in work. p_values: JSON texts; null: no result. p_for_s: how many
---          seconds each result is kept, or null. Both have the length of p_ids.
--- Owed     An empty text says that the run ends a gathered job, and owes its result. The run then calls this once more:
---          with the result, or with the empty text if it has none.
+-- Params   p_session, p_ids, p_claims, p_took, p_keep: as in work. p_values: JSON texts; null: no result. p_for_s: how
+--          many seconds each result is kept, or null. Both are parallel to p_ids.
+-- Owed     An empty text means that a child job is finishing before its result is known. The run then calls again, with
+--          the result, or with the empty text if there is none.
 -- Returns  the ids that were acknowledged. If an id is missing, the job's lease was lost, and its result is not stored.
--- Locks    rows of job, as the acknowledgements of work. The indexes are the same too.
+-- Locks    rows of job, with the same locks and indexes as the acknowledgements in work.
 create or replace function {schema}.finish_with_results(
     p_session bigint, p_ids bigint[], p_claims bigint[], p_took float8[], p_keep integer, p_values text[], p_for_s float8[]
 ) returns setof bigint
@@ -69,9 +70,9 @@ begin
 end
 $fn$;
 
--- finish_job: acknowledge one job without a result, in the transaction of its handler.
+-- finish_job: acknowledge one job without a result, in its handler's transaction.
 --
--- It does what finish_with_results does. That takes twice as long for one job, because it works on arrays.
+-- This is the single-job form of finish_with_results, whose array handling takes twice as long.
 -- Moves    running -> done.
 -- Params   as in work, for one job.
 -- Raises   QS004 if the job's lease was lost, or the session is closed.
@@ -108,10 +109,10 @@ begin
 end
 $fn$;
 
--- bury_finished: a handler's transaction has ended its job, and a later step was refused. So the job is not done after all.
+-- bury_finished: mark a job dead after its handler's transaction finished it, because a later step was rejected.
 --
--- Moves    done -> dead, with the reason 'committed'. Such a job gets no follow-up and no retry, because these would
---          compensate or repeat the transaction. The call may be repeated.
+-- Moves    done -> dead, with the reason 'committed'. The job gets no when_dead job and cannot be retried, because
+--          either would compensate or repeat the committed transaction. The call is idempotent.
 -- Params   p_job: the columns of dead_letter that the run knows. p_keep: as in work.
 -- Rights   those of its owner: a worker may only add to the history.
 create or replace function {schema}.bury_finished(p_job jsonb, p_keep integer) returns void
@@ -136,10 +137,10 @@ begin
 end
 $fn$;
 
--- refuse_commit: raise the error QS004, because a run has lost its job.
+-- refuse_commit: raise QS004, because a run has lost its lease.
 --
--- The commit of a handler's transaction is sent together with the statement that ends the job or the step. Only an
--- error keeps the server from carrying it out.
+-- The COMMIT of a handler's transaction is sent together with the statement that finishes the job or step, so only an
+-- error can stop it.
 create or replace function {schema}.refuse_commit() returns void
 language plpgsql as $fn$
 begin
@@ -147,12 +148,11 @@ begin
 end
 $fn$;
 
--- tell_awaited: notify the callers that wait for the end of one of these jobs. Internal.
+-- tell_awaited: notify the callers that are waiting for these jobs to finish. Internal.
 --
--- Call it in the transaction that ends the jobs, in a later statement than the one that removes their rows, and only if
--- any caller waits at all. The check for that (`exists ... until > now`) is one look at an index, which is usually
--- empty there.
--- Sends    one notification per waiter, on the channel that it has named. It has the ids, separated by commas.
+-- Call it in the transaction that finishes the jobs, in a later statement than the delete, and only if anyone is
+-- waiting. That check (`exists ... until > now`) is one probe of a usually empty index range.
+-- Sends    one notification per waiter, on the waiter's channel, with the ids separated by commas.
 create or replace function {schema}.tell_awaited(p_ids bigint[]) returns void
 language plpgsql
 set plan_cache_mode = force_generic_plan
@@ -166,19 +166,19 @@ begin
 end
 $fn$;
 
--- await_results: read the state of jobs, and register the caller for the end of those that have not ended.
+-- await_results: read the status and results of jobs, and subscribe to a notification for each unfinished job. The call
+-- itself never blocks.
 --
--- Params   p_waiter: the channel on which the caller already listens; null: only read. p_for_s: for how many seconds
---          the registration is valid. Another call renews it.
--- Returns  one row per id. status: null if no such job is known. busy: the job is about to end, perhaps without a
---          notification to this caller, so ask again at once. For a job that has ended, also value (JSON text; null: no
---          result is stored), kept_until (if there is or was a result), reason, last_error and attempts.
--- Order    The caller registers first. Then it takes a lock for which the end of a run has to wait, and then it reads
---          the job. A transaction that ends the job later sees the registration. If a transaction is ending the job
---          right now, this call does not get the lock, and the row is busy. So no end can be missed between reading and
---          registering. The end of a run waits for one statement at most, whose commit does not wait for the disk. This
---          call itself never waits.
--- Rights   those of its owner. So roles that may enqueue or give commands can wait without a right to the tables.
+-- Params   p_waiter: a channel on which you already `LISTEN`, or null to read without subscribing. p_for_s: how many
+--          seconds the subscription lasts. Call again to renew it.
+-- Returns  one row per id. `status` is null for an unknown job. If `busy` is true, the job is finishing and you may not
+--          be notified, so call again immediately. A finished job also has `value` (JSON text, or null if no result is
+--          stored), `kept_until` (if it has or had a result), `reason`, `last_error` and `attempts`.
+-- Order    It subscribes, takes a lock that blocks finishing the job, and then reads the job. A transaction that
+--          finishes the job later sees the subscription. If one is finishing it now, the lock is skipped and the row is
+--          busy. No completion can therefore be missed. A run waits for at most this one statement, which commits
+--          asynchronously.
+-- Rights   those of its owner, so that producers and operators can wait without table privileges.
 create or replace function {schema}.await_results(p_waiter text, p_ids bigint[], p_for_s float8)
 returns table (id bigint, status text, busy boolean, value text, kept_until timestamptz, reason text, last_error text, attempts integer)
 language plpgsql security definer
@@ -189,8 +189,7 @@ declare
     v_ended  bigint[] := '{}';
 begin
     if p_waiter is not null then
-        -- This need not wait for the disk: if a crash of the server loses the registration, the listening connection is
-        -- lost too.
+        -- An asynchronous commit is safe: a server crash that loses the subscription also drops the listener.
         perform set_config('synchronous_commit', 'off', true);
         insert into {schema}.awaited as a (job_id, waiter, until)
         select distinct i.id, p_waiter, clock_timestamp() + make_interval(secs => p_for_s) from unnest(p_ids) as i (id) order by 1
@@ -215,7 +214,7 @@ begin
                 union all
                 select h.id, 'done', null, h.result_until, null, h.last_error, h.attempts, 4
                   from {schema}.done_jobs(array(select unnest(p_ids) except select k.id from known k)) h
-                union all  -- a caller that has seen the job takes it for done if it is nowhere to be found
+                union all  -- otherwise a caller that has seen the job would assume that it succeeded
                 select x.id, 'cancelled', null, null, 'deleted', null, null, 5
                   from {schema}.deleted_job x where x.id = any (p_ids) and x.cancelled
                 union all
@@ -245,10 +244,10 @@ $fn$;
 
 -- say_progress: store the progress that running jobs report.
 --
--- Params   p_session. ids, claims: the runs, each once. shares: from 0 to 1. notes. All of one length.
+-- Params   parallel arrays. ids, claims: the runs, each once. shares: fractions from 0 to 1. notes: progress messages.
 -- Returns  how many were stored. Jobs that the session no longer holds are skipped.
--- Locks    the rows that it writes, with SKIP LOCKED: a job that is being ended or cancelled needs no progress. These
---          are HOT updates.
+-- Locks    the rows that it writes, with SKIP LOCKED: a finishing or cancelled job needs no progress. The updates are
+--          HOT.
 create or replace function {schema}.say_progress(p_session bigint, p_ids bigint[], p_claims bigint[], p_shares real[], p_notes text[])
 returns integer
 language plpgsql {pinned_joins} as $fn$

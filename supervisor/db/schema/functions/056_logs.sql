@@ -1,11 +1,13 @@
--- store_logs: store what runs have logged so far, and remove the oldest logs of jobs that have too many.
+-- The captured log lines of each run.
+
+-- store_logs: store what runs have logged so far, and delete the oldest logs of jobs that have too many.
 --
--- It checks no lease: what a run logged after it had lost its job is worth reading, and each run has a row of its own.
--- It may be sent again, and may arrive late: a log is never replaced by an earlier state of it. Logs of deleted jobs
--- are dropped, with their copies under the other jobs of a batch.
+-- It checks no lease, because each run has its own row and lines logged after a lost lease are still useful. Calls may
+-- be repeated or arrive late: a log is never overwritten by an older version. Logs of deleted jobs are dropped, along
+-- with their copies under the other jobs of the same batch.
 --
--- Params   p_worker: its name. p_for_s: how many seconds the logs are kept. p_most: how many runs of one job are kept.
---          The arrays have one length, and name each run once. p_calls: the call of a batch handler; null: it ran alone.
+-- Params   p_worker: its name. p_for_s: how many seconds logs are kept. p_most: how many runs are kept per job. The
+--          next six arrays are parallel, with each run once. p_calls: the id of the batch handler's call, or null.
 --          p_members, p_member_calls: all jobs of these calls, and the call of each.
 -- Locks    rows of run_log, those of other workers with SKIP LOCKED. It waits for transactions that delete jobs.
 -- Index    run_log_pkey.

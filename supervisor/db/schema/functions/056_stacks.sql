@@ -1,13 +1,13 @@
--- Where a running job is.
+-- Requests for the current stack trace of a running job.
 --
---   ask_stack --> a notification, and a row without an answer for supervisors that get no notifications
+--   ask_stack --> a notification, and a request row for supervisors that cannot receive notifications
 --   the job's supervisor --> a row with the answer
 --
--- What must hold   Rows are only added, and pruned after a minute. So nobody waits for a lock.
+-- What must hold   Rows are never updated, only inserted and pruned after a minute, so nobody waits for a lock.
 
--- ask_stack: ask the supervisor of a running job where that is. Nothing happens if the job does not run.
+-- ask_stack: ask a running job's supervisor for its stack trace. Nothing happens if the job is not running.
 --
--- Sends    a notification. Older releases take it for the cancellation of job 0, which does not exist.
+-- Sends    a notification. Older releases read it as a cancellation of job 0, which does not exist.
 -- Writes   no row in a read-only transaction. Then only a supervisor that gets notifications answers.
 -- Rights   those of its owner, so that a reader can ask.
 create or replace function {schema}.ask_stack(p_id bigint) returns void

@@ -1,27 +1,29 @@
--- The journal of a durable job: what it has begun, what came of it, and in which order its handler has seen that.
+-- The journal of a workflow: the steps that it has begun, their outcomes, and the order in which its handler saw them.
+-- A step is identified by its name and number (which use of the name it is), and `place` is its position in the
+-- journal.
 --
---   a run begins or ends a step --store_steps--> a later run reads it (read_journals)
---   a run waits                 --await_steps--> waiting --settle, event 'waiting'--> queued (057_steps_waking.sql)
+--   a run begins or finishes a step --store_steps--> a replay reads it (read_journals)
+--   a run waits --await_steps--> waiting --settle, event 'waiting'--> queued (057_steps_waking.sql)
 --
--- What must hold   Every write of a run checks the session and the token, as an acknowledgement does.
---                  A job with steps is marked as gated, so that its end finds them (steps_ended). Other jobs pay nothing.
---                  It gets its row in the table gated when a run ends without success (move_jobs).
+-- What must hold   Every write by a run checks its session and fencing token, as an acknowledgement does.
+--                  A job with steps has job.gated set, so that finishing it finds them (steps_ended) and other jobs pay
+--                  nothing. It gets a row in the table gated only when a run ends without success (move_jobs).
 -- Rights           those of the caller, unless a function says otherwise.
 
--- held_runs: lock the rows of running jobs, and mark them as jobs that have steps. Internal.
+-- held_runs: lock the rows of running jobs, and flag them as having steps. Internal.
 --
--- Params   arrays of one length, with one run per position; a run may occur again. p_progress: a step has ended, so
---          attempts and crashes are counted anew: this run is the first attempt.
--- Returns  the positions in the arrays of the runs that the session still holds; null if there is none, or if the
---          session is closed.
+-- Params   parallel arrays of runs, which may repeat. p_progress: a step has succeeded, so the counts of attempts and
+--          crashes are reset and this run becomes the first attempt.
+-- Returns  the array positions of the runs that the session still holds; null if there are none or the session is
+--          closed.
 -- Locks    the rows, in the order of ids.
 create or replace function {schema}.held_runs(p_session bigint, p_ids bigint[], p_claims bigint[], p_progress boolean[])
 returns integer[]
 language plpgsql {pinned_joins} as $fn$
 declare
     v_held    integer[];
-    v_changed bigint[];  -- jobs without steps until now, and:
-    v_anew    bigint[];  -- jobs whose counts begin anew
+    v_changed bigint[];  -- jobs that had no steps until now, plus v_anew
+    v_anew    bigint[];  -- jobs whose attempts and crashes are reset
 begin
     select array_agg(r.place), array_agg(r.id) filter (where j.gated is not true or r.progress and j.charged),
            array_agg(r.id) filter (where r.progress and j.charged)
@@ -44,14 +46,14 @@ begin
 end
 $fn$;
 
--- store_steps: store what running jobs have begun, ended or seen.
+-- store_steps: record the steps that running jobs have begun, finished or seen the outcome of.
 --
--- Params   p_session. Arrays of one length: ids, claims (the runs), names, numbers, places, kinds, states (begun, done,
---          failed; woken: a wait that the handler has given up), vals (JSON texts), failures, errors, origins, seens,
---          agains (migration 0030 describes these three). ran_s: how long the step ran; null: it has ended before, and only its marks
---          change. pauses_s: a step that has begun is not tried again for so long. identities, items: migration 0044.
--- Returns  the positions in the arrays that were stored. If one is missing, the run has lost its job, and must stop.
---          Storing a step again changes nothing, so a caller that lost the answer may repeat the call.
+-- Params   parallel arrays: ids, claims (the runs), names, numbers, places, kinds, states (begun, done, failed, or
+--          woken for a wait that the handler abandoned), vals (JSON texts), failures, errors; origins, seens, agains
+--          (see migration 0030); identities, items (see migration 0044). ran_s: the step's run time; null if it
+--          finished earlier and only its bookkeeping changes. pauses_s: the backoff before the step's next attempt.
+-- Returns  the array positions that were stored. If one is missing, the run has lost its lease and must stop. The call
+--          is idempotent, so it can be repeated after a lost response.
 -- Locks    the rows of the jobs, in the order of ids.
 -- Index    job_pkey, step_pkey.
 create or replace function {schema}.store_steps(
@@ -84,28 +86,27 @@ begin
        set place = excluded.place, kind = excluded.kind, state = excluded.state, failures = excluded.failures,
            last_error = coalesce(excluded.last_error, s.last_error), identity = coalesce(excluded.identity, s.identity),
            origin = excluded.origin, seen = excluded.seen, again = excluded.again, took_s = coalesce(excluded.took_s, s.took_s),
-           -- A wait that was given up goes on as it was if the attempt fails, so it keeps what it has.
+           -- An abandoned wait resumes unchanged if the attempt fails, so it keeps its value.
            value = case when excluded.state = 'woken' then s.value else excluded.value end,
-           -- A wait for a signal has ended when the signal came, however late its job goes on.
+           -- A wait for a signal ends when the signal arrives, however late the job resumes.
            ended_at = case when excluded.state <> 'begun' then coalesce(
                           case when excluded.state = 'done' and s.signal is not null then ({schema}.wait_end(s, v_now)).at end,
                           excluded.ended_at, s.ended_at) end,
            until = case when excluded.state = 'woken' then s.until else excluded.until end,
            signal = case when excluded.state = 'woken' then s.signal end,
-           -- A retry checks all gathered jobs again. A done step keeps only some of them, for display.
+           -- A retry checks all child jobs again. A finished step keeps only a few ids, for display.
            jobs = case when excluded.state = 'done' then s.jobs[1:11] else s.jobs end;
     return query select unnest(v_kept);
 end
 $fn$;
 
--- wait_end: how and when the wait of a step has ended. Internal.
+-- wait_end: how and when a waiting step ended. Internal.
 --
--- Returns  state: done (value is that of the signal or the message), failed (its time has passed without one), or null:
---          it goes on.
--- Signals  The first signal of a name counts, also if it was sent before the wait. One that came too late does not count,
---          however late the job looks.
--- Messages A wait has the one that is offered to it (offer_messages). While another wait has one that came in time, it
---          goes on: that one may come back, or the next one may be in time too.
+-- Returns  state: done (with the signal's or message's value), failed (timed out), or null (still waiting).
+-- Signals  The first signal with the name counts, even if it was sent before the wait began. A signal sent after the
+--          timeout never counts, however late the job checks.
+-- Messages A wait gets the message offered to it (offer_messages). It keeps waiting while a message that arrived in
+--          time is offered to another wait, because that message may be returned, or the next one may be in time too.
 create or replace function {schema}.wait_end(p_step {schema}.step, p_now timestamptz, out state text, out value json, out at timestamptz)
 language plpgsql stable {pinned_joins} as $fn$
 declare
@@ -138,7 +139,7 @@ begin
 end
 $fn$;
 
--- arrived_at: when the signal of a wait was sent, or its last gathered job ended; null if that is unknown. Internal.
+-- arrived_at: when a wait's signal was sent, or its last child job finished; null if unknown. Internal.
 create or replace function {schema}.arrived_at(p_step {schema}.step) returns timestamptz
 language plpgsql stable {pinned_joins} as $fn$
 begin
@@ -151,14 +152,14 @@ begin
 end
 $fn$;
 
--- read_journals: the steps that jobs have begun, for each job in their order. A run reads them before its first one.
+-- read_journals: the recorded steps of jobs, in order. A run reads them before its first step.
 --
--- Params   p_ids: ascending, since rows of jobs may be locked.
--- Returns  the columns of step, and for a step that has not ended: left_s, the seconds until its time is over, and how
---          its wait has ended (ends, value) how many seconds ago (ago_s).
---          Then rows of the kind past: the past steps that had keys, the oldest first. Their state is undone, superseded
---          (by an undo), or repeated or renewed (by an operator).
---          A last one with the state 0.2 says that this release began the job.
+-- Params   p_ids: ascending, because job rows may be locked.
+-- Returns  the columns of step. An unfinished step also has left_s (seconds until its time is up) and, if its wait is
+--          over, the outcome (ends, value) and its age in seconds (ago_s).
+--          Rows of kind `past` follow, oldest first: the past steps that had idempotency keys. Their state is undone or
+--          superseded (by a compensation), or repeated or renewed (by an operator).
+--          A final row with the state 0.2 means that release 0.2.0 began the job.
 create or replace function {schema}.read_journals(p_ids bigint[])
 returns table (id bigint, name text, number integer, place integer, kind text, state text, value text, failures integer,
                origin text, seen integer, again text, took_s float8, left_s float8, ends text, ago_s float8, last_error text,
@@ -194,16 +195,15 @@ begin
 end
 $fn$;
 
--- await_steps: say in which steps running jobs wait now, and learn which of these waits are over.
+-- await_steps: record the steps in which running jobs are waiting, and report which of those waits are over.
 --
--- Params   p_session; p_ids, p_claims: the runs, each of another job. Arrays of one length, with an entry for each wait:
---          jobs, names, numbers, places, kinds (sleep, signal, jobs, message), origins, signals, identities, items.
---          untils or fors_s: when the wait ends at the latest; both null: never. These two count only when a wait begins,
---          or begins anew after it has failed.
--- Others   Steps that are not named no longer wake their job.
--- Returns  for each wait its job, its position in the arrays, and ends, value, ago_s and left_s as in read_journals. A row
---          with the position 0 says that a run holds its job; the others have no rows. The call may be repeated.
---          For a signal or gathered jobs that are there, left_s is negative: it counts to the time of their arrival.
+-- Params   p_ids, p_claims: the runs, one per job. The other arrays are parallel, with one entry per wait. kinds:
+--          sleep, signal, jobs or message. untils or fors_s: the timeout, or both null for none. The timeout is used
+--          only when a wait begins, or begins again after it failed.
+-- Others   Waiting steps that are not listed no longer wake their job.
+-- Returns  for each wait: its job, its array position, and ends, value, ago_s and left_s as in read_journals. Each run
+--          that still holds its job also gets a row with position 0; other runs get no rows. If a signal or the child
+--          jobs have arrived, left_s is negative and gives the arrival time. The call is idempotent.
 -- Locks    the rows of the jobs, in the order of ids.
 create or replace function {schema}.await_steps(
     p_session bigint, p_ids bigint[], p_claims bigint[], p_jobs bigint[], p_names text[], p_numbers integer[], p_places integer[],
@@ -260,10 +260,10 @@ begin
 end
 $fn$;
 
--- start_afresh: forget the steps of a running job, and give it new arguments. Its next run begins at the start.
+-- start_afresh: discard a running job's steps and give it new arguments, so that its next run starts from scratch.
 --
 -- Params   p_session, p_id, p_claims: the run. p_payload: JSON text. p_headers: headers to set.
--- Returns  whether the run holds its job. The call may be repeated.
+-- Returns  whether the run still holds its job. The call is idempotent.
 create or replace function {schema}.start_afresh(p_session bigint, p_id bigint, p_claims bigint, p_payload text, p_headers text)
 returns boolean
 language plpgsql {pinned_scans} as $fn$
@@ -280,12 +280,12 @@ begin
 end
 $fn$;
 
--- kept_steps: the steps of each of these jobs as the history keeps them. Internal; called by steps_ended.
+-- kept_steps: each job's steps as JSON for the history. Internal; called by steps_ended.
 --
--- Values   are kept only where the history keeps payloads, and of each job only the first 16 MiB: a column cannot hold
---          more than 1 GB. A NUL becomes the six characters of its escape: no function of PostgreSQL can look into JSON
---          that has one anywhere.
--- Plans    It claims to return one row, so that a join looks the others up by its ids.
+-- Values   are kept only if the history keeps payloads, and only the first 16 MiB per job, since a column is limited to
+--          1 GB. A NUL is stored as the six characters of its escape, because PostgreSQL cannot query JSON that has
+--          one.
+-- Plans    It declares `rows 1`, so that a join looks up the other side by id.
 create or replace function {schema}.kept_steps(p_ids bigint[], p_values boolean) returns table (id bigint, steps json)
 language plpgsql stable rows 1 as $fn$
 begin
@@ -308,7 +308,7 @@ begin
 end
 $fn$;
 
--- steps_ended: jobs are done, so move their steps to their rows of history. Internal; called by free_keys.
+-- steps_ended: move the steps of successful jobs into their history rows. Internal; called by free_keys.
 --
 -- Rights   those of its owner: a worker may only add to the history.
 create or replace function {schema}.steps_ended(p_ids bigint[]) returns void
@@ -325,7 +325,7 @@ begin
     perform {schema}.detach_streams(x.job_id, true)
        from (select distinct p.job_id from {schema}.stream_part p where p.job_id = any (p_ids)) x;
     delete from {schema}.job_after l where l.child = any (p_ids) and l.failed = 'gather';
-    -- Planned with the times, it locks only today. The clock may have been set back since the transaction began.
+    -- With known times, the plan locks only today's partition. The range allows for a clock that was set back.
     execute 'update {schema}.history h
                 set steps = case when h.payload is null then k.steps else (select v.steps from {schema}.kept_steps(array[h.id], true) v) end
                from {schema}.kept_steps($1, false) k

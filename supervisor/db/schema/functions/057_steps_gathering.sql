@@ -1,17 +1,19 @@
--- Jobs that a job has started and waits for (job.gather). They are the members of the gather.
+-- Child jobs: the jobs that a workflow starts and waits for with job.gather. The code calls them the gather's members.
 --
---   resume_gather --none yet--> the worker enqueues them --> begin_gather --all have ended--> gathered_ends
+--   resume_gather --no members yet--> the worker enqueues them --> begin_gather --all finished--> gathered_ends
 --
--- Links            A row of job_after with failed = 'gather': its parent is the member, its child the job that gathers.
---                  It wakes that job when the member ends, and keeps the member's result from being pruned. It stays
---                  until that job is done, is removed or starts afresh. It outlives a cancel.
--- Own members      have the id of the gathering job in a header. Any other member held a unique key first, or was replaced
---                  by a producer. Only own members are ever cancelled (057_steps_gathering_cancel.sql).
--- What must hold   A dead letter is pruned only after its links. So a linked job that is nowhere to be found is done.
--- Index            A link is looked up by its parent. `child + 0` keeps the planner from reading all links of the child.
+-- Links            A row of job_after with failed = 'gather'. Its `parent` column is the member, and its `child` column
+--                  is the waiting workflow. It wakes the workflow when the member finishes, and protects the member's
+--                  result from retention. It stays until the workflow succeeds, is deleted or starts afresh, even if
+--                  cancelled.
+-- Own members      have the workflow's id in a header. Any other member already held the unique key, or was replaced by
+--                  a producer. Only own members are ever cancelled (057_steps_gathering_cancel.sql).
+-- What must hold   A dead job is pruned only after its links, so a linked job that is in no table has succeeded.
+-- Index            A link is looked up by its parent. `child + 0` keeps the planner from reading all links of the
+--                  child.
 -- Rights           those of the caller, unless a function says otherwise.
 
--- any_left: whether any of these jobs is still queued or running. Internal. Jobs that were added last usually end last.
+-- any_left: whether any of these jobs is queued or running. Internal. It starts with the last, which usually ends last.
 create or replace function {schema}.any_left(p_ids bigint[]) returns boolean
 language plpgsql stable {pinned_scans} as $fn$
 begin
@@ -24,16 +26,15 @@ begin
 end
 $fn$;
 
--- link_gathered: make sure that these members wake the job p_id when they end, and that they keep their results.
--- Internal; the caller has locked the row of p_id. The call may be repeated.
+-- link_gathered: link members to the workflow p_id, so that they wake it and keep their results. Internal and
+-- idempotent; the caller has locked p_id.
 --
--- Retries  Own members that were cancelled only because p_id was are put back. One whose unique key is taken by now
---          stays cancelled, and the gather fails with that.
--- Errors   55P03 if an own member was cancelled and still runs. The caller tries again: then the member can be put back,
---          or its unique key is free.
--- Locks    members that have no link yet. A transaction that is ending one of them cannot see the new link, so this waits
---          for it.
--- Rights   those of its owner: a worker may not add links, nor give the commands of operators.
+-- Retries  Own members that were cancelled only because p_id was are requeued. If a member's unique key has been taken
+--          since, it stays cancelled and the gather fails.
+-- Errors   55P03 if a cancelled own member is still running. The caller retries until it can be requeued or its key is
+--          free.
+-- Locks    members that have no link yet. A transaction that is finishing one cannot see the new link, so this waits.
+-- Rights   those of its owner: a worker may not insert links or run operator commands.
 create or replace function {schema}.link_gathered(p_id bigint, p_members bigint[]) returns void
 language plpgsql security definer
 set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
@@ -85,7 +86,7 @@ $fn$;
 
 -- resume_gather: lock a running job for one of its gathers, and repair the links if the gather has members.
 --
--- Params   p_session, p_id, p_claims: the run. p_name, p_number: the step, which is stored.
+-- Params   p_session, p_id, p_claims: the run. p_name, p_number: the step, which must be recorded already.
 -- Returns  whether it has members. If not, the caller enqueues them and calls begin_gather, in the same transaction.
 --          null: the run has lost its job.
 create or replace function {schema}.resume_gather(p_session bigint, p_id bigint, p_claims bigint, p_name text, p_number integer)
@@ -108,11 +109,11 @@ begin
 end
 $fn$;
 
--- gather_circle: find a member that cannot end before the job p_id has. Internal.
+-- gather_circle: find a member that would deadlock, because it cannot finish before the workflow p_id. Internal.
 --
--- This follows what the members wait for: other jobs, and whoever comes first at their ordering_key. That is the job that
--- holds the key, or a retried job, which has an old id and may go on with a gather.
--- Returns  the member, and the ordering_key on its way to p_id, if there is one. No row: there is no such member.
+-- It follows what the members wait for: other jobs, and whichever job is ahead on their ordering_key. That is the key's
+-- holder, or a retried job, which has an old id and may resume a gather.
+-- Returns  the member, and the ordering_key on its path to p_id, if any. No row if there is no cycle.
 create or replace function {schema}.gather_circle(p_id bigint, p_members bigint[]) returns table (member bigint, ordering_key text)
 language plpgsql stable {pinned_joins} as $fn$
 declare
@@ -121,7 +122,7 @@ declare
     v_met  boolean;
     v_key  text;
 begin
-    -- One walk from all members visits each job once. Only if it meets p_id, halving finds the member.
+    -- One walk from all members visits each job once. Only if it reaches p_id does bisection find the member.
     v_half := v_from;
     loop
         with recursive way (id, key, first_key) as (
@@ -157,13 +158,13 @@ begin
 end
 $fn$;
 
--- begin_gather: store the members of a gather. Called after resume_gather, and after the members were enqueued.
+-- begin_gather: record the members of a gather. Called after resume_gather, once the members are enqueued.
 --
--- Params   p_members: in the order of their results; an id occurs twice if two jobs had one unique key. p_found: those
---          that were not added, because they held the key already. Own members get the tags of p_id.
--- Returns  no row if all is well. Otherwise a member that waits for p_id, as in gather_circle. Nothing is stored then, and
---          the caller undoes its transaction.
--- Locks    that of order_links, if a member can wait for another job: two gathers could close a circle together.
+-- Params   p_members: in result order; an id repeats if two jobs had the same unique key. p_found: members that already
+--          existed with that key. Own members inherit the tags of p_id.
+-- Returns  no row on success. Otherwise a member that waits for p_id, as in gather_circle. In that case nothing is
+--          recorded, and the caller must roll back.
+-- Locks    that of order_links if a member can wait for another job, because two gathers could form a cycle together.
 -- Rights   those of its owner, as link_gathered.
 create or replace function {schema}.begin_gather(p_id bigint, p_name text, p_number integer, p_members bigint[], p_found bigint[])
 returns table (member bigint, ordering_key text)
@@ -190,13 +191,14 @@ begin
 end
 $fn$;
 
--- gathered_ends: how members of the job p_id have ended.
+-- gathered_ends: the outcomes of members of the workflow p_id.
 --
--- Returns  a row for each of the first ids, in their order: as many as have 8 MiB together, and at least one. kind and
---          status are null if the job's record is gone. value: JSON text; null: no result is stored. owed: the worker that
---          has ended the job within the last minute lives, and is still to store the result.
--- Expiry   A result counts for as long as it is there.
--- History  Only the days since the job's first gather are read and locked. The kind of a member that was done before is null.
+-- Returns  one row per id, in order, up to 8 MiB in total but at least one. kind and status are null if the job's
+--          record is gone. value: JSON text, or null if no result is stored. owed: the job finished within the last
+--          minute, and its worker is alive and has yet to store the result.
+-- Expiry   An expired result is returned as long as its row exists.
+-- History  Only partitions since the first gather are read and locked. For a member that finished earlier, kind is
+--          null.
 create or replace function {schema}.gathered_ends(p_id bigint, p_members bigint[])
 returns table (id bigint, kind text, status text, value text, reason text, last_error text, owed boolean)
 language plpgsql stable {pinned_joins} as $fn$

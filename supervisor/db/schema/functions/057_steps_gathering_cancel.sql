@@ -1,17 +1,17 @@
--- What becomes of gathered jobs when the job that gathers them stops waiting. 057_steps_gathering.sql has the words.
+-- Cancelling child jobs when their workflow stops waiting for them. 057_steps_gathering.sql explains the terms.
 --
---   it is cancelled, or starts afresh --cancel_gathered--> its links are withdrawn --> cancel_unwanted
---   it has given up or forgotten a gather --drop_gathered--> the same for the members of that gather
+--   the workflow is cancelled or starts afresh --cancel_gathered--> its links are withdrawn --> cancel_unwanted
+--   it abandons or discards one gather --drop_gathered--> the same, for the members of that gather
 --
--- What must hold   A member is cancelled only by the job that has added it, and only if no other job gathers it.
---                  Nothing here waits for a member's row, because acknowledgements call it. A member that is locked, or for
---                  which no time is left, gets a note: 'c:' and its id.
+-- What must hold   A member is cancelled only by the workflow that enqueued it, and only if no other job waits for it.
+--                  Nothing here waits for a member's row lock, because acknowledgements call it. A member that is
+--                  locked, or is not reached in time, gets a note (046_notes.sql) with the key 'c:' and its id.
 -- Rights           those of the caller, unless a function says otherwise.
 
--- withdraw_links: jobs no longer wait for their members that are queued or running, except for p_kept. Internal.
+-- withdraw_links: flag that these workflows no longer wait for their queued or running members. Internal.
 --
--- Params   p_kept: members of the first job.
--- Returns  those of the members that are their own.
+-- Params   p_kept: members of the first workflow to leave linked.
+-- Returns  the own members among those withdrawn.
 create or replace function {schema}.withdraw_links(p_ids bigint[], p_kept bigint[]) returns bigint[]
 language plpgsql {pinned_joins} as $fn$
 declare
@@ -32,12 +32,12 @@ begin
 end
 $fn$;
 
--- cancel_unwanted: cancel these members unless a job gathers them, then their own members, and so on. Internal.
+-- cancel_unwanted: cancel these members, and recursively their own members, unless a job still gathers them. Internal.
 --
--- Depth    A loop goes through the generations. Meanwhile a setting keeps bury from calling this again.
--- Time     It stops when the statement has run for 2 seconds, or for a quarter of its time limit. Notes do the rest.
--- Reason   operator, if one has cancelled the job that added the member. Otherwise parent: its entry for noted says so.
--- Rights   those of its owner: a worker may not give the commands of operators.
+-- Depth    A loop walks the generations. Meanwhile a setting stops bury_jobs from calling this function again.
+-- Time     It stops after 2 seconds of statement time, or a quarter of statement_timeout. Notes cover the rest.
+-- Reason   `operator` if an operator cancelled the member's workflow, otherwise `parent` (recorded through `noted`).
+-- Rights   those of its owner: a worker may not run operator commands.
 create or replace function {schema}.cancel_unwanted(p_ids bigint[]) returns void
 language plpgsql security definer
 set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
@@ -81,10 +81,10 @@ begin
 end
 $fn$;
 
--- cancel_gathered: a job is cancelled or starts afresh, so cancel its own members. Internal; the caller has locked or
--- buried the job.
+-- cancel_gathered: cancel the own members of a workflow that is cancelled or starts afresh. Internal; the caller has
+-- locked the workflow or moved it to dead_letter.
 --
--- Links    A buried job keeps them for its retry.
+-- Links    are kept for a workflow in dead_letter, in case it is retried.
 -- Rights   as cancel_unwanted.
 create or replace function {schema}.cancel_gathered(p_id bigint) returns void
 language plpgsql security definer
@@ -101,11 +101,10 @@ begin
 end
 $fn$;
 
--- drop_gathered: cancel the own members of gathers that the handler has cancelled, or that are forgotten. Internal; the
--- caller has locked or deleted the job.
+-- drop_gathered: cancel the own members of gathers that the handler cancelled, or whose steps were discarded. Internal;
+-- the caller has locked or deleted the job.
 --
--- Call it only when no later run can take such a gather up again: when the job leaves to wait or is done, and after its
--- steps were forgotten.
+-- Call it only when no replay can resume those gathers: when the job suspends or succeeds, or after discarding steps.
 -- Rights   as cancel_unwanted.
 create or replace function {schema}.drop_gathered(p_id bigint) returns void
 language plpgsql security definer

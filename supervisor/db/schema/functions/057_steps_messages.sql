@@ -1,12 +1,13 @@
--- Messages to a job.
+-- Receiving messages in a workflow.
 --
 --   send --> waiting --offer_messages--> offered to a step --the step is stored as done--> taken
 --               ^                           |
 --               '--the step is cancelled----'
 --
--- What must hold   The row of the step decides whether a message is received, so that commits together with the step.
---                  settle_offers copies the decision to the message, before the next offer and before steps are deleted.
---                  Only the first waiting message of a topic is offered, so one that comes back is still the first.
+-- What must hold   The step's row decides whether a message was received, so receipt commits atomically with the step.
+--                  settle_offers copies that decision to the message before the next offer, and before steps are
+--                  deleted.
+--                  Only a topic's first waiting message is offered, so a message that is returned is still the first.
 --                  A sender locks nothing. It leaves a note, which wakes the job (057_steps_waking.sql).
 -- Rights           those of the caller, unless a function says otherwise.
 
@@ -23,7 +24,7 @@ begin
 end
 $fn$;
 
--- settle_offers: mark each offered message of these jobs as taken, or let it wait again. Internal; the caller has locked them.
+-- settle_offers: mark each offered message as taken, or as waiting again. Internal; the caller has locked the jobs.
 --
 -- Index    message_offered.
 create or replace function {schema}.settle_offers(p_ids bigint[]) returns void
@@ -35,10 +36,10 @@ begin
 end
 $fn$;
 
--- offer_messages: offer the first message of each topic to the first wait for which it came in time. Internal; called by
--- await_steps.
+-- offer_messages: offer each topic's first message to the first wait that had not timed out when it was sent. Internal;
+-- called by await_steps.
 --
--- Params   arrays of one length, with one wait per position.
+-- Params   parallel arrays, with one entry per wait.
 -- Index    step_pkey, message_waiting.
 create or replace function {schema}.offer_messages(p_jobs bigint[], p_names text[], p_numbers integer[]) returns void
 language plpgsql {pinned_joins} as $fn$
@@ -62,9 +63,9 @@ begin
 end
 $fn$;
 
--- forget_received: remove the messages that a job has received. Internal; the caller is about to delete all of its steps.
+-- forget_received: delete the messages that a job has received. Internal; the caller is about to delete all its steps.
 --
--- A message that was taken waits again if the run has given up its step since: its handler has never seen it.
+-- A taken message becomes waiting again if the run abandoned its step, because the handler never saw it.
 create or replace function {schema}.forget_received(p_id bigint) returns void
 language plpgsql {pinned_scans} as $fn$
 begin
@@ -76,9 +77,9 @@ begin
 end
 $fn$;
 
--- prune_messages: check a short batch of messages, and remove those that no job needs. Internal; called by prune_piece.
+-- prune_messages: check a small batch of messages, and delete those that no job needs. Internal; called by prune_piece.
 --
--- Stays    every message of a job that may still run. One that a done job has not received stays with the job's payload.
+-- Stays    every message of a job that may still run. A done job's unreceived messages stay as long as its payload.
 -- Returns  how many were checked.
 create or replace function {schema}.prune_messages(p_limit integer) returns integer
 language plpgsql {pinned_joins} as $fn$

@@ -1,8 +1,9 @@
--- The functions of steps that only workers of releases 0.2.0 and 0.3.0 call, and what the jobs of these releases need.
+-- Workflow compatibility with releases 0.2.0 and 0.3.0: the functions that their workers call, and support for their
+-- jobs.
 
--- leave_to_later: take a job from a worker of p_release, which could not follow its steps. Internal.
+-- leave_to_later: take a job away from a worker of p_release, which could not replay its steps correctly. Internal.
 --
--- Moves    running -> queued, without a charge. The job then waits for a newer worker, without a limit.
+-- Moves    running -> queued, without counting an attempt. The job then waits indefinitely for a newer worker.
 create or replace function {schema}.leave_to_later(p_id bigint, p_release text, p_why text) returns void
 language plpgsql as $fn$
 begin
@@ -18,7 +19,7 @@ begin
 end
 $fn$;
 
--- store_steps without keys and items.
+-- store_steps without idempotency keys and items.
 create or replace function {schema}.store_steps(
     p_session bigint, p_ids bigint[], p_claims bigint[], p_names text[], p_numbers integer[], p_places integer[],
     p_kinds text[], p_states text[], p_vals text[], p_failures integer[], p_errors text[], p_ran_s float8[],
@@ -29,7 +30,7 @@ language sql as $fn$
                                        p_failures, p_errors, p_ran_s, p_origins, p_seens, p_agains, p_pauses_s, '{}', '{}')
 $fn$;
 
--- await_steps for one run, without keys and items.
+-- await_steps for one run, without idempotency keys and items.
 create or replace function {schema}.await_steps(
     p_session bigint, p_id bigint, p_claims bigint, p_names text[], p_numbers integer[], p_places integer[], p_kinds text[],
     p_origins text[], p_signals text[], p_untils timestamptz[], p_fors_s float8[]
@@ -40,8 +41,9 @@ language sql as $fn$
                                 p_numbers, p_places, p_kinds, p_origins, p_signals, p_untils, p_fors_s, '{}', '{}') a
 $fn$;
 
--- beyond_0_3: why release 0.3.0 would mix up a job's steps or give them other keys; null if it would not. For journal_of,
--- and for people who want to go back (docs/upgrades.md).
+-- beyond_0_3: check whether release 0.3.0 can replay a workflow, before you downgrade (docs/upgrades.md).
+--
+-- Returns  null if it can. Otherwise, why it would confuse the recorded steps or change their idempotency keys.
 create or replace function {schema}.beyond_0_3(p_id bigint) returns text
 language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
     select case when bool_or(s.item is not null) then 'names the items of its steps'
@@ -57,9 +59,9 @@ language sql stable security definer set search_path = pg_catalog, pg_temp as $f
      where s.job_id = p_id
 $fn$;
 
--- journal_of: read_journals for release 0.3.0, whose digest of the code has 12 characters.
+-- journal_of: read_journals for release 0.3.0, which uses 12-character code digests.
 --
--- Moves    as steps_of does, if the caller could not follow the steps (beyond_0_3).
+-- Moves    as steps_of does, if the caller could not replay the steps (beyond_0_3).
 create or replace function {schema}.journal_of(p_id bigint)
 returns table (name text, number integer, place integer, kind text, state text, value text, failures integer,
                origin text, seen integer, again text, took_s float8, left_s float8, ends text, ago_s float8, last_error text)
@@ -80,10 +82,10 @@ begin
 end
 $fn$;
 
--- begun_by_0_2: of these jobs, which run again, those whose steps release 0.2.0 has begun. A header keeps that. Internal.
+-- begun_by_0_2: which of these resumed jobs were begun by release 0.2.0. The answer is cached in a header. Internal.
 --
--- That release stores nothing before it calls a step's function, so a job without steps counts if 0.2.0 can have run it.
--- That is safe if a later release ran it instead: this stores a step before its call wherever the two keys would differ.
+-- 0.2.0 records nothing before it calls a step, so a job without steps counts if 0.2.0 may have run it. That is safe if
+-- a later release ran it instead, because those record a step before the call whenever the idempotency keys differ.
 create or replace function {schema}.begun_by_0_2(p_ids bigint[]) returns setof bigint
 language plpgsql as $fn$
 declare
@@ -124,10 +126,10 @@ begin
 end
 $fn$;
 
--- beyond_previous: why release 0.2.0 would go another way through a job's steps than the run that stored them; null if
--- it would not. For steps_of, and for people who want to go back (docs/upgrades.md).
+-- beyond_previous: check whether release 0.2.0 can replay a workflow, before you downgrade (docs/upgrades.md). That
+-- release identifies a step only by its name and by how many times the name has been used.
 --
--- That release finds a step by its name and by how often the name has come, and knows nothing else of the journal.
+-- Returns  null if it can. Otherwise, why its replay would diverge from the recorded steps.
 create or replace function {schema}.beyond_previous(p_id bigint) returns text
 language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
     select case when bool_or(s.kind = 'message') then 'receives messages'
@@ -144,11 +146,11 @@ language sql stable security definer set search_path = pg_catalog, pg_temp as $f
      where s.job_id = p_id and s.origin is not null
 $fn$;
 
--- steps_of: the steps that a job has begun, in their order. A run reads them before its first one.
+-- steps_of: read_journals for release 0.2.0.
 --
--- Moves    running -> queued, without a charge, if the caller could not follow the steps (beyond_previous). The job then
---          waits for a newer worker, without a limit. The answer is one row without a place: it makes every step of the
---          calling run raise before its function is called, and the run can store no end, whatever its handler catches.
+-- Moves    running -> queued, as in leave_to_later, if the caller could not replay the steps (beyond_previous). The
+--          result is then one row with a null place. That row makes every step of the calling run raise before its
+--          function is called, and the run cannot record an outcome, whatever its handler catches.
 create or replace function {schema}.steps_of(p_id bigint)
 returns table (name text, number integer, place integer, kind text, state text, value text, failures integer)
 language plpgsql as $fn$
@@ -162,7 +164,7 @@ begin
         select s.name::text, s.number, s.place, s.kind, s.state, s.value::text, s.failures
           from {schema}.step s
          where s.job_id = p_id
-           -- Release 0.2.0 takes a stored gather for one whose jobs are enqueued.
+           -- Release 0.2.0 assumes that the jobs of a recorded gather have been enqueued.
            and (s.kind <> 'jobs' or s.jobs is not null or s.state in ('done', 'failed'))
          order by s.place, s.name, s.number;
         return;
@@ -172,13 +174,13 @@ begin
 end
 $fn$;
 
--- wait_step: let a running job wait in a step, or tell it that the wait is over.
+-- wait_step: record that a running job waits in a step, or report that the wait is over.
 --
 -- Params   p_session, p_id, p_claims: the run. p_name, p_number, p_place, p_kind (sleep, signal, jobs): the step.
---          p_until or p_for_s: when the wait ends at the latest; both null: never. They count at the first call only.
---          p_jobs: the jobs that this one has started, in the same transaction; null in later calls.
--- Returns  state: done (value is that of the signal), failed (the time has passed without the signal), waiting, or null
---          if the run has lost its job. jobs: those of the step.
+--          p_until or p_for_s: the timeout, used on the first call only; both null: none. p_jobs: the child jobs
+--          enqueued in the same transaction; null in later calls.
+-- Returns  state: done (with the signal's value), failed (timed out), waiting, or null if the run has lost its lease.
+--          jobs: the step's child jobs.
 -- Signals  as in wait_end.
 create or replace function {schema}.wait_step(
     p_session bigint, p_id bigint, p_claims bigint, p_name text, p_number integer, p_place integer, p_kind text,
@@ -202,7 +204,7 @@ begin
     if p_jobs is not null then
         if v_step.jobs is distinct from p_jobs then
             raise exception 'step % of job % has begun in a transaction that was still ending', quote_literal(p_name), p_id
-                using errcode = '40001';  -- undoes the jobs that were added again; the caller tries once more
+                using errcode = '40001';  -- rolls back the duplicate jobs; the caller retries
         end if;
     end if;
     if v_step.state = 'waiting' and v_step.jobs is not null then

@@ -1,8 +1,8 @@
--- What operators do with the steps of a job.
+-- Operator commands for repairing a workflow: retrying from a step, and supplying a step's result ("answering" it).
 
--- acted_on: whether the job has begun a step after its handler saw how this one ended. Internal.
+-- acted_on: whether the job began another step after its handler saw this step's outcome. Internal.
 --
--- Release 0.2.0 does not store when a handler saw a step, so the times decide for its rows.
+-- Release 0.2.0 does not record when a handler saw an outcome, so timestamps decide for its rows.
 create or replace function {schema}.acted_on(p_step {schema}.step) returns boolean
 language sql stable as $fn$
     select exists (
@@ -12,7 +12,7 @@ language sql stable as $fn$
                     else p_step.seen > 0 and s.place > p_step.seen end)
 $fn$;
 
--- answerable: whether an operator may say what became of a step. Internal.
+-- answerable: whether answer_step may set this step's outcome. Internal.
 create or replace function {schema}.answerable(p_step {schema}.step) returns boolean
 language sql stable as $fn$
     select p_step.kind in ('step', 'transaction')
@@ -21,11 +21,11 @@ language sql stable as $fn$
                     else false end
 $fn$;
 
--- named_step: the step of a job that an operator names. Internal.
+-- named_step: look up the step that an operator refers to. Internal.
 --
--- Params   p_step: the name of a step; if it was used several times: the name, '#' and the number of the use.
---          p_to_answer: only steps that can be answered.
--- Errors   22023 if there is none. The message names the steps that there are.
+-- Params   p_step: the step's name, followed by '#' and a number if the name was used several times. p_to_answer: only
+--          steps that can be answered.
+-- Errors   22023 if there is no such step. The message lists the steps that exist.
 create or replace function {schema}.named_step(p_id bigint, p_step text, p_to_answer boolean) returns {schema}.step
 language plpgsql stable as $fn$
 declare
@@ -70,7 +70,7 @@ $fn$;
 
 -- reopen_steps: prepare the steps of jobs that an operator has retried. Internal; called by retry_job.
 --
--- What a handler has handled stays, so that its next run takes the same way. Only what ended the job is tried again.
+-- Failures that the handler caught stay recorded, so the replay takes the same path. Only the fatal one is retried.
 create or replace function {schema}.reopen_steps(p_ids bigint[]) returns void
 language plpgsql as $fn$
 begin
@@ -78,8 +78,8 @@ begin
        set again = case when s.again = 'retry' then 'next' else s.again end, failures = 0
      where s.job_id = any (p_ids) and (s.state = 'begun' or s.again in ('retry', 'next'));
     update {schema}.step s set not_before = null where s.job_id = any (p_ids) and s.not_before is not null;
-    -- Release 0.2.0 does not mark the wait whose failure ended the job. The cause may be gone: a signal came late, or a
-    -- gathered job was retried.
+    -- Release 0.2.0 does not flag the wait whose failure killed the job. The cause may be gone by now: a signal may
+    -- have arrived late, or a child job may have been retried.
     with last as materialized (
         select s.job_id, s.name, s.number, s.jobs is null as anew from {schema}.step s
          where s.job_id = any (p_ids) and s.state = 'failed' and s.origin is null and not {schema}.acted_on(s)),
@@ -90,11 +90,10 @@ begin
 end
 $fn$;
 
--- move_waits: let the steps of a queued job agree that it is due at p_at. Internal; the caller has locked the job.
+-- move_waits: adjust a queued job's steps to its new due time p_at. Internal; the caller has locked the job.
 --
--- Sooner   Of its sleeps and pauses, the one that ends first ends at p_at at the latest. Time limits stay as they are: to
---          end one would fail a wait.
--- Later    No signal, message or gathered job makes it due before p_at.
+-- Sooner   Its earliest sleep or step backoff ends by p_at. Timeouts are not shortened, because that would fail a wait.
+-- Later    No signal, message or child job makes it due before p_at.
 create or replace function {schema}.move_waits(p_id bigint, p_at timestamptz) returns void
 language plpgsql as $fn$
 begin
@@ -108,10 +107,10 @@ begin
 end
 $fn$;
 
--- leave_steps: move the steps at these places of a job that does not run to its past. Their messages wait again, and
--- their chunks are taken back. Internal.
+-- leave_steps: move the steps at these places to past_step, for a job that is not running. Their messages can be
+-- received again, and their stream chunks are retracted. Internal.
 --
--- Params   p_follow_up: as in past_step. Without one only the keys are kept.
+-- Params   p_follow_up: as in past_step. If it is null, the steps' values are dropped and only their keys are kept.
 create or replace function {schema}.leave_steps(p_id bigint, p_places integer[], p_follow_up bigint) returns void
 language plpgsql set plan_cache_mode = force_custom_plan as $fn$
 declare
@@ -131,11 +130,10 @@ begin
 end
 $fn$;
 
--- retry_job_from: retry a dead or cancelled job, and let it begin again at a step. A command of operators. Steps before
--- it keep their values.
+-- retry_job_from: retry a dead or cancelled workflow from a given step. Earlier steps keep their recorded results.
 --
--- Params   p_step: as in named_step; null: the job begins at its start. p_new_keys: whether the stored steps that are
---          repeated get new keys, so that providers do their work again.
+-- Params   p_step: as in named_step; null: from the beginning. p_new_keys: whether the repeated steps get new
+--          idempotency keys, so that providers perform them again.
 -- Returns  the id; no row if the job is not dead or cancelled.
 -- Rights   as retry_job.
 create or replace function {schema}.retry_job_from(p_id bigint, p_step text, p_new_keys boolean) returns setof bigint
@@ -157,19 +155,20 @@ begin
 end
 $fn$;
 
--- retry_job_from with the keys that the steps have.
+-- retry_job_from, keeping the existing idempotency keys.
 create or replace function {schema}.retry_job_from(p_id bigint, p_step text) returns setof bigint
 language sql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
     select * from {schema}.retry_job_from(p_id, p_step, false)
 $fn$;
 
--- answer_step: say what became of a step, and retry its job. A command of operators.
+-- answer_step: record the outcome of a dead workflow's step by hand, and retry the workflow.
 --
--- Steps    A function or a transaction that is in doubt, has failed, or whose value cannot be stored or read. An answer
---          can be corrected until the job has begun another step with it.
--- Params   p_step: its name; from its second use on with # and the number, as in ship#2.
---          p_value: what the step returned. p_again: it did not happen, so run it again.
--- Returns  the id; no row if the job is not dead.
+-- Steps    a step or transaction that failed, whose outcome is unknown, or whose result cannot be stored or read. You
+--          can change your answer until the workflow has used it to begin another step.
+-- Params   p_step: the step's name. For a repeated name, add `#` and the number, as in `ship#2`. p_value: the result
+--          that the step should return. p_again: pass true instead of a value if the step had no effect and must run
+--          again.
+-- Returns  the job's id, or no row if the job is not dead or cancelled.
 -- Rights   as retry_job.
 create or replace function {schema}.answer_step(p_id bigint, p_step text, p_value json default null, p_again boolean default false)
 returns setof bigint
@@ -192,7 +191,7 @@ begin
     if p_again and v_step.origin is null then
         delete from {schema}.step s where s.job_id = p_id and s.name = v_step.name and s.number = v_step.number;
     else
-        -- The row keeps its origin, so that the same branch of the handler finds it, with the same step_key.
+        -- The row keeps its origin, so that the same branch of the handler finds it, with the same idempotency key.
         update {schema}.step s
            set state = case when p_again then 'failed' else 'done' end, again = case when p_again then 'next' else 'answered' end,
                value = p_value, seen = null, until = null, ended_at = clock_timestamp(),

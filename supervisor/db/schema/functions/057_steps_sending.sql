@@ -1,24 +1,25 @@
--- Sending messages, and what becomes of those that a job leaves. 057_steps_messages.sql has how they are received.
+-- Sending messages to workflows, and handling messages that are never received. For receiving, see
+-- 057_steps_messages.sql.
 --
---   the job ends, or a message commits after that --note--> pass_unreceived --> a supervisor logs it --> hand_on_messages
---                                                                '--of send_or_start, and the job is done--> the next job
+--   the job finishes, or a message commits later --note--> pass_unreceived --> logged; hand_on_messages can move it
+--                                                              '--from send_or_start, and the job is done--> a new job
 --
--- What must hold   A job that has a message is marked as gated (pass_steps), so that its end finds the message.
---                  A message starts at most one job. So a handler that never receives it cannot run for ever.
--- Rights           The functions for users have those of their owner, as an enqueue.
+-- What must hold   A job with a message has job.gated set (pass_steps), so that finishing it finds the message.
+--                  A message starts at most one job, so a handler that never receives it cannot loop forever.
+-- Rights           The public functions run with their owner's rights, as enqueue does.
 
--- message_refusal: why a job takes no message: done, dead, cancelled, unknown or full. null: it takes one. Internal.
+-- message_refusal: why a job cannot accept a message (done, dead, cancelled, unknown or full), or null. Internal.
 create or replace function {schema}.message_refusal(p_job bigint) returns text
 language plpgsql {pinned_scans} as $fn$
 declare
-    -- One statement reads both tables, because the job may move between them. No job leaves the history for one of them.
+    -- One statement reads both tables, because the job may move between them. No job moves back from the history.
     v_status constant text := coalesce((select 'living' from {schema}.job j where j.id = p_job),
                                        (select d.status::text from {schema}.dead_letter d where d.id = p_job));
 begin
     if v_status is distinct from 'living' then
         return coalesce(v_status, case when {schema}.done_at(array[p_job]) = '{}' then 'unknown' else 'done' end);
     end if;
-    -- Counting takes long, and ids that lie close together make it needless.
+    -- Counting is slow, and unnecessary if the ids span less than the limit.
     if (select max(m.id) - min(m.id) + 1 from {schema}.message m where m.job_id = p_job) >= {max_messages} then
         if (select count(*) from {schema}.message m where m.job_id = p_job and not m.taken) >= {max_messages} then
             return 'full';
@@ -28,7 +29,7 @@ begin
 end
 $fn$;
 
--- refuse_message: raise the error for what message_refusal has said, unless that is null. Internal.
+-- refuse_message: raise the error for a result of message_refusal, unless that is null. Internal.
 create or replace function {schema}.refuse_message(p_job bigint, p_why text) returns void
 language plpgsql as $fn$
 begin
@@ -41,7 +42,7 @@ begin
 end
 $fn$;
 
--- note_unreceived: leave a note for each of these jobs for which messages wait. Internal.
+-- note_unreceived: leave a note (046_notes.sql) for each of these jobs that has unreceived messages. Internal.
 create or replace function {schema}.note_unreceived(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 begin
@@ -54,7 +55,7 @@ begin
 end
 $fn$;
 
--- add_message: add a message, unless the job takes none. Internal.
+-- add_message: insert a message, unless the job cannot accept it. Internal.
 --
 -- Returns  as message_refusal.
 create or replace function {schema}.add_message(p_job bigint, p_topic text, p_value json, p_key text, p_starts jsonb) returns text
@@ -76,7 +77,7 @@ begin
 end
 $fn$;
 
--- try_send: do what send does, but leave the caller's transaction usable if the job takes no message.
+-- try_send: like send, but return the reason for a rejection instead of aborting the caller's transaction.
 --
 -- Returns  null if the message was added. Otherwise why not: done, dead, cancelled, unknown or full.
 create or replace function {schema}.try_send(p_job bigint, p_topic text, p_value json default 'null') returns text
@@ -86,14 +87,14 @@ begin
 end
 $fn$;
 
--- send: send a message to a queued or running job. For every language:
+-- send: send a message to a queued or running workflow.
 --
 --     select supervisor.send(17, 'reply', '{"text": "yes"}');
 --
--- The message counts when the caller's transaction commits. A job that waits for the topic goes on at once.
+-- The message is delivered when your transaction commits. A workflow that is waiting on the topic resumes immediately.
 --
--- Params   p_value: what receive returns.
--- Errors   55000 if the job has ended or is unknown; 54000 if too many messages wait for it.
+-- Params   p_value: the value that `job.receive` returns.
+-- Errors   SQLSTATE 55000 if the job has finished or does not exist, and 54000 if it has too many unreceived messages.
 create or replace function {schema}.send(p_job bigint, p_topic text, p_value json default 'null') returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 begin
@@ -101,9 +102,9 @@ begin
 end
 $fn$;
 
--- adopt_messages: give a job the messages of send_or_start that done jobs with its key have left. Internal.
+-- adopt_messages: give a job the send_or_start messages that done jobs with the same key did not receive. Internal.
 --
--- Params   p_started: the job was added for them, so the oldest one starts no other.
+-- Params   p_started: the job was enqueued for these messages, so the oldest of them must not start another job.
 -- Index    message_key.
 create or replace function {schema}.adopt_messages(p_job bigint, p_key text, p_started boolean) returns void
 language plpgsql {pinned_joins} as $fn$
@@ -122,7 +123,7 @@ begin
 end
 $fn$;
 
--- try_send_or_start: do what send_or_start does, but leave the caller's transaction usable if the job takes no message.
+-- try_send_or_start: like send_or_start, but return the reason for a rejection instead of raising an error.
 --
 -- Params   p_job: as an element of enqueue_many.
 -- Returns  refusal: as try_send.
@@ -143,7 +144,7 @@ begin
         elsif created then
             perform {schema}.adopt_messages(id, v_key, false);
         end if;
-        -- The job is added for this message only if no older one is ahead of it.
+        -- This message counts as having started the job only if no older message is ahead of it.
         if created and not exists (select from {schema}.message m where m.job_id = try_send_or_start.id) then
             v_key := null;
         end if;
@@ -154,15 +155,19 @@ begin
 end
 $fn$;
 
--- send_or_start: send a message to the job with a unique_key, and add that job first if there is none. For every language:
+-- send_or_start: send a message to the workflow that has a unique key, and enqueue that workflow first if there is
+-- none.
 --
 --     select * from supervisor.send_or_start('chat', 'chat:7', 'line', '"hello"', payload => '{"user": 7}');
 --
--- If the job is done without having received the message, another such job gets it.
+-- If the workflow succeeds without receiving the message, a new one is started to receive it. Each message starts at
+-- most one workflow.
 --
--- Params   unique_key: null: the one that the handler declares. options: others of the job, as enqueue_many takes them.
--- Returns  the id of the job, and whether it was added.
--- Errors   as enqueue and send. An ended job refuses the message only if it still holds its key (unique_for).
+-- Params   unique_key: pass null to use the key that the handler declares. options: other job options, in the format of
+--          `enqueue_many`.
+-- Returns  the job's `id`, and whether it was `created`.
+-- Errors   the same as `enqueue` and `send`. A finished job rejects the message only while it holds its key
+--          (`unique_for`).
 create or replace function {schema}.send_or_start(
     kind text, unique_key text, topic text, value json default 'null', payload jsonb default '{}', options jsonb default '{}'
 ) returns table (id bigint, created boolean)
@@ -181,10 +186,10 @@ begin
 end
 $fn$;
 
--- pass_unreceived: deal with the messages that wait for those of these jobs that have ended. Internal; called by pass_notes.
+-- pass_unreceived: handle the unreceived messages of the given jobs that have finished. Internal; called by pass_notes.
 --
--- Returns  [id, count, topics, error] for each job whose messages stay. error: why no job could be added for them.
--- Locks    It waits for a unique key only for a moment, and otherwise leaves a note.
+-- Returns  [id, count, topics, error] for each job that still has messages. error: why no new job could be enqueued.
+-- Locks    It waits only briefly for a unique key, and then leaves a note instead.
 create or replace function {schema}.pass_unreceived(p_ids bigint[]) returns jsonb
 language plpgsql security definer set search_path = pg_catalog, pg_temp set lock_timeout = '20ms' {pinned_joins} as $fn$
 declare
@@ -230,10 +235,10 @@ exception when lock_not_available then  -- a table is locked, as by a migration
 end
 $fn$;
 
--- hand_on_messages: move the messages that an ended job has not received to another job. They keep their order.
+-- hand_on_messages: move a finished job's unreceived messages to another job, keeping their order.
 --
--- Returns  moved: how many there were. refusal: as try_send, for p_to; or living, if p_from has not ended.
--- Locks    the dead letter of p_from, so that no retry comes in between.
+-- Returns  moved: how many. refusal: as in try_send, for p_to; or `living` if p_from has not finished.
+-- Locks    the dead_letter row of p_from, to block a concurrent retry.
 create or replace function {schema}.hand_on_messages(p_from bigint, p_to bigint, out moved integer, out refusal text)
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 begin

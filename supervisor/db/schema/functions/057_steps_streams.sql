@@ -1,16 +1,18 @@
--- Streams: what the steps of a job write for clients that read along.
+-- Streams: output that a workflow's steps write for clients to read live. A part is the chunks that one attempt of a
+-- step writes to one stream. Readers get events: the chunks, and then whether the part is kept or taken back
+-- (retracted).
 --
---   a try of a step writes --> an open part --the step is stored as done--> kept --the step is forgotten--.
---                                   |--the try fails, or its run ends--> taken back <---------------------'
---                                   '--a cancelled try returns--> set aside --a later run takes its value--> kept
+--   an attempt writes --> an open part --the step is stored as done--> kept --the step is discarded--.
+--                             |--the attempt fails, or its run ends--> taken back <------------------'
+--                             '--a cancelled attempt returns--> set aside --a replay uses its value--> kept
 --
--- What must hold   Every writer has locked the row of the job. So events commit in the order of their offsets, and a
---                  reader that has seen one has missed none before it.
---                  A worker stores the chunks of a try before its step, and takes back a try before the next one ends.
---                  No part is open after its run (close_parts). So an open part whose step is done is of the try that
---                  has succeeded.
---                  The chunks of a part are deleted when it is taken back. The event that says so has a later offset.
---                  To readers, a part that is set aside is taken back. Its chunks wait at negative offsets.
+-- What must hold   Every writer has locked the job's row, so events commit in offset order and readers see no gaps.
+--                  A worker stores an attempt's chunks before its step, and retracts an attempt before the next one
+--                  ends.
+--                  No part stays open after its run (close_parts), so an open part of a done step is from the attempt
+--                  that succeeded.
+--                  Retracting a part deletes its chunks, and adds an event at a later offset.
+--                  Readers see a part that is set aside as retracted. Its chunks are saved at negative offsets.
 -- Rights           those of the caller, unless a function says otherwise.
 
 -- last_offset: the offset of the latest event of a stream; 0 if it has none. Internal.
@@ -20,10 +22,10 @@ language sql stable {pinned_scans} as $fn$
                       order by e.seq desc limit 1), 0)
 $fn$;
 
--- tell_readers: notify the clients that wait for events of a job. Internal.
+-- tell_readers: notify the clients that are waiting for a job's stream events. Internal.
 --
--- They register in awaited, so that they also hear of the job's end. Their channels tell them from those that wait for a
--- result (db/queries/streams.py).
+-- Readers subscribe in `awaited`, so they are also notified when the job finishes. Their channel names distinguish them
+-- from callers that wait for a result (db/queries/streams.py).
 create or replace function {schema}.tell_readers(p_id bigint) returns void
 language plpgsql {pinned_scans} as $fn$
 begin
@@ -32,7 +34,7 @@ begin
 end
 $fn$;
 
--- end_part: keep a part, or take it back. Internal.
+-- end_part: keep or retract a part. Internal.
 --
 -- Params   p_state: kept, taken_back or set_aside.
 create or replace function {schema}.end_part(p_part {schema}.stream_part, p_state text) returns void
@@ -57,7 +59,7 @@ begin
 end
 $fn$;
 
--- close_parts: a run of a job has ended, so keep its open parts whose steps are done, and take back the others. Internal.
+-- close_parts: after a run ends, keep its open parts whose steps are done, and retract the others. Internal.
 --
 -- Index    stream_part_open.
 create or replace function {schema}.close_parts(p_id bigint) returns void
@@ -74,7 +76,7 @@ begin
 end
 $fn$;
 
--- take_back_step: take back what has been kept of a step. Internal.
+-- take_back_step: retract the kept parts of a step. Internal.
 --
 -- Index    stream_part_step.
 create or replace function {schema}.take_back_step(p_id bigint, p_name text, p_number integer) returns void
@@ -88,7 +90,7 @@ begin
 end
 $fn$;
 
--- restore_step: write again, and keep, what the latest try of a step has set aside. Internal.
+-- restore_step: append and keep the chunks that a step's latest attempt set aside. Internal.
 --
 -- Index    stream_part_step.
 create or replace function {schema}.restore_step(p_id bigint, p_name text, p_number integer) returns void
@@ -116,15 +118,15 @@ begin
 end
 $fn$;
 
--- write_streams: store what a running job has written, in its order.
+-- write_streams: store a running job's stream changes, in order.
 --
--- Params   p_session, p_id, p_claims: the run. Arrays of one length, with one change per position:
---          whats      chunks: counts chunks of vals (JSON texts) belong to the part nths, of which they are not the first
---                     befores. streams, names and numbers say where it goes, and which step writes it.
---                     kept, taken_back, set_aside: the part nths ends so.
---                     withdrawn: what has been kept of the step (names, numbers) is taken back.
---                     restored: what that step has set aside is kept.
--- Returns  whether the run holds its job. The call may be repeated, also with further changes at its end.
+-- Params   p_session, p_id, p_claims: the run. The arrays are parallel, with one entry per change. p_whats is one of:
+--          chunks     append the next `counts` elements of vals (JSON texts) to the part `nths`, after its first
+--                     `befores` chunks. streams, names and numbers identify the stream and the step.
+--          kept, taken_back, set_aside     end the part `nths` in that state.
+--          withdrawn  retract the kept parts of the step (names, numbers).
+--          restored   keep what that step has set aside.
+-- Returns  whether the run still holds its job. The call may be repeated, even with more changes appended.
 create or replace function {schema}.write_streams(
     p_session bigint, p_id bigint, p_claims bigint, p_whats text[], p_nths integer[], p_streams text[], p_names text[],
     p_numbers integer[], p_befores integer[], p_counts integer[], p_vals text[]
@@ -171,9 +173,9 @@ begin
 end
 $fn$;
 
--- detach_streams: let the streams of a job go on without its steps. Internal; the caller is about to delete all of these.
+-- detach_streams: unlink a job's stream parts from its steps. Internal; the caller is about to delete all the steps.
 --
--- Params   p_done: the job is done, so the time of all its parts begins now.
+-- Params   p_done: the job has succeeded, so the retention period of all its parts starts now.
 create or replace function {schema}.detach_streams(p_id bigint, p_done boolean) returns void
 language plpgsql {pinned_scans} as $fn$
 begin
@@ -183,7 +185,7 @@ begin
 end
 $fn$;
 
--- take_back_all: take back all that a job has written, because another job gets its id. Internal.
+-- take_back_all: retract everything that a job has written, because it is being replaced under the same id. Internal.
 create or replace function {schema}.take_back_all(p_id bigint) returns void
 language plpgsql {pinned_scans} as $fn$
 begin
@@ -192,9 +194,9 @@ begin
 end
 $fn$;
 
--- prune_streams: remove a batch of the streams whose time is over. Internal; called by prune_piece.
+-- prune_streams: delete a batch of expired streams. Internal; called by prune_piece.
 --
--- Returns  how many rows were removed or put off. The parts of a job go after its events.
+-- Returns  how many rows were deleted or postponed. A job's parts are deleted after its events.
 create or replace function {schema}.prune_streams(p_limit integer) returns integer
 language plpgsql {pinned_joins} as $fn$
 declare
@@ -227,13 +229,13 @@ begin
 end
 $fn$;
 
--- read_streams: the next events of streams, and the state of their jobs at the same instant.
+-- read_streams: the next events of streams, and the status of their jobs in the same snapshot.
 --
--- Params   p_waiter: the channel on which the caller listens, to be told of further events for at least 30 s; null: only
---          read. An event that commits while the caller registers may come without a notification.
---          p_ids, p_streams, p_afters: a job, a stream and an offset per position. p_most: events for each of them.
--- Returns  for each position (nth) its events after the offset, or one row without an event. last: the stream's latest
---          offset. status: living, done, dead, cancelled; gone: the job is deleted, or done for too long; null: unknown.
+-- Params   p_waiter: the caller's LISTEN channel, which is notified of new events for at least 30 s; null: only read.
+--          An event that commits during the subscription may send no notification. p_ids, p_streams, p_afters: parallel
+--          arrays of job, stream and offset. p_most: the most events for each.
+-- Returns  for each position (nth), the events after its offset, or one row without an event. last: the latest offset.
+--          status: living (queued or running), done, dead, cancelled, gone (deleted or expired), or null (unknown).
 -- Rights   those of its owner, as await_results.
 create or replace function {schema}.read_streams(p_waiter text, p_ids bigint[], p_streams text[], p_afters bigint[], p_most integer)
 returns table (nth integer, status text, last bigint, seq bigint, part bigint, what text, value text)

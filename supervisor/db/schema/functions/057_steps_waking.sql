@@ -1,21 +1,21 @@
--- How a job that waits in its steps is woken.
+-- Signals, and waking a suspended workflow.
 --
---   a signal, a message, the end of a gathered job --note--> pass_steps --> due now
+--   a signal, a message, or a finished child job --note (046_notes.sql)--> pass_steps --> the workflow is due now
 --
--- What must hold   While a job waits that could go on, there is a note: each of these three leaves
---                  one, and so does the job itself when it begins to wait. Whichever commits last is checked after both.
---                  A wait reads its signal from the table signal, however old that is. Before a signal leaves the table,
---                  it is handed to the waits for which it came in time (hand_signal).
+-- What must hold   Whenever a waiting job could resume, there is a note. Each of the three events leaves one, and so
+--                  does the job when it begins to wait, so whichever commits last triggers a check that sees both.
+--                  A wait reads its signal from the table `signal`, however old it is. Before a signal is deleted, it
+--                  is copied to the waits that it reached in time (hand_signal).
 -- Rights           those of the caller, unless a function says otherwise.
 
--- first_wait_end: when a job that waits in its steps is due; null if it does not wait. Internal; PostgreSQL inlines it.
+-- first_wait_end: when a waiting job's earliest sleep or timeout ends; null if it is not waiting. Internal; inlined.
 create or replace function {schema}.first_wait_end(p_id bigint) returns table (at timestamptz)
 language sql stable as $fn$
     select min(coalesce(s.until, {schema}.parked_at())) from {schema}.step s where s.job_id = p_id and s.state || '' = 'waiting'
 $fn$;
 
--- note_waits: leave a note for each of these jobs that waits for more than a time. That may have come before the job was
--- ready to go on. Internal; called by move_jobs.
+-- note_waits: leave a note for each of these jobs that waits for a signal, a message or child jobs, because that may
+-- have arrived before the job was suspended. Internal; called by move_jobs.
 create or replace function {schema}.note_waits(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 begin
@@ -28,7 +28,7 @@ begin
 end
 $fn$;
 
--- signalled: whether the signal of a wait is there, in time or too late. Internal.
+-- signalled: whether a wait's signal has been sent, even if after its timeout. Internal.
 create or replace function {schema}.signalled(p_step {schema}.step) returns boolean
 language plpgsql stable {pinned_scans} as $fn$
 begin
@@ -37,7 +37,7 @@ begin
 end
 $fn$;
 
--- woken_by: the jobs that a signal has still to wake, without those that are set aside. Internal; PostgreSQL inlines it.
+-- woken_by: the jobs that a signal has yet to wake, except those set aside (044_set_aside.sql). Internal; inlined.
 --
 -- Index    step_signal.
 create or replace function {schema}.woken_by(p_signal text, p_aside text[]) returns table (job_id bigint)
@@ -48,8 +48,7 @@ language sql stable as $fn$
      order by s.job_id
 $fn$;
 
--- waits_over: the waits of a job whose signal or message is there, or whose gathered jobs have ended. Internal; PostgreSQL
--- inlines it.
+-- waits_over: a job's waits whose signal or message has arrived, or whose child jobs have finished. Internal; inlined.
 create or replace function {schema}.waits_over(p_id bigint) returns table (name text, number integer)
 language sql stable as $fn$
     select s.name, s.number from {schema}.step s
@@ -59,13 +58,13 @@ language sql stable as $fn$
                                                where m.job_id = s.job_id and m.topic = s.name and not m.taken offset 0))
 $fn$;
 
--- end_waits: resume those of these jobs that have a wait which is over. Internal; called by pass_steps.
+-- end_waits: resume the given jobs that have a completed wait. Internal; called by pass_steps.
 --
--- Returns  woken: how many were resumed. due: the ids of those that no gate holds back.
--- Running  A job that has not left its worker yet is passed over: it leaves a note when it does.
--- Put off  A job that an operator has put off is due at that time (step.not_before).
--- Locks    It waits for none: a job gets a new note if its row is locked, or all of these waits are. The sender of a
---          signal may have locked a wait, and may keep its transaction open for long.
+-- Returns  woken: how many were resumed. due: the ids of those that no gate blocks.
+-- Running  A job that is still on its worker is skipped. It leaves a note when it suspends.
+-- Delayed  A job that an operator has postponed becomes due at that time (step.not_before).
+-- Locks    never waits, because a signal's sender may hold a lock on a wait in a long transaction. A job gets a new
+--          note if its row is locked, or all its completed waits are.
 create or replace function {schema}.end_waits(p_ids bigint[], out woken integer, out due bigint[])
 language plpgsql {pinned_joins} as $fn$
 declare
@@ -126,12 +125,11 @@ begin
 end
 $fn$;
 
--- pass_steps: resume the jobs whose signal or message has come, or whose gathered jobs have all ended. Internal; called
--- by pass_notes.
+-- pass_steps: resume the jobs whose signal, message or child jobs have arrived. Internal; called by pass_notes.
 --
--- Params   p_keys: of notes: 's:' and a signal's name, or 'j:' and the id of the job that waits. p_most: how many jobs
---          the signals wake together, in equal shares. p_again: the time of the note for the rest; null: now. p_aside: the
---          answer of items_aside.
+-- Params   p_keys: note keys, either 's:' and a signal's name or 'j:' and a waiting job's id. p_most: how many jobs the
+--          signals may wake, divided equally. p_again: the time of the note for the rest; null: now. p_aside: the
+--          result of items_aside.
 -- Returns  the ids of the jobs that are due now. The caller sends the wake-ups.
 create or replace function {schema}.pass_steps(p_keys text[], p_most bigint, p_again timestamptz, p_aside text[]) returns bigint[]
 language plpgsql {pinned_joins} set enable_sort = off as $fn$
@@ -146,7 +144,7 @@ declare
     v_seen  bigint;
     v_ended record;
 begin
-    -- Most jobs that have just begun to wait have nothing yet, and need no lock.
+    -- Most jobs that have just begun to wait have received nothing yet, and need no lock.
     v_all := array(
         select k.id from (select substr(k, 3)::bigint from unnest(p_keys) as k where k like 'j:%' offset 0) k (id)
          where exists (select from {schema}.waits_over(k.id) offset 0)
@@ -156,7 +154,7 @@ begin
     loop
         v_room := c_share;
         v_seen := 0;
-        -- Locked jobs do not use up the share, or a few of them would hold up all behind them.
+        -- Locked jobs do not use up the share. Otherwise a few of them would block all the jobs behind them.
         while cardinality(v_next) > v_room and v_room > 0 and v_seen < c_share + 1000 loop
             v_ended := {schema}.end_waits(v_next[1:v_room]);
             v_due := v_due || v_ended.due;
@@ -177,7 +175,7 @@ begin
 end
 $fn$;
 
--- owed_to: the waits for which a signal came in time, and that do not have it yet. Internal; PostgreSQL inlines it.
+-- owed_to: the waits that a signal reached in time, and that have no copy of it yet. Internal; inlined.
 --
 -- Index    step_unsignalled.
 create or replace function {schema}.owed_to(p_signal {schema}.signal) returns table (job_id bigint, name text, number integer)
@@ -187,10 +185,10 @@ language sql stable as $fn$
        and s.began_at < p_signal.expires_at and p_signal.sent_at <= coalesce(s.until, 'infinity')
 $fn$;
 
--- hand_signal: copy a signal to waits, so that it can leave its table. Internal; the caller has locked the signal.
+-- hand_signal: copy a signal to its waits, so that it can be deleted. Internal; the caller has locked the signal.
 --
--- Params   p_most: lock at most so many waits, and skip those that are locked. null: all of them, waiting for locks.
--- Returns  how many waits have got it. Their state stays: the signal's note wakes their jobs.
+-- Params   p_most: lock at most this many waits, with SKIP LOCKED. null: lock all of them, waiting if necessary.
+-- Returns  how many waits got a copy. Their state is unchanged, because the signal's note wakes their jobs.
 create or replace function {schema}.hand_signal(p_signal {schema}.signal, p_most integer) returns integer
 language plpgsql {pinned_scans} as $fn$
 declare
@@ -211,9 +209,9 @@ begin
 end
 $fn$;
 
--- prune_signals: remove a short batch of signals whose time is over. Internal; called by prune_piece.
+-- prune_signals: delete a small batch of expired signals. Internal; called by prune_piece.
 --
--- Returns  how many signals were removed or handed to a wait.
+-- Returns  how many signals were deleted or copied to a wait.
 create or replace function {schema}.prune_signals(p_limit integer) returns integer
 language plpgsql {pinned_scans} as $fn$
 declare
@@ -235,15 +233,15 @@ begin
 end
 $fn$;
 
--- signal: send a signal to the jobs that wait for this name, or will wait for it. For every language:
+-- signal: send a signal to every workflow that waits for this name, now or later.
 --
 --     select supervisor.signal('approval:17', '{"by": "ann", "ok": true}');
 --
--- The signal counts when the caller's transaction commits. Jobs that wait for it go on at once.
+-- The signal is delivered when your transaction commits. Workflows that are waiting for it resume immediately.
 --
--- Params   p_value: what wait_for returns. p_keep: for how long later waits still find it. A job that waits for it
---          already gets it however late it runs.
--- Returns  whether it is the first one of this name. A later one changes nothing.
+-- Params   p_value: the value that `job.wait_for` returns. p_keep: how long the signal stays available to later waits.
+--          A workflow that is already waiting receives it however late it resumes.
+-- Returns  true if this is the first signal with this name. Sending it again while it is kept has no effect.
 -- Locks    If another transaction has sent this name and has not committed, this waits for it.
 -- Rights   those of its owner, as an enqueue.
 create or replace function {schema}.signal(p_name text, p_value json default 'null', p_keep interval default '30 days') returns boolean

@@ -1,13 +1,13 @@
--- Failures by what went wrong: `failed_job` has a row for each job that is dead or was tried again, with its last error.
--- A job that never fails has no row, and nothing looks for one.
+-- Grouping failures by cause. `failed_job` has one row per dead or retried job, with a fingerprint of its last error. A
+-- job that never fails has no row, and costs no lookup.
 
--- failure_of: say what kind of failure an error text describes. Internal.
+-- failure_of: compute the fingerprint of an error text. Internal.
 --
--- Errors are one failure if their type, message and place are alike. In the message, "#" stands for each word with a
--- digit, so ids, times and addresses make no difference.
+-- Errors belong to one group if their type, message and code location match. In the message, each word with a digit
+-- becomes "#", so ids, times and addresses make no difference.
 -- Params   p_error: a text as workers store it: "Type: message", then the traceback. Other texts have no type.
--- Returns  failure: the id. type: "" if there is none. place: file and function of the innermost line of the traceback
---          that is not in an installed package; "" without a traceback.
+-- Returns  failure: the group's id. type: "" if there is none. place: the file and function of the innermost traceback
+--          frame outside installed packages; "" without a traceback.
 create or replace function {schema}.failure_of(p_error text, out failure text, out type text, out message text, out place text)
 language plpgsql immutable as $fn$
 declare
@@ -18,7 +18,7 @@ declare
     v_ours   boolean;
     v_path   text[];
 begin
-    -- No regular expression here has a group to capture or a bounded repeat: these would take ten times as long.
+    -- These regular expressions avoid capture groups and bounded repeats, which would be ten times slower.
     type := split_part(v_line, ':', 1);
     if length(type) > 100 or type !~ '^[A-Za-z_][A-Za-z0-9_.]*$' then
         type := '';
@@ -39,9 +39,9 @@ begin
 end
 $fn$;
 
--- note_failures: remember the last errors of jobs that are tried again, or that are dead. Internal.
+-- note_failures: record the last errors of jobs that are dead or will be retried. Internal.
 --
--- Params   arrays of one length, with each job once.
+-- Params   parallel arrays, with each job once.
 -- Locks    the jobs' own rows. Its caller has locked the jobs, so this waits for no other job.
 -- Index    failed_job_pkey.
 create or replace function {schema}.note_failures(p_ids bigint[], p_kinds text[], p_errors text[], p_dead boolean) returns void

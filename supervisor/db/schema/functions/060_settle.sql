@@ -1,12 +1,14 @@
--- noted: add an entry to the record of what happened to a job. The last ten entries are kept. Internal.
+-- What happens to a job when a run does not succeed: it is requeued, or moved to dead_letter ("buried") as dead or
+-- cancelled. A suspect is a job that may have crashed its worker. It runs alone next, so that a crash can be
+-- attributed.
+
+-- noted: append an entry to a job's event history (job.errors), keeping the last ten. Internal.
 --
--- If several entries in a row say that the kind is unknown, or that a need is away, only the last of these is kept.
--- Otherwise they would push out the reasons of earlier failures. Nothing pushes out the last three corrections
--- (083_correct.sql).
--- Params   p_entry: an object with "at", "event" and further fields. Events are those of move_jobs that had an error (with
---          "attempt", "claims", "error"), and commands of operators: retried, cancelled (for a running job: it was
---          asked to stop), rescheduled (with "was", "to"). Commands have "by", the database role. A cancel has
---          "parent" if it came from the job that gathered this one.
+-- Consecutive 'unknown' or 'unavailable' entries collapse into the latest, so they do not push out earlier failures.
+-- The last three edits (083_correct.sql) are never pushed out.
+-- Params   p_entry: an object with "at", "event" and other fields. Events of move_jobs that had an error add "attempt",
+--          "claims" and "error". Operator commands add "by", the database role: retried, cancelled (a running job was
+--          asked to stop) and rescheduled (with "was", "to"). A cancellation by the job's workflow has "parent".
 create or replace function {schema}.noted(p_errors jsonb, p_entry jsonb) returns jsonb
 language sql immutable as $fn$
     select case when jsonb_typeof(p_errors) <> 'array' then '[]'
@@ -17,10 +19,10 @@ language sql immutable as $fn$
                 else p_errors end || p_entry
 $fn$;
 
--- due_at_gate, lacks_since: when a parked job is due. Internal; called by bury_jobs.
+-- due_at_gate, lacks_since: the real due time of a parked job. Internal; called by bury_jobs.
 --
--- Locks    To plan a statement locks all indexes of its tables. As functions, these spare that to a caller who cancels a
---          plain job.
+-- Locks    Planning a statement locks all indexes of its tables. Separate functions avoid those locks for ordinary
+--          jobs.
 create or replace function {schema}.due_at_gate(p_id bigint) returns timestamptz
 language plpgsql stable as $fn$
 begin
@@ -35,14 +37,14 @@ begin
 end
 $fn$;
 
--- bury_jobs: take jobs out of the queue for good, unless an operator retries them. Internal.
+-- bury_jobs: move jobs to dead_letter, where they stay unless an operator retries them. Internal.
 --
--- Only this function and bury_finished add rows to dead_letter.
--- Params   arrays of one length, with each job once. p_statuses: dead or cancelled. p_reasons: attempts, crashes,
---          payload, cancel, unknown_kind, no_key, operator, parent, expired, deadline. The caller has locked the rows.
---          p_attempts, p_crashes: the last counts. p_errors, p_entries: the last error, and its entry for noted. Where
---          one of these four is null, the job keeps what it has.
--- Gates    Their keys are freed, and jobs that wait for them are checked (046_gate.sql, 063_endings.sql).
+-- Only this function and bury_finished insert into dead_letter.
+-- Params   parallel arrays, with each job once. The caller has locked the rows. p_statuses: dead or cancelled.
+--          p_reasons: attempts, crashes, payload, cancel, unknown_kind, no_key, operator, parent, expired or deadline.
+--          p_attempts, p_crashes: the final counts. p_errors, p_entries: the last error, and its entry for `noted`. A
+--          null in these last four keeps the job's current value.
+-- Gates    The jobs' keys are released, and jobs that wait for them are checked (046_gate.sql, 063_endings.sql).
 create or replace function {schema}.bury_jobs(
     p_ids bigint[], p_statuses text[], p_reasons text[], p_attempts integer[], p_crashes integer[], p_errors text[], p_entries jsonb[]
 ) returns void
@@ -77,7 +79,7 @@ begin
         insert into {schema}.dead_letter (status, reason, finished_at, attempts, crashes, last_error, errors, priority, run_at,
                                           {buried_columns})
         select g.status, g.reason, clock_timestamp(), g.attempts, g.crashes, g.last_error, g.errors, {schema}.own_priority(g.priority),
-               -- It may have waited for a need (049_needs.sql).
+               -- The job may have been parked for a dependency (049_needs.sql).
                coalesce(case when g.run_at = {parked_at} then {schema}.lacks_since(g.id) end, g.run_at),
                {g.buried_columns}
           from gone g)
@@ -135,22 +137,22 @@ begin
 end
 $fn$;
 
--- move_jobs: end one run of each job, as its event says. Internal.
+-- move_jobs: apply the state transition for the event that ended each job's run. Internal.
 --
--- Only this function decides the new state after a run that did not succeed. Workers and the parents of dead workers
--- call it by settle, and the sweep calls it too. It follows the table TRANSITIONS in supervisor/model/transitions.py;
--- a test compares the two. hold_jobs (049_needs.sql) is a faster form of one event.
+-- Only this function decides the state after an unsuccessful run. The sweep calls it, and so do workers and the parents
+-- of dead workers, through settle. It implements TRANSITIONS in supervisor/model/transitions.py, and a test compares
+-- the two. hold_jobs (049_needs.sql) is a faster form for one event.
 --
--- Params   arrays with one job per position, and each job once; a shorter array is filled with null.
+-- Params   parallel arrays, with each job once. A shorter array is padded with nulls.
 --          p_ids: the caller has locked the rows and has checked that it may change them.
---          p_events: of RUN_ENDS there, but not done. A queued job can only expire.
---          p_errors: texts that are stored with the jobs. p_reasons: why a job is dead, or the name of the need that it
---          lacks. p_delays_s: a given delay, or null. A job that waits is due after it at the latest.
---          p_bases_s, p_caps_s: the backoff. p_limit_s: for how many seconds a job of an unknown kind is put back.
---          p_front: the new place of a job that goes back without a charge. null: it keeps its place, or goes to the
---          published mark of its lane if that is later, since claims read from there.
+--          p_events: any of RUN_ENDS except done. A queued job can only expire. p_errors: the error texts to store.
+--          p_reasons: why the job is dead, or the name of its unavailable dependency.
+--          p_delays_s: an explicit delay, or null. For a waiting workflow, it is the longest time until it is due.
+--          p_bases_s, p_caps_s: the backoff. p_limit_s: for how many seconds a job of an unknown kind is requeued.
+--          p_front: the new run_at of a released or interrupted job. null: it keeps its run_at, or moves up to its
+--          lane's published low-water mark if that is later, because claims read from there.
 -- Returns  each job with its new status.
--- Order    What may cancel other jobs comes last, because these may be in this call too.
+-- Order    Anything that may cancel other jobs comes last, because those jobs may be in this call too.
 -- Index    job_pkey.
 create or replace function {schema}.move_jobs(
     p_ids bigint[], p_events text[], p_errors text[], p_reasons text[], p_delays_s float8[], p_bases_s float8[], p_caps_s float8[],
@@ -192,10 +194,11 @@ begin
                         then format('expired: it had to start by %s UTC', to_char(j.start_by at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS'))
                         else left(m.error, 10000) end as error,
                    j.attempts - (j.lease is not null)::integer as uncharged,
-                   -- The job allows no crash, and its worker died while it ran. After a finished step, the event is 'interrupted'.
+                   -- The worker died while running a job with max_crashes = 0. After a finished step, the event is
+                   -- 'interrupted'.
                    j.max_crashes = 0 and (m.event = 'suspect' or m.event = 'interrupted' and m.reason = 'progress') as last,
                    case when m.event = 'unavailable' then {schema}.lacks_alone(j.id, j.started_at, m.reason)
-                        -- Its worker was replaced during this run and the two before, and it has finished no step meanwhile.
+                        -- Its worker was recycled during this run and the previous two, and no step finished meanwhile.
                         when m.event = 'interrupted' and m.error like {interrupted_by_recycling}
                              and j.errors -> -1 ->> 'error' like {interrupted_by_recycling}
                              and j.errors -> -2 ->> 'error' like {interrupted_by_recycling}
@@ -206,23 +209,25 @@ begin
               from unnest(p_ids, p_events, p_errors, p_reasons, p_delays_s, p_bases_s, p_caps_s)
                    as m (id, event, error, reason, delay_s, base_s, cap_s)
              cross join lateral (select x.ctid as tid, x.* from {schema}.job x where x.id = m.id offset 0) j
-             -- The deadline has asked it to stop, or it is too late for that and not for start_by (048_finish_by.sql).
+             -- Overdue: finish_by asked the job to stop, or it expired and finish_by came before start_by
+             -- (048_finish_by.sql).
              cross join lateral (select coalesce(j.cancel_at = j.finish_by, m.event = 'expired' and j.finish_by <= coalesce(j.start_by, 'infinity'))
                                         as overdue) o),
         counted as (
             select x.*, case when x.charged then 'failed' else x.event end as ends,
                    case when x.charged or x.event in ('failed', 'dead') then x.attempts
                         when x.event <> 'waiting' then x.uncharged
-                        -- A wait beside a step that pauses between its tries is no progress: each attempt would get that far,
-                        -- for ever.
+                        -- Reaching a wait while another step is in backoff is not progress, because every attempt would
+                        -- get that far and the job would never run out of attempts.
                         when exists (select from {schema}.step s
                                       where s.job_id = x.id and s.state = 'begun' and s.failures > 0 and s.until is not null
                                         and s.origin is not null and s.seen is null offset 0) then x.uncharged
-                        else 0 end as new_attempts,  -- it got that far, so failures are counted anew
+                        else 0 end as new_attempts,  -- reaching a wait is progress, so attempts are reset
                    case when x.event = 'waiting' then 0
                         when x.event = 'crashed' or x.last then x.crashes + 1
                         else x.crashes end as new_crashes,
-                   -- A released job did not run, so this says nothing about its kind. After any other event a handler has run it.
+                   -- A released job did not run, so its kind may still be unknown. Any other event proves that a
+                   -- handler exists.
                    case when x.event = 'unknown' then coalesce(x.unknown_since, v_now)
                         when x.event in ('released', 'held') then x.unknown_since end as since
               from reported x offset 0),
@@ -246,15 +251,15 @@ begin
                    started_at = null,
                    attempts = x.new_attempts,
                    crashes = x.new_crashes,
-                   -- A suspect waits in a lane of its own. If its worker survives the run, the job is no longer a suspect. If
-                   -- the run never started, nothing changes.
+                   -- A suspect has its own lane, through a priority offset. It is cleared once its worker survives a
+                   -- run, and stays a suspect if the run never started.
                    priority = case when x.ends = 'suspect' then {schema}.own_priority(j.priority) + {suspects}
                                    when x.ends in ('failed', 'dead', 'snoozed', 'waiting', 'unavailable') then {schema}.own_priority(j.priority)
                                    else j.priority end,
                    suspect = x.ends = 'suspect'
                              or j.priority > {suspects} / 2 and x.ends not in ('failed', 'dead', 'snoozed', 'waiting', 'unavailable'),
                    unknown_since = x.since,
-                   -- Only the first start has to be in time.
+                   -- The start deadline applies only to the first start.
                    start_by = case when x.ends in ('released', 'unknown', 'held') then j.start_by end,
                    run_at = case
                        when x.ends in ('released', 'interrupted', 'suspect') then coalesce(p_front, (
@@ -264,11 +269,12 @@ begin
                        when x.ends in ('unavailable', 'held') then {parked_at}
                        when x.ends = 'waiting' then greatest(v_now, least(
                            (select w.at from {schema}.first_wait_end(x.id) w), v_now + make_interval(secs => x.delay_s)))
-                       -- The time is never in the past, and at most ten years ahead. So a delay of any size can be stored, also NaN.
+                       -- The delay is clamped between zero and ten years, so any value can be stored, even NaN.
                        when x.delay_s is not null and not x.charged then v_now + make_interval(secs => least(greatest(x.delay_s, 0), 315360000))
                        when x.ends = 'failed' then v_now + {schema}.backoff(x.attempts, x.base_s, x.cap_s)
                        when x.ends = 'crashed' then v_now + {schema}.backoff(x.new_crashes, x.base_s, x.cap_s)
-                       -- Workers that know the kind can take it later. The pauses grow, so that many such jobs cost little.
+                       -- Unknown kind: leave the job for a worker that has its handler. Growing delays keep many such
+                       -- jobs cheap.
                        else v_now + make_interval(secs => least(300, greatest(1, extract(epoch from v_now - x.since))) * {jitter}) end,
                    last_error = coalesce(x.error, j.last_error),
                    errors = case when x.error is null then j.errors else {schema}.noted(j.errors, x.entry) end
@@ -331,7 +337,7 @@ begin
         status := 'queued';
         return next;
     end loop;
-    if v_gated is not null then  -- a job that has only steps needs no row while it runs (057_steps.sql)
+    if v_gated is not null then  -- a job with steps but no keys gets its row only now (057_steps.sql)
         insert into {schema}.gated (job_id, gate, due_at)
         select n.id, null, greatest(n.due_at, 'epoch') from unnest(v_gated, v_due) as n (id, due_at)
          where not exists (select from {schema}.gated g where g.job_id = n.id offset 0);
@@ -361,15 +367,13 @@ begin
 end
 $fn$;
 
--- settle: end runs that did not succeed, release jobs that never started, and recover the jobs of a dead worker.
+-- settle: record unsuccessful runs, release jobs that never started, and recover the jobs of a dead worker.
 --
--- Moves    running -> queued, dead, cancelled or done, by the event at each position (see move_jobs). The event 'done'
---          acknowledges a run that had returned when its worker died.
--- Params   arrays of one length: ids, claims (tokens), events, errors, reasons, delays_s, bases_s, caps_s. p_keep: as
---          in work. p_limit_s: the limit for unknown kinds.
--- Returns  one row per changed job: id, new status, seconds until it is due (null unless it is queued and that is
---          known). If an id is
---          missing, the job's lease was lost, and nothing was written for it.
+-- Moves    running -> queued, dead, cancelled or done, depending on each event (see move_jobs). The event 'done'
+--          acknowledges a run whose handler had returned before its worker died.
+-- Params   parallel arrays, as in move_jobs. p_claims: the fencing tokens. p_keep: as in work.
+-- Returns  one row per changed job: id, new status, and seconds until it is due (null unless it is queued for a known
+--          time). If an id is missing, the job's lease was lost and nothing was written for it.
 -- Locks    the rows that are leased to the session, in the order of ids. The lock is `for update`, because some rows
 --          are deleted (046_gate.sql explains it).
 -- Index    job_pkey.
@@ -461,7 +465,7 @@ begin
         return next;
     end loop;
     if v_queues is not null then
-        -- Released jobs may stand before the marks of other workers. The wake-up says how far these have to go back.
+        -- Released jobs may be behind other workers' low-water marks. The wake-up tells them how far to rewind.
         perform {schema}.wake(b.queue, array_agg(distinct b.priority), min(b.at))
            from unnest(v_queues, v_lanes, v_places) as b (queue, priority, at)
           group by b.queue;

@@ -1,17 +1,17 @@
--- Follow-ups (when_dead): a job that is added when another one is dead or cancelled.
+-- Failure handlers (when_dead). A "follow-up" is the job that runs one, enqueued when another job is dead or cancelled.
 --
---   a service declares it --> follow_up        bury_jobs --follow_up_jobs--> the follow-up, in the same transaction
---   it waits until gathered jobs have stopped (ready_follow_up)              a retry --await_follow_ups--> it waits
+--   a supervisor declares it --> follow_up      bury_jobs --follow_up_jobs--> the follow-up, in the same transaction
+--   it waits for child jobs to stop (ready_follow_up)      a retry of the failed job waits for it (await_follow_ups)
 --
--- What must hold   Adding a follow-up cannot fail over what the ended job holds, because that job could not end then.
---                  A job that has begun steps does not run again before its follow-up is done or deleted.
--- Headers          The ended job names its follow-up, and the follow-up names the ended job (model/steps.py).
+-- What must hold   Nothing in the failed job's data can make this enqueue fail, or that job could never finish.
+--                  A job that has begun steps does not run again until its follow-up has succeeded or is deleted.
+-- Headers          The failed job and its follow-up each have the other's id in a header (model/steps.py).
 
--- declare_follow_ups: store the follow-up of each kind. Internal; called by declare_kinds.
+-- declare_follow_ups: store the failure handlers of each kind. Internal; called by declare_kinds.
 --
--- Params   p_kinds: a JSON object with each kind and what follow_up.job holds, or null if it needs no row. The object has
---          `job` and `parameter` if the kind has a follow-up, and may have `as_0_3` (keeps_follow_ups). If the kind has an
---          alert, `on_failure` has the same two keys for it.
+-- Params   p_kinds: a JSON object that maps each kind to its value for follow_up.job, or to null for no row. The value
+--          has `job` and `parameter` for a when_dead handler, the same two keys under `on_failure` for an on_failure
+--          handler, and optionally `as_0_3` (keeps_follow_ups).
 create or replace function {schema}.declare_follow_ups(p_kinds jsonb) returns void
 language sql as $fn$
     with gone as (delete from {schema}.follow_up f where p_kinds -> f.kind = 'null')
@@ -21,9 +21,9 @@ language sql as $fn$
         on conflict (kind) do update set job = excluded.job
 $fn$;
 
--- keeps_follow_ups: whether the jobs of a kind have the rules of release 0.3.0 (model/follow_up_rules.py). Internal.
+-- keeps_follow_ups: whether a kind keeps the failure handling of release 0.3.0 (model/follow_up_rules.py). Internal.
 --
--- The declaration of the kind decides. Without one, as for the workers of earlier releases, the database does.
+-- The kind's declaration decides. Workers of earlier releases send none, and then the database's expected release does.
 create or replace function {schema}.keeps_follow_ups(p_kind text) returns boolean
 language sql stable as $fn$
     select coalesce((select f.job -> 'as_0_3' = 'true' from {schema}.follow_up f where f.kind = p_kind),
@@ -31,13 +31,13 @@ language sql stable as $fn$
                     false)
 $fn$;
 
--- kind_of_ended: the kind of a job that has a follow-up. It may have been retried. null if it is gone. Internal.
+-- kind_of_ended: the kind of a failed job, which may have been retried since; null if it is gone. Internal.
 create or replace function {schema}.kind_of_ended(p_id bigint) returns text
 language sql stable as $fn$
     select coalesce((select d.kind from {schema}.dead_letter d where d.id = p_id), (select j.kind from {schema}.job j where j.id = p_id))
 $fn$;
 
--- pending_follow_up: the follow-up that a job with these headers has got, unless that is done or gone. Internal.
+-- pending_follow_up: the follow-up named in these headers, unless it has succeeded or is gone. Internal.
 create or replace function {schema}.pending_follow_up(p_headers jsonb) returns bigint
 language sql stable as $fn$
     select f.id
@@ -46,8 +46,8 @@ language sql stable as $fn$
      where exists (select from {schema}.job j where j.id = f.id) or exists (select from {schema}.dead_letter d where d.id = f.id)
 $fn$;
 
--- follows_up: whether a job with these headers is a follow-up, or one has gathered it. A cancel by filter spares such jobs,
--- but not under the rules of release 0.3.0.
+-- follows_up: whether a job with these headers is a follow-up or a descendant of one. Cancelling by filter skips such
+-- jobs, except under the rules of release 0.3.0.
 create or replace function {schema}.follows_up(p_headers jsonb) returns boolean
 language plpgsql stable {pinned_scans} as $fn$
 begin
@@ -62,19 +62,19 @@ begin
 end
 $fn$;
 
--- as_stored: a value for the payload of a follow-up. Internal.
+-- as_stored: wrap a JSON text for a follow-up's payload. Internal.
 --
--- It stays a text, since jsonb would reorder keys and cannot hold a NUL. An encrypted one is an object, so that a change
--- of the key finds it.
+-- It stays a string, because jsonb would reorder keys and cannot hold a NUL. An encrypted value becomes an object, so
+-- that key rotation finds it.
 create or replace function {schema}.as_stored(p_value text) returns jsonb
 language sql immutable as $fn$
     select case when p_value ~ ('^' || {encrypted_start} || '[A-Za-z0-9_=-]+"[}]$') then p_value::jsonb
                 else to_jsonb(coalesce(p_value, 'null')) end
 $fn$;
 
--- ended_jobs: what a follow-up learns of the jobs that a job has gathered. Internal.
+-- ended_jobs: a failed workflow's child jobs and their outcomes, for its follow-up. Internal.
 --
--- Results  are left out beyond 8 MiB in all.
+-- Results  are omitted beyond a total of 8 MiB.
 create or replace function {schema}.ended_jobs(p_id bigint) returns jsonb
 language plpgsql stable {pinned_scans} as $fn$
 declare
@@ -95,9 +95,9 @@ begin
 end
 $fn$;
 
--- ended_steps: what a follow-up learns of the steps of a job (`Ended` in model/ended.py). Internal.
+-- ended_steps: a failed workflow's steps, for its follow-up (`Ended` in model/ended.py). Internal.
 --
--- Origins  are for step_undone. A done step whose origin is forgotten was repeated, and the new one has its key.
+-- Origins  are included for step_undone. A done step with the forgotten origin was repeated by a step that has its key.
 create or replace function {schema}.ended_steps(p_id bigint, p_room bigint) returns jsonb
 language plpgsql stable as $fn$
 declare
@@ -125,22 +125,22 @@ begin
 end
 $fn$;
 
--- as_ended: the argument of a follow-up or an alert (`Ended` in model/ended.py). Internal.
+-- as_ended: the argument of a when_dead or on_failure handler (`Ended` in model/ended.py). Internal.
 create or replace function {schema}.as_ended(p_job {schema}.dead_letter) returns jsonb
 language sql stable as $fn$
     select {schema}.ended_steps(p_job.id, {max_ended_bytes} - octet_length(p_job.payload::text)) || jsonb_build_object(
         'id', p_job.id, 'kind', p_job.kind, 'status', p_job.status, 'reason', p_job.reason, 'error', p_job.last_error, 'payload', p_job.payload)
 $fn$;
 
--- passed_on: the headers that a follow-up or an alert gets from its job: all but the queue's own. Internal.
+-- passed_on: the headers that a failure handler inherits from its job: all except the queue's internal ones. Internal.
 create or replace function {schema}.passed_on(p_headers jsonb) returns jsonb
 language sql immutable as $fn$
     select coalesce(jsonb_object_agg(h.key, h.value), '{}') from jsonb_each(p_headers) h
      where left(h.key, 11) <> 'supervisor-' or h.key = {inherited_header}
 $fn$;
 
--- ready_follow_up: a job is about to leave the gate of parents. If it is a follow-up, let it wait on for gathered jobs that
--- have not stopped, or else tell it how they have ended. Internal; the caller has locked the job.
+-- ready_follow_up: called before a job leaves the prerequisites gate. A follow-up keeps waiting until the failed job's
+-- child jobs have stopped, and then gets their outcomes in its payload. Internal; the caller has locked the job.
 --
 -- Returns  whether the job may leave the gate.
 -- Rights   those of its owner: a worker may not add links.
@@ -165,12 +165,12 @@ begin
 end
 $fn$;
 
--- follow_up_jobs: add the follow-ups of jobs that have just entered the dead letters. Internal; called by bury_jobs.
+-- follow_up_jobs: enqueue the follow-ups of jobs that have just moved to dead_letter. Internal; called by bury_jobs.
 --
--- Once     A job that was retried, and ends again without a run while its follow-up is still to come, keeps that one.
--- Headers  The follow-up gets those of the job, apart from the queue's own. It gets its tags too.
--- Permits  If the job has run, its follow-up takes over its concurrency_key, unless it has one, and is first in line. As
---          any job, it gives the permit up while it waits. So failing follow-ups cannot use up a key that many jobs share.
+-- Once     A retried job that fails again without running gets no second follow-up while the first is pending.
+-- Headers  The follow-up inherits the job's tags and its headers (passed_on).
+-- Permits  If the job has run, a follow-up without a concurrency_key inherits the job's and goes first. Like any job,
+--          it gives up its permit while it waits, so failing follow-ups cannot exhaust a shared key.
 -- Celery   The follow-up of a task goes to the task's queue, and a purged task gets none (131_celery_inspect.sql).
 -- Rights   those of its owner: a worker may not add rows to job.
 create or replace function {schema}.follow_up_jobs(p_ids bigint[]) returns void
@@ -194,7 +194,7 @@ begin
     if v_ended is null then
         return;
     end if;
-    -- The payloads are written afterwards: with the steps, they may be larger than a producer's.
+    -- The payloads are written afterwards, because with the steps they may exceed the limit of an enqueue.
     v_added := array(select a.id from {schema}.enqueue_many((select jsonb_agg(e.job -> 'job' order by e.ord)
                          from jsonb_array_elements(v_jobs) with ordinality as e (job, ord))) a order by a.ord);
     update {schema}.gated g
@@ -225,11 +225,11 @@ begin
 end
 $fn$;
 
--- catch_up_follow_ups: add the follow-ups and alerts of jobs that have ended shortly before these were declared. A service
--- that starts lets jobs expire and reaps sessions before its workers have said what they declare.
+-- catch_up_follow_ups: enqueue the failure handlers of jobs that failed just before the handlers were declared. A
+-- starting supervisor expires jobs and reaps sessions before its workers have reported their handlers.
 --
--- Params   p_since: when the service started.
--- Locks    the dead letters of such jobs, in the order of ids.
+-- Params   p_since: when the supervisor started.
+-- Locks    the dead_letter rows of those jobs, in id order.
 -- Rights   those of its owner.
 create or replace function {schema}.catch_up_follow_ups(p_kinds text[], p_since timestamptz) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
@@ -254,11 +254,10 @@ begin
 end
 $fn$;
 
--- await_follow_ups: let dead or cancelled jobs that are about to be retried wait for their follow-ups. Internal; called
--- by retry_job.
+-- await_follow_ups: make jobs that are about to be retried wait for their follow-ups. Internal; called by retry_job.
 --
--- A follow-up that has got steps may undo them, so it has to be done first. Any other one only has to end.
--- Locks    the dead letters of such jobs, in the order of ids.
+-- A follow-up that was given steps may compensate them, so it must succeed first. Any other only has to finish.
+-- Locks    the dead_letter rows of those jobs, in id order.
 create or replace function {schema}.await_follow_ups(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 begin
@@ -276,7 +275,7 @@ begin
     insert into {schema}.gated (job_id, gate, due_at)
     select w.id, {dead_gate}, clock_timestamp() from waits w where w.follow_up <> w.id
         on conflict do nothing;
-    -- hold_keys has linked some jobs to follow-ups that have ended since. No gate would remove these links.
+    -- hold_keys linked some jobs to follow-ups that have finished since. No gate would remove those links.
     delete from {schema}.job_after l
      where l.child = any (array(select d.id from {schema}.dead_letter d where d.id = any (p_ids) and d.headers ? {follow_up_header}))
        and l.failed = 'run' and not exists (select from {schema}.gated g where g.job_id = l.child offset 0);

@@ -1,11 +1,12 @@
--- Alerts (on_failure): a job that is added when another one is dead. Unlike a follow-up, it holds nothing up.
+-- on_failure handlers. An "alert" is the job that runs one when another job is dead. Unlike when_dead, it blocks
+-- nothing.
 --
--- What must hold   Adding an alert cannot fail over what the dead job holds, because that job could not end then.
---                  Nothing waits for an alert, so it lacks the header of a follow-up.
+-- What must hold   Nothing in the dead job's data can make this enqueue fail, or that job could never finish.
+--                  Nothing waits for an alert, so it does not get the header of a follow-up (062_follow_ups.sql).
 
--- add_alerts: add the alerts of jobs that have just entered the dead letters. Internal; called by bury_jobs and bury_finished.
+-- add_alerts: enqueue the alerts of jobs that have just become dead. Internal; called by bury_jobs and bury_finished.
 --
--- Headers  The alert gets those of the job, apart from the queue's own, and its tags. The two name each other.
+-- Headers  The alert inherits the job's tags and its headers (passed_on). Each of the two jobs gets the other's id.
 -- Rights   those of its owner: a worker may not add rows to job.
 create or replace function {schema}.add_alerts(p_ids bigint[]) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
@@ -20,7 +21,7 @@ begin
     if v_dead is null then
         return;
     end if;
-    -- The payloads are written afterwards: with the steps, they may be larger than a producer's.
+    -- The payloads are written afterwards, because with the steps they may exceed the limit of an enqueue.
     v_added := array(select a.id from {schema}.enqueue_many(jsonb_path_query_array(v_alerts, '$[*].job')) a order by a.ord);
     with filled as (
         update {schema}.job j

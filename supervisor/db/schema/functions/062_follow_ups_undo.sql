@@ -1,33 +1,34 @@
--- What an undo means for the job that has ended.
+-- Compensation ("undo"): how compensating a step changes the failed workflow's journal. A branch is a task or thread of
+-- the handler, and a step's origin records its branch and its turn (which use of the name it was in that branch).
 --
---   the follow-up undoes a step --step_undone--> that step and its followers are past steps --a retry--> they run again
+--   a failure handler compensates a step --step_undone--> it and its dependents move to past_step --retry--> they rerun
 --
--- What must hold   No step is deleted. Only the undone one gets a new key: a provider would answer the old one with what
---                  was undone.
+-- What must hold   No step is deleted. Only the compensated step gets a new idempotency key, because a provider would
+--                  answer the old key with the result that was compensated.
 
--- branch_of: the name of the branch in an origin. That of the handler itself is empty. Internal.
+-- branch_of: the branch name in an origin. It is empty for the handler's main branch. Internal.
 create or replace function {schema}.branch_of(p_origin text) returns text
 language sql immutable as $fn$
     select coalesce(substring(p_origin from '^[^ ]* [^ ]* [^ ]* (.*)$'), '')
 $fn$;
 
--- followers: the places of the steps that have followed from an undone one. Internal.
+-- followers: the places of the steps that depend on a compensated step. Internal.
 --
--- A step follows if it began after its branch had learnt of the undone one. A branch learns of it by getting its outcome,
--- by the end of a branch that it has started, or from its parent, before its first step. But the end of one task tells
--- nothing to other tasks of the same function: they are for other items.
--- Items    If both steps name their items, these decide instead: they must be the same, or one a part of the other.
---          Without them, the workers of a pool may take each
---          other's items next time, so their later turns all follow.
--- Gathers  never follow: their new jobs would have new keys, and repeat what nobody has undone. The retry repeats one
---          that gets other jobs (durable/journal/outdated.py), and reports the others (branches/kept_work.py).
--- Params   p_branch, p_item, p_name: of the undone step. p_seen: when the handler had its outcome.
+-- A step depends on it if the step began after its branch could know the outcome. A branch knows it by receiving it,
+-- through the end of a branch that it started, or from its parent before its own first step. The end of one task tells
+-- sibling tasks of the same function nothing, because they handle other items.
+-- Items    If both steps have an item, only that decides: the items must be equal, or one a prefix of the other.
+--          Without items, a pool's workers may swap items on the next run, so all their later turns count as dependent.
+-- Gathers  never depend on it, because new child jobs would have new keys and repeat uncompensated work. A retry
+--          repeats a gather whose jobs differ (durable/journal/outdated.py), and reports the others
+--          (branches/kept_work.py).
+-- Params   p_branch, p_item, p_name: of the compensated step. p_seen: when the handler saw its outcome.
 create or replace function {schema}.followers(p_id bigint, p_name text, p_branch text, p_item text, p_seen integer) returns integer[]
 language plpgsql stable as $fn$
 declare
     c_ordinals constant text := '(~[^/#]*)?#[0-9]+';
-    v_knows    jsonb := jsonb_build_object(p_branch, p_seen);  -- since when each branch knows
-    v_acted    jsonb := v_knows;                               -- the same, but not only by the end of another one
+    v_knows    jsonb := jsonb_build_object(p_branch, p_seen);  -- when each branch learned the outcome
+    v_acted    jsonb := v_knows;                               -- the same, ignoring the ends of other branches
     v_names    text[] := array[p_name];
     v_places   integer[] := '{}';
     v_above    text;
@@ -68,12 +69,12 @@ begin
 end
 $fn$;
 
--- undone_uses: add an undone step without an item to what the header of undone steps has for its name. Internal.
+-- undone_uses: add a compensated step without an item to its name's entry in the header of undone steps. Internal.
 --
--- Release 0.3.0 makes keys from this header, and later ones make the same (durable/journal/keys.py). It names the step by
--- its turn and its branch. Only if these are unknown do all steps of the name get new keys.
--- Params   p_origin: JSON; its null stands for a step of release 0.2.0. p_places: the followers. A pool may give these to
---          other branches next time. So if its arguments tell one from the others, the header keeps their digest.
+-- Release 0.3.0 derives idempotency keys from this header, and later ones derive the same (durable/journal/keys.py). It
+-- identifies a step by turn and branch. Only if those are unknown do all steps with the name get new keys.
+-- Params   p_origin: JSON, which is null for a step of release 0.2.0. p_places: the dependent steps. A pool may give
+--          them to other branches next time, so the header keeps the argument digest of each one that this identifies.
 create or replace function {schema}.undone_uses(
     p_uses jsonb, p_id bigint, p_follow_up bigint, p_name text, p_number integer, p_origin jsonb, p_places integer[]
 ) returns jsonb
@@ -101,11 +102,11 @@ begin
 end
 $fn$;
 
--- step_undone: a follow-up has taken back a step of the job that it follows. Internal; its run calls this in a
--- step_transaction, which checks the token.
+-- step_undone: record that a failure handler has compensated a step of the job p_id. Internal; called in a
+-- step_transaction, which checks the fencing token.
 --
--- It is not stored when a step was cancelled, nor when release 0.2.0 saw one, so there its start counts as its end.
--- Order    Later steps that stay get a '+' behind their digest of the code: a run need not come to them in their turn.
+-- For a cancelled step, or one from release 0.2.0, the time of its outcome is not recorded, so its start is used.
+-- Order    Later steps that remain get a '+' after their code digest, which lets a replay reach them out of order.
 -- Returns  false if the job is gone, or has another follow-up by now.
 -- Rights   those of its owner.
 create or replace function {schema}.step_undone(p_id bigint, p_follow_up bigint, p_name text, p_number integer) returns boolean
@@ -130,7 +131,7 @@ begin
     select s.place, s.origin, s.item, case when s.origin is null or s.seen = 0 then s.place else s.seen end as seen into v_step
       from (select {step_columns}, 'infinity' as left_at from {schema}.step union all select {step_columns}, left_at from {schema}.past_step) s
      where (s.job_id, s.name, s.number) = (p_id, p_name, p_number) order by s.left_at desc limit 1;
-    -- Under release 0.3.0 an earlier undo may have deleted it. Then the follow-up's payload has its origin.
+    -- Under release 0.3.0 an earlier compensation may have deleted the step. The follow-up's payload has its origin.
     v_origin := case when found then coalesce(to_jsonb(v_step.origin), 'null') else (
         select jsonb_path_query_first(jsonb_build_array(e.value -> 'steps', e.value -> 'unfinished'),
                                       '$[*][*] ? (@.name == $name && @.number == $number).origin',

@@ -1,13 +1,14 @@
--- A job that is dead or cancelled leaves work behind: gathered jobs that are still to stop, and its follow-up. The next
--- job with its ordering_key or its unique_key waits until these have ended.
+-- Keeping a failed job's keys until its cleanup is over. A dead or cancelled job can leave child jobs that are still
+-- stopping, and a follow-up (062_follow_ups.sql). The next job with its ordering_key or unique_key waits for them.
 --
---   bury_jobs --hold_keys--> key_hold --such a job ends: parents_ended --release_keys--> the next job of the key
+--   bury_jobs --hold_keys--> key_hold --the holder finishes: parents_ended --release_keys--> the key's next job
 --
--- What must hold   A row of key_hold counts only while its job is queued or running. That job has a link as a parent, so
---                  its end calls parents_ended. If it misses the row, a note checks the key again within 10 seconds.
---                  A hold never refuses a job, and never keeps a follow-up from the jobs that it gathers.
+-- What must hold   A row of key_hold counts only while its job is queued or running. That job is a parent in job_after,
+--                  so finishing it calls parents_ended. If that misses the row, a note rechecks the key within 10
+--                  seconds.
+--                  A hold never rejects an enqueue, and never blocks a follow-up's own child jobs.
 
--- unstopped: the jobs that were cancelled with the job p_id, at any depth, and are still queued or running. Internal.
+-- unstopped: the descendants of p_id that were cancelled with it, and are still queued or running. Internal.
 create or replace function {schema}.unstopped(p_id bigint) returns bigint[]
 language plpgsql stable {pinned_joins} as $fn$
 begin
@@ -23,16 +24,16 @@ begin
                                  select false, d.headers, d.finished_at from {schema}.dead_letter d
                                   where d.id = l.parent and (d.status = 'cancelled' or d.reason = 'deadline') offset 0) m
              where m.headers ->> {parent_header} = o.id::text
-               and (m.cancel_at is not null or not exists (  -- one that another job gathers goes on
+               and (m.cancel_at is not null or not exists (  -- a child that another job also gathers keeps running
                     select from {schema}.job_after x cross join lateral (select from {schema}.job j where j.id = x.child offset 0) waits
                      where x.parent = l.parent and x.child <> o.id and x.failed = 'gather' and x.withdrawn is null offset 0)))
         select o.id from own o where o.lives);
 end
 $fn$;
 
--- wait_behind: let a job wait until p_parents have ended, in any way. Internal; the caller has added or locked the job.
+-- wait_behind: block a job until p_parents finish, successfully or not. Internal; the caller has inserted or locked it.
 --
--- Returns  whether there are any.
+-- Returns  false if p_parents is empty.
 create or replace function {schema}.wait_behind(p_id bigint, p_parents bigint[]) returns boolean
 language plpgsql as $fn$
 begin
@@ -49,10 +50,10 @@ begin
 end
 $fn$;
 
--- hold_keys: keep the keys of jobs that have just ended for the work that they leave. Internal; called by bury_jobs.
+-- hold_keys: pass the keys of newly dead or cancelled jobs to their cleanup jobs. Internal; called by bury_jobs.
 --
--- A job that has never run has done nothing that the next one could meet. A dead one's gathered jobs go on by themselves,
--- unless it has a follow-up or has passed its deadline. A kind with the rules of release 0.3.0 holds no keys.
+-- A job that never ran has nothing to clean up. A dead job's child jobs continue independently, unless it has a
+-- follow-up or missed its deadline. Kinds under the rules of release 0.3.0 hold no keys.
 -- Rights   those of its owner: a worker may not add links.
 create or replace function {schema}.hold_keys(p_ids bigint[]) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
@@ -76,7 +77,7 @@ begin
 end
 $fn$;
 
--- release_keys: these jobs no longer hold keys for ended jobs. Internal.
+-- release_keys: release the keys that these jobs hold on behalf of failed jobs. Internal.
 --
 -- Params   p_keys: only these keys; null: all.
 create or replace function {schema}.release_keys(p_ids bigint[], p_keys text[]) returns void
@@ -91,7 +92,7 @@ begin
 end
 $fn$;
 
--- yield_keys: the job p_id gathers jobs, so these must not wait for a key that it or a job above it holds. Internal.
+-- yield_keys: stop the child jobs of p_id from waiting for a key that p_id or one of its ancestors holds. Internal.
 create or replace function {schema}.yield_keys(p_id bigint, p_members bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 declare
@@ -111,26 +112,26 @@ begin
 end
 $fn$;
 
--- key_holders: the queued or running jobs that hold a key for an ended one. Internal.
+-- key_holders: the queued or running jobs that hold a key on behalf of a failed job. Internal.
 create or replace function {schema}.key_holders(p_key text, p_ordering boolean) returns bigint[]
 language sql stable {pinned_scans} as $fn$
     select array(select h.job_id from {schema}.key_hold h
                   where h.key = p_key and h.ordering = p_ordering and exists (select from {schema}.job j where j.id = h.job_id offset 0))
 $fn$;
 
--- await_key: let a new job wait for those that hold its unique_key. Internal; called by add_keyed.
+-- await_key: block a new job until the cleanup jobs that hold its unique_key finish. Internal; called by add_keyed.
 create or replace function {schema}.await_key(p_id bigint, p_key text) returns boolean
 language sql as $fn$
     select {schema}.wait_behind(p_id, array_remove({schema}.key_holders(p_key, false), p_id))
 $fn$;
 
--- unheld_orders: those of these ordering_keys that are not held for an ended job. Internal; called by pass_order.
+-- unheld_orders: the given ordering keys that are not held on behalf of a failed job. Internal; called by pass_order.
 create or replace function {schema}.unheld_orders(p_keys text[]) returns text[]
 language plpgsql {pinned_scans} as $fn$
 declare
     v_held constant text[] := array(select k from unnest(p_keys) k where {schema}.key_holders(k, true) <> '{}');
 begin
-    -- The notes of one key fall on the same time, so they do not multiply.
+    -- Aligning the time makes all notes for one key coincide, so they do not multiply.
     insert into {schema}.gate_note (at, gate, key)
     select date_bin('10 seconds', clock_timestamp(), 'epoch') + interval '10 seconds', {order_gate}, k from unnest(v_held) k
      where exists (select from {schema}.gated g where g.ordering_key = k and g.gate = {order_gate} offset 0);

@@ -1,17 +1,16 @@
--- put_back: move many due jobs to a later time if the caller has no handler for their kinds. The jobs are not claimed.
+-- Jobs of unknown kinds: postponing them while no handler exists, and making them due again when one appears.
+
+-- put_back: postpone due jobs that the caller has no handler for, in bulk and without claiming them.
 --
--- This is for lanes that are full of such jobs. If they were claimed one by one, the jobs behind them would have to
--- wait until each had been claimed and settled. As after the event `unknown` in settle, the pauses of a job grow.
+-- In a lane full of such jobs, claiming and settling each one would delay the jobs behind them. The delays grow, as
+-- they do for the event `unknown` in settle.
 --
--- Moves    queued -> queued, later. Nothing is charged. A job with keys frees its permit of the concurrency_key and its
---          start of the rate_key, as at the end of a run. So other jobs of the key do not wait for a job that cannot
---          run here.
--- Params   lanes, with the marks from which to read, as in work. p_known: the kinds that are left alone. p_due_s: only
---          jobs that have been due for so many seconds. Until then, supervisors that know the kind can take them.
---          p_limit_s: jobs whose kind has been unknown for longer than this are left for a claim, which makes them
---          dead. p_limit: the most rows to read.
--- Left     Queues with settings are left out. Their jobs may be due for long because of a pause or a limit, and not
---          because their kind is unknown.
+-- Moves    queued -> queued, later, without counting an attempt. A job gives up its concurrency permit and its rate
+--          limit admission, so that other jobs with its keys do not wait for a job that cannot run here.
+-- Params   lanes and marks, as in work. p_known: the kinds to leave alone. p_due_s: only jobs that have been due for
+--          this many seconds, which gives other supervisors time to claim them. p_limit_s: jobs whose kind has been
+--          unknown for longer are left for a claim, which marks them dead. p_limit: the most rows to read.
+-- Skips    queues with settings, whose jobs may be overdue because of a pause or a limit rather than an unknown kind.
 -- Returns  how many jobs were moved, and whether there are rows that were not read.
 -- Locks    the rows that it changes, with SKIP LOCKED.
 -- Index    job_lane from the mark on, then rows by ctid. The settings pin the plan, as in work.
@@ -69,10 +68,10 @@ begin
 end
 $fn$;
 
--- call_back: a handler for these kinds has appeared, so make their jobs due now if they were put back.
+-- call_back: make postponed jobs due now, because a handler for their kinds has appeared.
 --
--- Moves    queued -> queued, now. The time for which their kind has been unknown starts again. Jobs that wait at a gate
---          stay there until they may pass, and admitted jobs of a rate_key keep their time.
+-- Moves    queued -> queued, now, and unknown_since is cleared. Blocked jobs stay at their gates, and admitted jobs
+--          with a rate_key keep their time.
 -- Params   p_kinds: the kinds that a new supervisor has brought.
 -- Returns  how many jobs there were.
 -- Locks    the rows that it changes, with SKIP LOCKED.

@@ -1,13 +1,12 @@
--- discover: register lanes that have rows, but no entry in the table of lanes. Raw inserts can make such lanes, and so
--- can an enqueue that sends no notification.
+-- Lane maintenance: finding lanes, computing their low-water marks (both explained in 050_work.sql), and the sweep,
+-- which recovers the jobs of closed sessions and jobs that ended up behind a mark.
+
+-- discover: register lanes that have jobs but no row in `lane`, as after a raw insert or an enqueue without a wake-up.
 --
--- Once a day, lanes that are empty are removed. Otherwise every tick would read the names of all queues that were ever
--- used. If such a lane is used again, it is registered again.
---
--- Only the gaps between known lanes are searched, with one index search per gap. So dead entries inside a lane are
--- never read.
+-- Once a day it also removes empty lanes, so that polling does not cover every queue that was ever used. It searches
+-- only the gaps between known lanes, with one index probe each, so it never reads dead entries inside a lane.
 -- Returns  the number of lanes that were added.
--- Rights   those of its owner. While no supervisor runs, whoever looks at the queues calls it, and may change no table.
+-- Rights   those of its owner, because read-only roles call it to list queues while no supervisor is running.
 create or replace function {schema}.discover() returns integer
 language plpgsql security definer
 set search_path = pg_catalog, pg_temp {pinned_scans} set enable_sort = off as $fn$
@@ -62,11 +61,10 @@ $fn$;
 -- low_water: find where each lane's unclaimed rows begin, and when its next job is due.
 --
 -- Params   lanes, with the mark from which to read. p_lookback: a mark never rises above now minus this. p_foreign:
---          kinds that the caller's workers leave to other supervisors; they are skipped. '{}' gives marks that are
---          valid for all supervisors.
--- Returns  per lane (ord from 1): the mark; whether a job is due and can be claimed (its queue is neither paused nor
---          full); seconds until the next job that is due later (null: there is none, or the queue is paused); how many
---          milliseconds the search took, which a published mark saves for others.
+--          kinds to skip because other supervisors run them. '{}' gives marks that are valid for all supervisors.
+-- Returns  per lane (ord from 1): the mark; whether a due job can be claimed (its queue is neither paused nor full);
+--          seconds until the next future job (null if there is none or the queue is paused); and the search time in
+--          milliseconds, which publishing the mark would save others.
 create or replace function {schema}.low_water(p_queues text[], p_priorities smallint[], p_at timestamptz[], p_id bigint[],
                                               p_lookback interval, p_foreign text[])
 returns table (ord integer, mark_at timestamptz, mark_id bigint, due boolean, next_s float8, cost_ms float8)
@@ -124,20 +122,18 @@ language sql as $fn$
     select * from {schema}.low_water(p_queues, p_priorities, p_at, p_id, p_lookback, '{}')
 $fn$;
 
--- sweep: move unclaimed jobs that claims would miss, and release the jobs of closed sessions.
+-- sweep: move unclaimed jobs that claims would miss, and recover the jobs of closed sessions.
 --
--- It reads the rows of a lane from lo to before hi. An unclaimed row there was committed late, or its claim was rolled
--- back. It moves to p_front, where every worker reads. If the session of a leased row is closed because it ended, the
--- job goes back without a charge. If the session was reaped or is unknown, nothing can tell any more which of its jobs
--- had started:
---     the job had a free slot when it was claimed     it is charged a crash
---     the same, and this would be its last crash      suspect: no charge, it runs alone next
---     it had to wait for a slot                       suspect: it may have started since
---     it ran alone, or allows no crash                it is charged a crash, even if it is the last one
--- So a job is never dead because of lost machines alone, unless it ran alone on one. But a job that kills machines is
--- found.
--- Params   hi must be a mark that was computed before this call. p_front: if null, unclaimed rows stay, because the
---          range lies behind the mark. p_base_s, p_cap_s: the backoff after a crash.
+-- It reads a lane from lo up to, but excluding, hi. An unclaimed row there committed late or had its claim rolled back,
+-- and moves to p_front, where every worker reads. A job whose session was closed normally is released without penalty.
+-- If the session was reaped or is unknown, there is no way to know which of its jobs had started, so:
+--     the job had a free slot when it was claimed     a crash is counted
+--     the same, but this would be its last crash      suspect: no crash is counted, and it runs alone next
+--     it had to wait for a slot                       suspect, because it may have started since
+--     it ran alone, or has max_crashes = 0            a crash is counted, even if it is the last one
+-- Lost machines alone therefore never kill a job, except in the last case, but a job that kills machines is found.
+-- Params   hi must be a mark that was computed before this call. p_front: null leaves unclaimed rows where they are,
+--          for a range that claims still read. p_base_s, p_cap_s: the backoff after a crash.
 -- Returns  one row per changed job: id, what (moved, released, crashed, suspect), new status.
 -- Locks    rows in the order of the lane, with SKIP LOCKED, at most p_limit per call.
 -- Index    job_lane; session_pkey once per leased row.
@@ -198,9 +194,10 @@ begin
 end
 $fn$;
 
--- lane_cuts: where each lane is cut so that a sweep from the given place reads p_rows rows of it.
+-- lane_cuts: the upper bound in each lane that limits a sweep from the given position to p_rows rows.
 --
--- Returns  the position (from 1) and the place of each lane that has more rows before its parked ones.
+-- Returns  the array position (from 1) and the bound of each lane that has more rows than that, not counting parked
+--          ones.
 -- Index    job_lane.
 create or replace function {schema}.lane_cuts(p_queues text[], p_priorities smallint[], p_at timestamptz[], p_id bigint[], p_rows integer)
 returns table (ord integer, cut_at timestamptz, cut_id bigint)
@@ -236,18 +233,16 @@ begin
 end
 $fn$;
 
--- sweep_ended: when a supervisor stops, release the jobs that its ended sessions still hold.
+-- sweep_ended: when a supervisor stops, release the jobs that its closed sessions still hold.
 --
--- A claim whose answer was lost has leased jobs that no worker knows. Claims take the first unclaimed rows of a lane,
--- so these jobs stand near its start. Each lane is read from its mark of a while ago on, until p_reach unclaimed rows
--- follow each other or no more are due. The cost does not grow with the number of waiting jobs. But it grows with due jobs
--- of foreign kinds, because claims skip these.
--- Params   lanes, with the mark from which to read. p_reach: at least as many jobs as may have gone back to the start
---          of a lane since. p_since: asked_at of the first answer; null in the first call. p_foreign: kinds that are
---          left to other supervisors.
--- Returns  one row. held: how many jobs these sessions hold. released: how many of them were released; the others are
---          locked by another transaction. under_way: how many claims are still running that began before p_since,
---          because the claim of a killed worker may still commit. Nothing is left when held and under_way are 0.
+-- A claim whose response was lost has leased jobs that no worker knows about. Claims take the first unclaimed rows, so
+-- these jobs are near the head of their lane. Each lane is read from an earlier mark until p_reach consecutive rows are
+-- unclaimed or no more are due. The cost is independent of the backlog, except for due jobs of foreign kinds.
+-- Params   lanes, with the mark from which to read. p_reach: at least the number of jobs that may have been released to
+--          the head of a lane since. p_since: asked_at from the first call, or null. p_foreign: as in work.
+-- Returns  one row. held: how many jobs the sessions hold. released: how many were released; the rest were locked.
+--          under_way: claims begun before p_since that are still running, since a killed worker's claim may yet commit.
+--          The work is complete when held and under_way are both 0.
 -- Locks    rows in the order of the lane, with SKIP LOCKED. It needs no lock against sweep, which may read the same
 --          rows.
 -- Index    job_lane.

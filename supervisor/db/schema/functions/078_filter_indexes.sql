@@ -1,16 +1,16 @@
--- What indexes know about the jobs that may match a filter. All of this is internal; find_jobs calls it (079_filter.sql).
+-- Index lookups that narrow down the candidates for a job filter. All are internal, for find_jobs (079_filter.sql).
 --
--- What must hold   They may name a job that does not match, and never pass over one that does.
--- Params           as those of find_jobs. Its planner settings hold here too.
+-- What must hold   They may return a job that does not match, but never omit one that does.
+-- Params           as in find_jobs, whose planner settings also apply here.
 
--- next_by_id: the end of a statement that reads the next $4 rows above $2 and up to $3, by this expression.
+-- next_by_id: the SQL tail of a statement that reads the next $4 rows above $2 and up to $3, ordered by p_id.
 create or replace function {schema}.next_by_id(p_after bigint, p_id text) returns text
 language sql stable as $fn$
     select format(' %1$s > coalesce($2, -1) and %1$s <= coalesce($3, 9223372036854775807) order by %1$s %2$s limit $4 ',
                   p_id, case when p_after is null then 'desc' end)
 $fn$;
 
--- next_of: the next of these ids, in the order of reading. null for null.
+-- next_of: the next page of these ids, in reading order. Null if p_ids is null.
 create or replace function {schema}.next_of(p_ids bigint[], p_after bigint, p_upto bigint, p_most integer) returns bigint[]
 language plpgsql immutable as $fn$
 begin
@@ -20,7 +20,7 @@ begin
 end
 $fn$;
 
--- ids_by_parent: all jobs that a job has gathered.
+-- ids_by_parent: all child jobs of a workflow.
 --
 -- Index    step_pkey, history_id.
 create or replace function {schema}.ids_by_parent(p_parent bigint) returns bigint[]
@@ -73,10 +73,10 @@ $fn$;
 
 -- ids_by_tags: the next jobs that may have the filter's tags.
 --
--- The index of tags has no order, so each use of it reads all jobs that have them. That is quick for rare tags, and skips
--- long stretches without them. Where one in a hundred of the next jobs has them, reading by id is quicker.
--- Params   p_from: no job that was done earlier matches.
--- Returns  tagged: whether all of them have the tags.
+-- The tag index is unordered, so each use reads every job with the tags. That is fast for rare tags. If at least one in
+-- a hundred of the next jobs has them, reading by id is faster.
+-- Params   p_from: jobs that finished earlier cannot match.
+-- Returns  tagged: whether all returned jobs are known to have the tags.
 -- Index    job_tags, dead_letter_tags, history_tags.
 create or replace function {schema}.ids_by_tags(p_filter jsonb, p_after bigint, p_upto bigint, p_most integer, p_from timestamptz,
                                                 out ids bigint[], out tagged boolean)
@@ -119,7 +119,7 @@ begin
 end
 $fn$;
 
--- few_queued: all rows of the table job that may match, from an index that has another order than that of ids.
+-- few_queued: all rows of `job` that may match, from an index that is not ordered by id.
 --
 -- Returns  null if there are more than p_most, or if no such index fits.
 -- Index    need_job_waits, step_waiting, gated_*_waiting, job_lane.

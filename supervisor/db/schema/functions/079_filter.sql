@@ -1,7 +1,9 @@
--- has_text: whether a text contains one of the wanted texts, in any case and under any locale. Internal.
+-- Finding jobs by filter, for every job list and bulk command.
+
+-- has_text: whether a text contains any of the wanted texts, ignoring case under any locale. Internal.
 --
--- Params   p_wanted: texts, which are folded, and folds, the pairs of a letter (UTF-8, in hex) and its replacement.
---          control/text_search.py makes them.
+-- Params   p_wanted: from control/text_search.py. `texts` are case-folded, and `folds` pairs each letter (UTF-8, in
+--          hex) with its folded form.
 create or replace function {schema}.has_text(p_text text, p_wanted jsonb) returns boolean
 language plpgsql stable as $fn$
 declare
@@ -28,7 +30,7 @@ begin
 end
 $fn$;
 
--- fits_filter: the condition that the row x matches the filter $1 at the time $6. $9: ids_by_parent. Internal.
+-- fits_filter: the SQL condition that row x matches the filter $1 at the time $6. $9 is ids_by_parent. Internal.
 create or replace function {schema}.fits_filter() returns text
 language sql immutable as $fn$
     select $fits$
@@ -36,8 +38,8 @@ language sql immutable as $fn$
          or x.status = 'queued' and (
                 $1 -> 'status' ? 'scheduled' and statement_timestamp() < coalesce(
                     (select g.due_at from {schema}.gated g where x.gated and g.job_id = x.id and g.gate is not null), x.run_at)
-                -- A job at a gate that is due later is both scheduled and waiting. One in a step only waits,
-                -- except for scripts of release 0.2.0 (control/as_0_2.py).
+                -- A blocked job that is due later is both scheduled and waiting. A job that waits in a step is only
+                -- waiting, except for scripts of release 0.2.0 (control/as_0_2.py).
                 and (not {is_waiting} or $1 ? 'as_0_2' or (
                          select min(m.as_release) = {exact_release} and max(m.as_release) < '0.3' from {schema}.migration m) is true
                      or exists (
@@ -78,15 +80,15 @@ language sql immutable as $fn$
     $fits$
 $fn$;
 
--- read_jobs: read the next rows of each table, and test them. Internal; called by find_jobs.
+-- read_jobs: read the next rows of each table, and test them against the filter. Internal; called by find_jobs.
 --
--- Params   as there. p_by: kind or queue, if the indexes of 0048_filters.sql are to be read for it. p_few: how many rows to
---          read of an index. p_from: no job that has ended earlier matches. p_gathered: ids_by_parent.
--- Returns  as there. short: whether an index has set the edge.
--- Index    job_pkey, dead_letter_pkey, history_id, each from the given id on, so the cost is the same at any depth. Days
---          that index_day has not dealt with are read by id.
--- Plans    The statement is planned for each call, so conditions that are not given cost nothing. Its text is made of
---          constants only. It has the times of the done jobs that it reads, so it locks only their days (016_lookup.sql).
+-- Params   as in find_jobs. p_by: kind or queue, to use that index of 0048_filters.sql. p_few: how many rows to read
+--          from an index. p_from: jobs that finished earlier cannot match. p_gathered: ids_by_parent.
+-- Returns  as find_jobs. short: whether the limit on an index determined the edge.
+-- Index    job_pkey, dead_letter_pkey, history_id, each from the given id, so every page costs the same. Partitions
+--          that index_day has not indexed yet are read by id.
+-- Plans    The statement is planned on each call, so unused conditions cost nothing. Its text is built from constants
+--          only. It includes the finish times of the done jobs, so it locks only their partitions (016_lookup.sql).
 create or replace function {schema}.read_jobs(
     p_filter jsonb, p_after bigint, p_upto bigint, p_among bigint[], p_window integer, p_most integer,
     p_by text, p_few integer, p_now timestamptz, p_from timestamptz, p_gathered bigint[],
@@ -147,21 +149,20 @@ begin
 end
 $fn$;
 
--- find_jobs: read the next jobs in the order of ids, and return those that match a filter. Every list and every command
--- finds its jobs here.
+-- find_jobs: read the next jobs in id order, and return those that match a filter.
 --
--- A filter that matches few jobs would have to read all of them. So one call reads at most p_window rows of each table,
--- and the next call goes on from the edge.
--- Params   p_filter: an object. status: the words that match, which also decide what tables are read. at: the second
---          since 1970 in which an operator was asked; jobs that have reached these statuses later do not match. Its other
---          keys are the conditions of control/selection.py, with lengths of time in seconds. Commands also use
---          is_gathered (a job waits for it in a gather), holds_order (it is dead and keeps its ordering_key) and
---          no_follow_ups (follows_up). as_0_2: jobs that wait in a step are scheduled too.
---          p_after: only ids above it, rising; null: falling. p_upto: no id above it; null: any.
---          p_among: read only these ids; null: all. p_most: the most ids returned; null: all that match.
--- Returns  ids, in the order of reading. edge: the last id that is dealt with; null: all is read. looked: rows read.
--- Locks    none. A command for these jobs changes those that are still there.
--- Index    If one knows which jobs can match, only these are read (078_filter_indexes.sql).
+-- A selective filter could otherwise scan every job, so one call reads at most p_window rows per table. It returns a
+-- cursor, the edge, from which the next call continues.
+-- Params   p_filter: an object. status: the statuses that match, which also select the tables. at: the epoch second at
+--          which an operator was asked to confirm; jobs that reached their status later do not match. The other keys
+--          are the conditions of control/selection.py, with durations in seconds. Commands also use is_gathered (a
+--          workflow waits for the job), holds_order (dead, and keeping its ordering_key), no_follow_ups (see
+--          follows_up) and as_0_2 (jobs that wait in a step also count as scheduled).
+--          p_after: read ascending from above this id; null: descending. p_upto: the highest id, or null.
+--          p_among: read only these ids; null: all. p_most: the most ids to return; null: all that match.
+-- Returns  ids, in reading order. edge: the last id covered; null at the end. looked: how many rows were read.
+-- Locks    none. A command on these jobs affects only those that are still there.
+-- Index    If an index can narrow down the candidates, only those are read (078_filter_indexes.sql).
 -- Rights   those of its owner, as retry_job.
 create or replace function {schema}.find_jobs(
     p_filter jsonb, p_after bigint, p_upto bigint, p_among bigint[], p_window integer, p_most integer,
@@ -185,7 +186,7 @@ declare
     v_few      integer := p_window;
     v_short    boolean;
 begin
-    -- A condition that is ignored would let a command reach more jobs.
+    -- Ignoring an unknown condition would let a command affect more jobs than intended.
     if p_filter - c_known <> '{}' then
         raise exception 'these functions do not know the filter %', p_filter - c_known using errcode = '42883';
     end if;

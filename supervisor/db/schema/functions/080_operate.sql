@@ -1,11 +1,13 @@
--- retry_job: put dead or cancelled jobs back into their queues, with their counts reset. A command of operators.
+-- Operator commands on jobs by id: retry, cancel and reschedule.
+
+-- retry_job: requeue dead or cancelled jobs, with their attempts and crashes reset.
 --
--- Returns  the ids that were put back. If an id is missing, the job was not dead or cancelled, or its transaction is
---          committed (bury_finished). If another job holds a unique_key now, this is an error (23505), and no job is put back.
--- Gates    The job has to pass its gates again, with its old id. If the job that holds its unique_key waits for this one,
---          for its ordering_key or as its child, neither could ever run. Then this one comes back without the key.
---          A job whose follow-up is still to come waits for it (062_follow_ups.sql).
--- Rights   those of its owner. An operator needs only EXECUTE, and no right to change a table.
+-- Returns  the requeued ids. A missing job was not dead or cancelled, or has the reason 'committed' (bury_finished). If
+--          another job now holds one of the unique keys, it raises 23505 and requeues nothing.
+-- Gates    The job passes its gates again, with its old id, and waits for a pending follow-up (062_follow_ups.sql). If
+--          the holder of its unique_key is waiting for this job, through an ordering_key or `after`, neither could ever
+--          run, so this job is requeued without the key.
+-- Rights   those of its owner. An operator needs only EXECUTE, and no write privileges on tables.
 create or replace function {schema}.retry_job(p_ids bigint[]) returns setof bigint
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 declare
@@ -32,7 +34,7 @@ begin
                {b.retried_columns}
           from back b
           left join lateral (select x.job_id from {schema}.gated x where x.job_id = b.id offset 0) g on true
-         order by b.unique_key nulls first, b.id  -- in the order in which bulks insert keys, so that the two cannot deadlock
+         order by b.unique_key nulls first, b.id  -- the key order of bulk enqueues, to avoid deadlocks
         returning id, gated)
     select array_agg(a.id), array_agg(a.id) filter (where a.gated) into v_back, v_gated from added a;
     update {schema}.failed_job f set dead = false where f.job_id = any (v_back) and f.dead;
@@ -47,17 +49,14 @@ begin
 end
 $fn$;
 
--- cancel_job: take queued jobs out of the queue, and ask running jobs to stop. Running jobs can then never go back to
--- it.
+-- cancel_job: cancel queued jobs, and ask running jobs to stop. A job that was asked to stop is never requeued.
 --
--- Params   p_kill_after: if a handler has not stopped after this time, its supervisor kills the worker. Other jobs of
---          that worker go back without a charge. null: the worker is never killed for this. If the command is repeated,
---          the earlier time applies.
--- Returns  each id with what happened: cancelled, or asked (the job runs, and its handler is being asked to stop). If
---          an id is missing, the job was neither queued nor running.
--- Locks    first the queued jobs, in the order of their keys, as bulks of producers lock them; then the running jobs,
---          in the order of ids, as workers lock them. If jobs are claimed during the call, it can deadlock with their
---          worker (40P01). The worker then tries again, and so must the caller.
+-- Params   p_kill_after: kill the worker if the handler has not stopped after this long; null: never. The worker's
+--          other jobs are requeued without penalty. If the command is repeated, the earlier kill time applies.
+-- Returns  each id with `cancelled`, or `asked` for a running job. A missing job was neither queued nor running.
+-- Locks    queued jobs first, in unique key order like bulk enqueues; then running jobs, in id order like workers. A
+--          job that is claimed during the call can cause a deadlock (40P01). The worker retries, and so must the
+--          caller.
 -- Rights   as retry_job.
 create or replace function {schema}.cancel_job(p_ids bigint[], p_kill_after interval) returns table (id bigint, what text)
 language plpgsql security definer
@@ -92,8 +91,7 @@ begin
             v_over := v_over || v_job.id;
             what := 'cancelled';
         else
-            -- Sent even if no supervisor waits for wake-ups: the supervisor that runs the job may be busy, and must
-            -- hear of it.
+            -- Sent even if no supervisor is idle, because the one that runs the job may be busy.
             perform pg_notify({channel}, json_strip_nulls(json_build_object(
                 'cancel', v_job.id, 'session', v_job.lease, 'claims', v_job.claims,
                 'kill', extract(epoch from v_kill - clock_timestamp())))::text);
@@ -129,20 +127,18 @@ language sql stable as $fn$
      where j.claims = run.claims and j.lease is not null and j.cancel_at is not null
 $fn$;
 
--- reschedule_job: change when queued jobs are due. A command of operators.
+-- reschedule_job: change when queued jobs are due.
 --
 -- Params   p_at: a point in time, or p_delay: the time from now. Without either, or with a time in the past, the jobs
 --          are due now.
--- Returns  the ids that were changed, with their new time. If an id is missing, the job was not queued: it runs, or it
---          has ended.
--- Gates    A job that waits at a gate stays there. When it may pass, it is due at the new time.
--- Waits    No job runs before the new time, whatever wakes it. A sleep or a step's pause ends then at the latest
---          (move_waits). A job that waits for a signal, for jobs or for a need checks that then, and may wait again.
--- Locks    the queued jobs, in the order of their keys, as bulks of producers lock them. Claims skip locked rows. If a
---          claim has locked a row first, this waits for it, and leaves that job alone. That can deadlock, as in
---          cancel_job.
--- Marks    The new time is never before the present, so every worker finds the job. If this commits late, the wake-up
---          sets marks back to it, as for an enqueue.
+-- Returns  the changed ids, with their new time. A missing job was not queued.
+-- Gates    A blocked job stays at its gate. Once admitted, it is due at the new time.
+-- Waits    Nothing wakes the job before the new time. A sleep or a step's backoff ends by then (move_waits). A job that
+--          waits for a signal, child jobs or a dependency checks again at that time, and may resume waiting.
+-- Locks    the queued jobs, in unique key order like bulk enqueues. Claims skip locked rows. If a claim locked a row
+--          first, this waits and then leaves that job alone. It can deadlock like cancel_job.
+-- Marks    The new time is never in the past, so every worker finds the job. After a late commit, the wake-up rewinds
+--          the low-water marks, as for an enqueue.
 -- Rights   as retry_job.
 create or replace function {schema}.reschedule_job(p_ids bigint[], p_at timestamptz default null, p_delay interval default null)
 returns table (id bigint, run_at timestamptz)
@@ -173,7 +169,7 @@ begin
            for update  -- a weaker lock is not enough: see 046_gate.sql
     loop
         if v_job.start_by is not null then  -- the deadline moves with the due time
-            -- A job of an earlier release has only start_by. If it waits for a need, it has no due time either.
+            -- A job from an earlier release has only start_by. If it waits for a dependency, it has no due time either.
             v_left := coalesce(v_job.start_within, v_job.start_by - greatest(v_job.created_at, nullif(
                 coalesce((select g.due_at from {schema}.gated g where g.job_id = v_job.id), v_job.run_at), {schema}.parked_at())));
             insert into {schema}.gate_note (at, gate, key) values (v_at + v_left + interval '1 second', {start_gate}, v_job.id);
@@ -181,7 +177,7 @@ begin
         if v_job.gated then
             perform {schema}.move_waits(v_job.id, v_at);
         end if;
-        if v_job.run_at = {schema}.parked_at() then  -- it would take the turn of a probe
+        if v_job.run_at = {schema}.parked_at() then  -- otherwise it could be chosen as a probe
             update {schema}.need_job w set waits = false where w.job_id = v_job.id and coalesce(w.waits, false);
         end if;
         v_was := case when v_job.gated then {schema}.set_due(v_job.id, v_at) end;

@@ -1,8 +1,10 @@
--- matching: find_jobs for the functions below, and for the previous release, which calls it with these parameters.
+-- Cancelling and retrying jobs by filter, from SQL.
+
+-- matching: a wrapper of find_jobs for the functions below, and for the previous release, which calls this signature.
 --
 -- Params   p_statuses: queued, running; or dead, cancelled. p_scheduled: if true, only queued jobs that are due later.
---          p_living is not needed. The others are conditions and parameters of find_jobs; a null condition matches any job.
--- Returns  the ids, and the id from which to go on (p_after of the next call); null: all is read.
+--          p_living is unused. The others are as in find_jobs, and a null condition matches any job.
+-- Returns  the ids, and p_after for the next call, which is null at the end.
 -- Rights   as retry_job.
 create or replace function {schema}.matching(
     p_living boolean, p_statuses text[], p_scheduled boolean, p_kind text, p_queue text, p_older_than interval, p_key text,
@@ -16,18 +18,20 @@ create or replace function {schema}.matching(
      where p_after is not null
 $fn$;
 
--- cancel_jobs: cancel the jobs that match a filter, some at a time. A command of operators, for every language:
+-- cancel_jobs: cancel one batch of the jobs that match a filter.
 --
 --     select * from supervisor.cancel_jobs(queue => 'bulk', older_than => '1 day');
 --
--- Params   the filter, of which at least one must be given: kind, queue, statuses (queued, running), older_than
---          (enqueued longer ago), key (the job's unique_key, ordering_key, concurrency_key or rate_key). after: the id
---          from which to go on. upto: the last id to cancel. most: how many jobs this call may take, at most 10,000.
---          kill_after: how long a running job has to stop before its worker is killed. dry_run: only count.
---          Follow-ups (when_dead) are spared, unless the filter names their kind.
--- Returns  cancelled: how many jobs were taken out of the queue. asked: how many running jobs are being asked to stop.
---          edge: call again with after => edge, until it is null. A call may find no job and still have an edge,
---          because it reads at most 20,000 rows.
+-- You must filter by at least one of `kind`, `queue`, `statuses`, `older_than` and `key`. Failure handlers
+-- (`when_dead`) are skipped unless you filter by their kind.
+--
+-- Params   statuses: `queued`, `running` or both. older_than: only jobs that were enqueued longer ago than this. key: a
+--          unique, ordering, concurrency or rate key. after: continue after this id. upto: the highest id to cancel.
+--          most: the batch size, at most 10,000. kill_after: how long a running job has to stop before its worker is
+--          killed. dry_run: count the jobs without cancelling them.
+-- Returns  the number of queued jobs that were `cancelled`, the number of running jobs that were `asked` to stop, and a
+--          cursor, `edge`. Call again with `after => edge` until `edge` is null. A call reads at most 20,000 rows, so
+--          it can return a cursor even if it found no jobs.
 -- Rights   as retry_job.
 create or replace function {schema}.cancel_jobs(
     kind text default null, queue text default null, statuses text[] default '{queued,running}', older_than interval default null,
@@ -64,11 +68,12 @@ begin
 end
 $fn$;
 
--- retry_jobs: put back the dead or cancelled jobs that match a filter, some at a time. The parameters are as for
--- cancel_jobs, but no filter is needed: without one, every dead job is put back. statuses: dead, cancelled.
+-- retry_jobs: retry one batch of the dead or cancelled jobs that match a filter. The parameters are those of
+-- `cancel_jobs`, except that `statuses` takes `dead` and `cancelled`. The filter is optional: without one, every dead
+-- job matches.
 --
--- Returns  retried: how many were put back. taken: how many were left, because a queued or running job holds their
---          unique key. edge: as for cancel_jobs.
+-- Returns  the number of jobs that were `retried`, the number that were skipped because their unique key is `taken` by
+--          a queued or running job, and the cursor `edge`, as in `cancel_jobs`.
 create or replace function {schema}.retry_jobs(
     kind text default null, queue text default null, statuses text[] default array['dead'], older_than interval default null,
     key text default null, after bigint default 0, upto bigint default null, most integer default 1000,

@@ -1,10 +1,10 @@
--- Erasing jobs. A table that gets rows of jobs needs a line in delete_job; tests/db/test_delete.py searches all tables.
+-- Deleting jobs. Every table with per-job rows needs a line in delete_job; tests/db/test_delete.py searches all tables.
 
--- release_waiting: decide about the jobs that wait for these, which are being deleted. Internal; called by delete_job.
+-- release_waiting: cancel or unblock the jobs that wait for jobs being deleted. Internal; called by delete_job.
 --
--- Parents  To the gate, a parent that is nowhere to be found is done. So a child is cancelled if its parent was not done,
---          unless it runs whatever has become of its parents.
--- Gathers  Without its link a member counts as gone, not as done. The gather fails with that when the others have ended.
+-- Parents  The gate treats a missing prerequisite as successful. A waiting job is therefore cancelled here if its
+--          prerequisite had not succeeded, unless it has after_failed = run.
+-- Gathers  Without its link, a child job counts as gone rather than done, and the gather fails once the others finish.
 -- Locks    the jobs that wait at the gate, as for any change of their links (046_gate.sql).
 create or replace function {schema}.release_waiting(p_ids bigint[], p_not_done bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
@@ -32,12 +32,12 @@ begin
 end
 $fn$;
 
--- forget_notes: remove the notes that name deleted jobs, or keys that only they had. Internal; called by delete_job.
+-- forget_notes: delete the notes that mention deleted jobs, or keys that only they had. Internal; called by delete_job.
 --
 -- Params   p_gates: the rows that the jobs had in gated.
--- Keys     A job that is enqueued now may have its gate checked before this commits, while the deleted job still holds
---          the key. So a note that is due is removed only under the lock of its key, which puts that check off. The
---          server's table of locks has a fixed size, so a transaction takes few. Supervisors take the other notes at once.
+-- Keys     A concurrently enqueued job may have its gate checked before this commits, while the deleted job still holds
+--          the key. A due note is therefore deleted only under its key's lock, which postpones that check. The server's
+--          lock table has a fixed size, so only a few keys are locked. Supervisors soon consume the remaining notes.
 -- Index    none: all notes are read.
 create or replace function {schema}.forget_notes(p_ids bigint[], p_gates {schema}.gated[]) returns void
 language plpgsql set plan_cache_mode = force_custom_plan as $fn$
@@ -70,8 +70,8 @@ begin
 end
 $fn$;
 
--- bequeath_tags: give the tags of jobs that are being deleted to their follow-ups and to the own members of their gathers,
--- so that a delete by tag still finds these. They lack them under the rules of release 0.3.0. Internal.
+-- bequeath_tags: copy the tags of jobs being deleted to their failure handlers and own child jobs, so that deleting by
+-- tag still finds those. Under the rules of release 0.3.0 they do not inherit tags. Internal.
 create or replace function {schema}.bequeath_tags(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 declare
@@ -108,14 +108,14 @@ begin
 end
 $fn$;
 
--- delete_job: erase jobs in any state but running, with their steps, messages, streams, logs, results and errors. A command
--- of operators.
+-- delete_job: permanently delete jobs that are not running, with their steps, messages, streams, logs, results and
+-- errors.
 --
--- A queued job is cancelled first, with all that follows from that. Only the id stays, in deleted_job.
--- Returns  each id of which anything was found. deleted is false if the job runs, or was retried during the call. Then it
---          is left as it is.
--- Locks    the lock that store_logs shares, until the commit: no log is stored that the last statement does not see.
---          Then queued jobs, as cancel_job does, and dead letters. It can deadlock as cancel_job can.
+-- A queued job is cancelled first, with the usual effects of a cancellation. Only the id is kept, in `deleted_job`.
+-- Returns  one row for each id that had any data. `deleted` is false if the job is running or was retried during the
+--          call, in which case it is left unchanged.
+-- Locks    the lock that store_logs takes in shared mode, so that no log is stored unseen before the commit. Then
+--          queued jobs, as in cancel_job, and rows of dead_letter. It can deadlock like cancel_job.
 -- Rights   as retry_job.
 create or replace function {schema}.delete_job(p_ids bigint[]) returns table (id bigint, deleted boolean)
 language plpgsql security definer
@@ -148,7 +148,7 @@ begin
     select array(select b.id from busy b),
            array(select l.id from living l
                   union select h.id from {schema}.done_jobs(p_ids) h
-                  -- These may outlast the history.
+                  -- These rows may outlive the job's history row.
                   union select r.job_id from {schema}.result r where r.job_id = any (p_ids)
                   union select l.job_id from {schema}.run_log l where l.job_id = any (p_ids)
                   union select m.job_id from {schema}.message m where m.job_id = any (p_ids)
@@ -172,7 +172,7 @@ begin
              select array(table done)'
        into v_errors using v_ids, {schema}.done_at(v_ids);
     with buried as (delete from {schema}.dead_letter d where d.id = any (v_ids) returning d.last_error)
-    update {schema}.need n set error = null  -- a need quotes the error of one of its jobs
+    update {schema}.need n set error = null  -- need.error quotes the error of one of its jobs
      where n.error in (select left(split_part(e.last_error, e'\n', 1), 500) from (table buried union all select unnest(v_errors)) e);
     perform {schema}.prune_gates(v_ids, 0);  -- steps, links and keys
     delete from {schema}.result r where r.job_id = any (v_ids);
@@ -200,15 +200,15 @@ begin
 end
 $fn$;
 
--- remove_signal: erase a signal with its value. For every language:
+-- remove_signal: delete a signal and its value, so that the name can be sent again.
 --
 --     select supervisor.remove_signal('approval:17');
 --
--- Jobs that wait for it already still get it, and their copy is erased with them. The name can be sent again.
+-- Workflows that are already waiting for the signal still receive it. Their copy is deleted when they are.
 --
--- Returns  whether there was such a signal.
--- Locks    the signal, and the waits that have not read it yet. Also their queued jobs: a worker that claimed one
---          would wait for the caller, with the steps of all its jobs.
+-- Returns  whether the signal existed.
+-- Locks    the signal, and the waits that have not read it. Also their queued jobs, because a worker that claimed one
+--          would block on the caller and stall the steps of all its jobs.
 -- Rights   as signal.
 create or replace function {schema}.remove_signal(p_name text) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$

@@ -1,17 +1,17 @@
--- Corrections: an operator changes the arguments, the queue or the priority of a job that is queued, dead or cancelled.
+-- Editing jobs (a "correction"): changing the arguments, queue or priority of a queued, dead or cancelled job.
 --
 --   job_to_correct --> the new payload --> store_correction --> check_arguments, refill_keys, retry_job
 --
--- correct_job makes the new payload. If that is encrypted, control/correction.py does it, in the same transaction.
+-- correct_job builds the new payload. For an encrypted one, control/correction.py does, in the same transaction.
 --
--- What must hold   The job's row is locked from the reading of its payload on, so no claim and no other correction comes
---                  between. Its story gets the names of arguments, but never their values.
+-- What must hold   The job's row is locked from the moment its payload is read, so no claim or other edit can
+--                  intervene. The event history records the names of changed arguments, but never their values.
 -- Errors           22023. The message begins with the name of the field and a colon.
 -- Rights           as retry_job.
 
--- job_to_correct: lock a job that can be corrected, and read it. Internal.
+-- job_to_correct: lock and read a job, or raise an error if it cannot be edited. Internal.
 --
--- Returns  declared: what its handler declares. priority: without the mark of a suspect.
+-- Returns  declared: its handler's declared options. priority: as from own_priority.
 create or replace function {schema}.job_to_correct(
     p_id bigint, out kind text, out status text, out payload jsonb, out queue text, out priority integer, out keys jsonb, out declared jsonb
 ) language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
@@ -37,10 +37,10 @@ begin
 end
 $fn$;
 
--- check_arguments: refuse a payload that does not fit the parameters which a supervisor has stored. Internal.
+-- check_arguments: reject a payload that does not fit the handler parameters that a supervisor has stored. Internal.
 --
 -- Params   p_changed: only the types of these arguments are checked.
--- Returns  whether this check has left nothing for the handler to refuse.
+-- Returns  whether the check was complete, so that the handler cannot reject the new values.
 create or replace function {schema}.check_arguments(p_kind text, p_payload jsonb, p_changed text[]) returns boolean
 language plpgsql stable as $fn$
 declare
@@ -70,10 +70,10 @@ begin
 end
 $fn$;
 
--- refill_keys: fill the keys and tags anew that a job has from its handler. Internal; the caller has locked its row.
+-- refill_keys: recompute the keys and tags that came from the handler's templates. Internal; the job is locked.
 --
 -- Params   p_keys, p_declared: as job_to_correct returns them. p_before, p_after: the two payloads.
--- Returns  p_keys with the new values. The keys of gates are written here.
+-- Returns  p_keys with the new values. The keys in `gated` are updated here.
 create or replace function {schema}.refill_keys(p_id bigint, p_keys jsonb, p_declared jsonb, p_before jsonb, p_after jsonb) returns jsonb
 language plpgsql as $fn$
 declare
@@ -92,7 +92,7 @@ begin
         begin
             v_old := {schema}.filled_key(v_option, p_declared ->> v_option, p_before, v_arguments, true);
         exception when invalid_parameter_value then
-            continue;  -- so the job has not got its key from there
+            continue;  -- the job's key did not come from this template
         end;
         v_held := v_option = 'unique_key' and exists (select from {schema}.unique_hold h where h.unique_key = v_old and h.job_id = p_id);
         continue when p_keys ->> v_option is distinct from v_old and not v_held;
@@ -127,12 +127,12 @@ begin
 end
 $fn$;
 
--- store_correction: check and store a correction. Internal.
+-- store_correction: validate and store an edit. Internal.
 --
--- Params   p_payload: the new payload as it is stored. p_changed: the names of the arguments that differ. p_before,
---          p_after: the old and the new arguments. Of an encrypted job they have only the values that its handler's keys
---          and tags name; each other one is an empty value of its type.
--- Marks    A due job that changes its lane is due now, so that every worker finds it there.
+-- Params   p_payload: the new payload as it is stored. p_changed: the names of the changed arguments. p_before,
+--          p_after: the old and new arguments. For an encrypted job, only the values that the handler's templates use
+--          are real, and the others are empty values of the same type.
+-- Marks    A due job that changes queue or priority gets run_at = now, so that it is not behind a low-water mark.
 create or replace function {schema}.store_correction(
     p_id bigint, p_payload jsonb, p_changed text[], p_before jsonb, p_after jsonb, p_queue text, p_priority integer, p_retry boolean,
     p_by text, p_from_step text, out status text, out changed boolean, out checked boolean, out kept_steps text[]
@@ -216,18 +216,20 @@ exception when unique_violation then
 end
 $fn$;
 
--- correct_job: change the arguments, the queue or the priority of a queued, dead or cancelled job. A command of operators:
+-- correct_job: edit the arguments, queue or priority of a queued, dead or cancelled job.
 --
 --     select * from supervisor.correct_job(41, '{"to": "ann@example.com"}', retry => true);
 --
--- Params   arguments: new values, by name; the others stay, also within the kwargs of a task.
---          remove: names of arguments to take out. The names and plain
---          types are checked against the handler. An encrypted payload needs Python or the command line.
---          retry: put a dead or cancelled job back, or end the backoff of a queued one. by: a name for the job's story,
---          which also keeps the database role. from_step: retry a dead or cancelled job from this step on.
--- Returns  status: that of the job now. changed: whether anything differs. checked: false if only the handler can check a new
---          value, such as a date or a list, or if no supervisor has stored its parameters. kept_steps: the first 20
---          finished or waiting steps, which go on with what they made of the old arguments.
+-- Argument names and simple types are checked against the handler. To edit an encrypted payload, use Python or the
+-- command line.
+--
+-- Params   arguments: the new values, by name. Other arguments are kept, including those in a task's `kwargs`. remove:
+--          the names of arguments to remove. retry: also retry a dead or cancelled job, or skip a queued job's backoff.
+--          by: a name for the job's event history, which also records the database role. from_step: retry a dead or
+--          cancelled workflow from this step.
+-- Returns  the job's new `status`, and whether anything `changed`. `checked` is false if only the handler can validate
+--          a new value, such as a date or a list, or if no supervisor has stored the handler's parameters. `kept_steps`
+--          lists the first 20 finished or waiting steps, which still reflect the old arguments.
 -- Rights   as retry_job.
 create or replace function {schema}.correct_job(
     id bigint, arguments jsonb default '{}', remove text[] default '{}', queue text default null, priority integer default null,

@@ -1,11 +1,10 @@
--- When a schedule is due: the checks of expressions, intervals, time zones and jitter.
+-- Validating the timing of a schedule: cron expressions, intervals, time zones and jitter.
 --
--- Elsewhere        the same rules in Python (model/timetable.py, model/intervals.py); the entries (085_cron.sql).
+-- Elsewhere        the same rules in Python (model/timetable.py, model/intervals.py); schedules (085_cron.sql).
 
--- cron_problem: describe what is wrong with a cron expression; null if nothing is found. Internal.
+-- cron_problem: an error text for an invalid cron expression, otherwise null. Internal.
 --
--- It follows the rules of supervisor/model/timetable.py. But only that module finds days that never fall on the given
--- weekdays.
+-- It follows supervisor/model/timetable.py, but only that module detects days that never fall on the given weekdays.
 create or replace function {schema}.cron_problem(p_cron text) returns text
 language plpgsql immutable as $fn$
 declare
@@ -82,7 +81,7 @@ begin
 end
 $fn$;
 
--- misleading_step: describe a step of a valid expression that does not do what it says; null if there is none. Internal.
+-- misleading_step: an error text if a valid expression has a step that does not do what it suggests, or null. Internal.
 create or replace function {schema}.misleading_step(p_cron text) returns text
 language sql immutable as $fn$
     select format('cron has %s as its %s, but %s', t.term, ('{second,minute,hour,day-of-month,month,day-of-week}'::text[])[i.i], w.why)
@@ -99,16 +98,15 @@ language sql immutable as $fn$
      order by f.n, t.n limit 1
 $fn$;
 
--- cron_in_use: whether an entry was added or set with this expression. If so, it is accepted again although it is
--- misleading, so that the application which has stored it with an earlier release goes on.
+-- cron_in_use: whether a schedule was already added or overridden with this expression. If so, it is accepted even if
+-- misleading, so that an application that stored it under an earlier release keeps working.
 create or replace function {schema}.cron_in_use(p_cron text) returns boolean
 language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
     select exists (select from {schema}.schedule s
                     where s.added_at is not null and s.cron = upper(p_cron collate "C") or s.set_cron = p_cron)
 $fn$;
 
--- check_timing: refuse an invalid expression, time zone or number of missed ticks. Internal. Values that are null are
--- not checked.
+-- check_timing: raise an error for an invalid expression, time zone or `missed`. Null values are skipped. Internal.
 create or replace function {schema}.check_timing(p_cron text, p_tz text, p_missed integer) returns void
 language plpgsql as $fn$
 declare
@@ -119,7 +117,8 @@ begin
     elsif v_problem is not null then
         raise exception '%', v_problem using errcode = '22023';
     end if;
-    -- The view reads a file for each zone, which takes milliseconds. A zone that an entry has was checked before.
+    -- pg_timezone_names reads a file per zone, which takes milliseconds. A zone that a schedule uses is known to be
+    -- valid.
     if p_tz <> 'UTC' and not exists (select from {schema}.schedule s where s.tz = p_tz)
        and (p_tz ~ '^(posix|right)/|^(localtime|posixrules|Factory)$'
             or not exists (select from pg_timezone_names z where z.name = p_tz)) then
@@ -131,8 +130,7 @@ begin
 end
 $fn$;
 
--- timing_of: check when an entry is to be due, and return what its column `cron` gets: p_cron, or a text such as
--- "every 90m". Internal.
+-- timing_of: validate a schedule's timing, and return its `cron` column: p_cron, or a text like "every 90m". Internal.
 create or replace function {schema}.timing_of(p_cron text, p_every interval, p_jitter interval) returns text
 language plpgsql as $fn$
 declare

@@ -1,23 +1,23 @@
--- Cron entries: what handlers define, what is due, and the commands of operators.
+-- Schedules: declaring them, enqueueing their jobs, and the operator commands. A tick is one scheduled time, and firing
+-- it means enqueueing its job.
 --
--- What must hold   A tick is fired by one statement, which locks the row of its entry, adds the job and moves next_at.
---                  So it is fired once or not at all, even if a process dies in between. A second supervisor finds
---                  another next_at.
+-- What must hold   One statement fires a tick: it locks the schedule's row, enqueues the job and advances next_at. A
+--                  tick therefore fires at most once, even if a process dies, and a second supervisor sees the new
+--                  next_at.
 -- Clock            Only the database's clock counts. Supervisors compute ticks from it.
--- Ticks            Supervisors compute them. Here expressions and time zones are only checked (084_timing.sql).
---                  A command that changes the ticks stores its time in plan_from. So the first tick after it counts,
---                  even if no supervisor runs before that tick.
+-- Ticks            Supervisors compute them, and SQL only validates the timing (084_timing.sql). A command that changes
+--                  the timing stores its time in plan_from, so the first tick after it counts even if no supervisor is
+--                  running.
 -- Rights           Functions for operators run with the rights of their owner, as retry_job does.
 
--- declare_schedules: a supervisor declares which kinds it runs and which entries they have. The table of entries is
--- updated.
+-- declare_schedules: register a supervisor's kinds and their schedules, and update the table `schedule` to match.
 --
--- Params   kinds: all kinds that it runs, with former names of handlers. entries: a JSON array of objects like
---          CronEntry in supervisor/model/cron.py. ttl_s: for how many seconds this is valid unless it is repeated.
--- Rule     If supervisors define a kind differently, the definition that appeared last applies, until its last
---          supervisor has stopped. A definition that was away for 15 minutes counts as new. An entry that no valid
---          definition has is retired. If it comes back, it keeps its next_at, and the ticks in between count as missed.
--- Returns  the names of entries that were added, changed or retired. null: another supervisor does this at the moment.
+-- Params   kinds: all kinds that it runs, including former names. entries: a JSON array of objects like CronEntry in
+--          supervisor/model/cron.py. ttl_s: seconds until the declaration expires unless it is repeated.
+-- Rule     If supervisors define a kind differently, the newest definition wins until its last supervisor stops. One
+--          that was absent for 15 minutes counts as new. A schedule that no current definition includes is retired. If
+--          it returns, it keeps its next_at, and the ticks in between count as missed.
+-- Returns  the names of the schedules that were added, changed or retired. null: another supervisor is doing this now.
 create or replace function {schema}.declare_schedules(p_kinds text[], p_entries jsonb, p_ttl_s float8) returns text[]
 language plpgsql as $fn$
 declare
@@ -50,7 +50,7 @@ begin
              where v.expires_at > v_now order by v.kind, v.first_seen desc, v.digest) w
      cross join lateral jsonb_array_elements(w.entries) x;
     with defined as (
-        -- Two kinds may have an entry of the same name. Only one of them is kept.
+        -- Two kinds may declare schedules with the same name. Only one is kept.
         select distinct on (d.name) d.* from jsonb_to_recordset(v_defined) as d (
             name text, kind text, cron text, tz text, missed integer, queue text, priority integer,
             max_attempts integer, max_crashes integer, unique_key text, payload jsonb, options jsonb, jitter float8)
@@ -87,9 +87,9 @@ begin
 end
 $fn$;
 
--- plan_schedule: store when an entry is due next, or why that cannot be computed. Internal.
+-- plan_schedule: store when a schedule is next due, or why that cannot be computed. Internal.
 --
--- Returns  whether this was new for this revision.
+-- Returns  whether the row changed.
 create or replace function {schema}.plan_schedule(p_name text, p_revision bigint, p_next_at timestamptz, p_problem text)
 returns boolean
 language plpgsql as $fn$
@@ -98,18 +98,19 @@ begin
        set next_at = coalesce(s.next_at, p_next_at), problem = p_problem, updated_at = clock_timestamp(),
            plan_from = case when p_next_at is null then s.plan_from end
      where s.name = p_name and s.revision = p_revision and (s.next_at is null or p_problem is not null)
-       -- Supervisors before release 0.4 cannot read an interval. They leave such an entry to the others.
+       -- Supervisors before release 0.4 cannot parse an interval. Ignore their error, and leave the schedule to newer
+       -- ones.
        and (coalesce(s.set_cron, s.cron) like 'every %' and p_problem like 'cron: has 2 fields%') is not true
        and (s.next_at is null and p_next_at is not null or s.problem is distinct from p_problem);
     return found;
 end
 $fn$;
 
--- keys_to_fill: the keys and tags that an encrypted job takes from its handler and that have braces, and under
--- `arguments` those that they name; null if there are none. Internal.
+-- keys_to_fill: the handler's key and tag templates that apply to an encrypted job, with the arguments that they use
+-- under `arguments`; null if there are none. Internal.
 --
--- The database cannot fill these. So the producer or a supervisor does, and stores {"from": this value, "keys": the
--- filled keys} as `filled` in the options of the entry. They apply only while the handler declares the same.
+-- The database cannot decrypt, so the producer or a supervisor fills them in and stores {"from": this value, "keys":
+-- the filled keys} as `filled` in the schedule's options. They apply only while the handler's templates are unchanged.
 create or replace function {schema}.keys_to_fill(p_job jsonb) returns jsonb
 language sql stable as $fn$
     select (select jsonb_object_agg(k, h.options -> k)
@@ -120,10 +121,10 @@ language sql stable as $fn$
      where h.kind = p_job ->> 'kind' and p_job -> 'payload' ? 'key_id' and p_job -> 'payload' ->> 'encrypted' like 'gAAAAA%'
 $fn$;
 
--- schedule_job: the job of an entry in the form for enqueue_many. Internal.
+-- schedule_job: a schedule's job, in the format of enqueue_many. Internal.
 --
--- Params   p_headers: added to the headers of the entry. If an application has added the entry, the handler decides the
---          options that the entry does not set.
+-- For a schedule that an application added, options that it does not set come from the handler.
+-- Params   p_headers: added to the schedule's headers.
 create or replace function {schema}.schedule_job(p_row {schema}.schedule, p_headers jsonb) returns jsonb
 language sql stable as $fn$
     select (p_row.options - 'filled') || jsonb_build_object(
@@ -143,18 +144,18 @@ language sql stable as $fn$
                                 as k (declared)) end
 $fn$;
 
--- fire_ticks: add the jobs for an entry's due ticks and set the next tick, in one statement.
+-- fire_ticks: enqueue the jobs for a schedule's due ticks and store its next tick, in one statement.
 --
 -- Params   revision, at: the revision and next_at from which the ticks were computed. ticks: the ticks to fire.
 --          skipped: how many due ticks are not fired. following: the first tick after now; null: it must still be
 --          computed.
--- Returns  one row: the last job; how many seconds late its tick was; how many ticks added no job because another job
---          has the entry's unique key (these count as skipped). No row: another supervisor has fired the ticks, the
---          entry was changed, paused or retired, or it is not due yet by the database's clock.
--- Jitter   A job is due after its tick by a share of the jitter that follows from the entry's name. For a tick that is
---          over a minute late this counts from now, so that the jobs are spread after an outage too.
--- Locks    the entry's row, with SKIP LOCKED: the transaction that has locked it fires it. With a unique_key also the
---          locks of enqueue.
+-- Returns  one row: the last job, how many seconds late its tick was, and how many ticks were skipped because the
+--          unique key was taken. No row if another supervisor fired the ticks, or the schedule was changed, paused or
+--          retired, or is not due yet by the database's clock.
+-- Jitter   Each job is delayed by a fixed fraction of the jitter, derived from the schedule's name. For a tick that is
+--          over a minute late, the delay counts from now, so that jobs are also spread out after an outage.
+-- Locks    the schedule's row, with SKIP LOCKED, since the lock holder fires it. With a unique_key, also those of
+--          enqueue.
 create or replace function {schema}.fire_ticks(
     p_name text, p_revision bigint, p_at timestamptz, p_ticks timestamptz[], p_skipped bigint, p_following timestamptz
 ) returns table (job bigint, late_s float8, held bigint)
@@ -169,7 +170,7 @@ declare
 begin
     select s.* into v_row from {schema}.schedule s
      where s.name = p_name and s.revision = p_revision and s.next_at = p_at and p_at <= v_now
-       -- Not `is null`: the planner could then use schedule_next, and read every entry that is due at this time.
+       -- Not `is null`: the planner could then use schedule_next, and read every schedule that is due at this time.
        and num_nonnulls(s.paused_at, s.retired_at) = 0
        for no key update skip locked;
     if not found or v_now < any (p_ticks) then
@@ -208,7 +209,7 @@ language sql as $fn$
     select f.job, f.late_s from {schema}.fire_ticks(p_name, p_revision, p_at, p_ticks, p_skipped, p_following) f
 $fn$;
 
--- check_schedule: refuse the name of an unknown entry, and a name in `by` that is too long. Internal.
+-- check_schedule: lock and return a schedule. Raises an error if it does not exist or `by` is too long. Internal.
 create or replace function {schema}.check_schedule(p_name text, p_by text) returns {schema}.schedule
 language plpgsql as $fn$
 declare
@@ -225,9 +226,9 @@ begin
 end
 $fn$;
 
--- pause_schedule: pause an entry: it is not fired until it is resumed. Ticks during the pause do not count as missed.
+-- pause_schedule: pause a schedule until it is resumed. Runs that fall within the pause are not made up later.
 --
--- Returns  whether this call paused it.
+-- Returns  true if this call paused it.
 create or replace function {schema}.pause_schedule(name text, by text default null) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 #variable_conflict use_column
@@ -241,7 +242,7 @@ begin
 end
 $fn$;
 
--- resume_schedule: let a paused entry fire again, from its first tick after now on.
+-- resume_schedule: resume a paused schedule, starting with its next scheduled time.
 --
 -- Returns  whether it was paused.
 create or replace function {schema}.resume_schedule(name text) returns boolean
@@ -258,10 +259,10 @@ begin
 end
 $fn$;
 
--- run_schedule: add one job of an entry now, even if the entry is paused. Its ticks stay as they are. The header
--- tick of the job is the present time.
+-- run_schedule: enqueue a schedule's job now, even if the schedule is paused. Its scheduled times do not change. The
+-- job's `tick` header is the current time.
 --
--- Returns  as enqueue.
+-- Returns  the same as `enqueue`.
 create or replace function {schema}.run_schedule(name text, by text default null) returns table (id bigint, created boolean)
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 #variable_conflict use_column
@@ -285,11 +286,11 @@ exception when invalid_parameter_value then
 end
 $fn$;
 
--- set_schedule: set when an entry is due, in place of what its handler declares, until unset_schedule. Values that are
--- null stay as they are.
+-- set_schedule: override the timing that a schedule's handler declares, until you call `unset_schedule`. A null
+-- argument leaves that value unchanged.
 --
--- Params   missed: the most missed ticks that are fired later, 0 to 1000. every, jitter: as for add_schedule.
--- When     from its first tick after now on.
+-- Params   missed: how many missed runs to make up at most, 0 to 1000. every, jitter: as in `add_schedule`.
+-- When     from the next scheduled time.
 create or replace function {schema}.set_schedule(
     name text, cron text default null, tz text default null, missed integer default null, by text default null,
     every interval default null, jitter interval default null
@@ -322,9 +323,9 @@ begin
 end
 $fn$;
 
--- unset_schedule: let the handler's own settings apply again. A paused entry stays paused.
+-- unset_schedule: remove the overrides that `set_schedule` made. A paused schedule stays paused.
 --
--- Returns  whether anything was set.
+-- Returns  whether there were any.
 create or replace function {schema}.unset_schedule(name text) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 #variable_conflict use_column
@@ -341,18 +342,19 @@ begin
 end
 $fn$;
 
--- add_schedule: add an entry that belongs to the application, or change it. For every language:
+-- add_schedule: create or update a schedule that your application manages.
 --
 --     select supervisor.add_schedule('report:42', 'report.daily', '0 8 * * *', '{"customer": 42}', tz => 'Asia/Tokyo');
 --
--- Params   name: of the entry, 1 to 300 bytes. kind, payload, options: of its jobs; options are those of an element of
---          enqueue_many, without a time and parents. cron: five fields, or six with the second first. missed: the most
---          missed ticks that are fired later. every: an interval in place of cron, counted from 1970 in UTC. jitter: its
---          jobs are due up to so long after their ticks, each time by the same amount.
--- Returns  whether the entry is new. If it was there, it gets all of these values. It keeps its pause, and its next tick if
---          cron and tz are the same.
--- Sends    one notification, if a supervisor waits for wake-ups.
--- Locks    the entry of this name.
+-- Params   name: the schedule's name, 1 to 300 bytes. kind, payload, options: the job to enqueue. Options are in the
+--          format of `enqueue_many`, without `run_at`, `delay`, `after`, `after_failed` and `on_conflict`. cron: five
+--          fields, or six with seconds first. missed: how many missed runs to make up at most. every: an interval to
+--          use instead of `cron`, counted from 1970 in UTC. jitter: delay the jobs by up to this long. The delay is the
+--          same for every run of the schedule.
+-- Returns  true if the schedule is new. An existing schedule gets all of these values. It stays paused if it was, and
+--          keeps its next scheduled time if `cron` and `tz` are unchanged.
+-- Sends    one notification, if a supervisor is idle.
+-- Locks    the schedule's row.
 -- Rights   as enqueue.
 create or replace function {schema}.add_schedule(
     name text, kind text, cron text default null, payload jsonb default '{}', tz text default 'UTC', missed integer default 1,
@@ -389,8 +391,8 @@ begin
     if v_problem is not null then
         raise exception '%', v_problem using errcode = '22023';
     end if;
-    -- The job is checked as a tick will add it, so that a key that cannot be filled is refused now.
-    -- Keys that need an encrypted payload are left to others (keys_to_fill).
+    -- Validate the job exactly as a tick will enqueue it, so that a template that cannot be filled in fails now.
+    -- Templates that need an encrypted payload are filled in elsewhere (keys_to_fill).
     add_schedule.options := add_schedule.options - array(select x.key from jsonb_each(add_schedule.options) x where x.value = 'null');
     v_job := add_schedule.options || jsonb_build_object('kind', add_schedule.kind, 'payload', add_schedule.payload);
     v_job := {schema}.completed_one({schema}.as_declared(v_job, coalesce({schema}.keys_to_fill(v_job), '{}')), '');
@@ -424,9 +426,9 @@ begin
 end
 $fn$;
 
--- remove_schedule: remove an entry that an application has added. Jobs that it has added stay.
+-- remove_schedule: remove a schedule that `add_schedule` created. Jobs that it has already enqueued are kept.
 --
--- Returns  whether there was such an entry.
+-- Returns  whether the schedule existed.
 -- Rights   as enqueue.
 create or replace function {schema}.remove_schedule(name text) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$

@@ -1,11 +1,12 @@
+-- The history of successful jobs, which has one partition per day: creating, indexing, thinning and dropping
+-- partitions.
+
 -- make_partitions: create the partitions of history for today (UTC) and the days ahead.
 --
 -- Params   p_days_ahead: at most 31 are created.
--- Returns  how many were created. If another supervisor is creating a partition, this call leaves it to that one. If
---          rows of a day already lie in the default partition, that day cannot get a partition of its own, and its rows
---          stay there.
--- Rights   those of its owner, as for the next two functions. A worker does not own the history and may not delete from
---          it.
+-- Returns  how many were created. A partition that another supervisor is creating is skipped. A day that already has
+--          rows in the default partition cannot get its own, and its rows stay there.
+-- Rights   those of its owner, as for drop_partitions. A worker does not own the history and may not delete from it.
 create or replace function {schema}.make_partitions(p_days_ahead integer) returns integer
 language plpgsql security definer set search_path = pg_catalog, pg_temp set timezone = 'UTC' set lock_timeout = '200ms' as $fn$
 declare
@@ -26,7 +27,7 @@ begin
             v_made := v_made + 1;
         exception
             when duplicate_table or check_violation then null;
-            -- Acknowledgements wait behind each try, so there is only one. Later calls have days to succeed.
+            -- Acknowledgements queue behind each lock attempt, so try only once. Later calls have days to succeed.
             when lock_not_available then exit;
         end;
     end loop;
@@ -34,13 +35,11 @@ begin
 end
 $fn$;
 
--- drop_partitions: drop the oldest partition of history that ended more than p_keep ago. A partition whose day has not
--- ended is never dropped.
+-- drop_partitions: drop the oldest partition of history whose day ended more than p_keep ago, and never a current one.
 --
--- Returns  the name of the partition; no row if there is none to drop. Dropping needs a lock, and a session that reads
---          the history may hold it up for long. So a call gives up after 200 ms (55P03), so that no acknowledgement
---          waits behind it, and the next call tries again. Each call drops only one partition, so that it stays dropped
---          if a later one fails.
+-- Returns  the partition's name, or no row. A long reader can block the drop, and acknowledgements would queue behind
+--          it, so it gives up after 200 ms (55P03) and the next call tries again. Each call drops only one partition,
+--          so that a later failure cannot roll it back.
 create or replace function {schema}.drop_partitions(p_keep interval) returns setof text
 language plpgsql security definer set search_path = pg_catalog, pg_temp set timezone = 'UTC' set lock_timeout = '200ms' as $fn$
 declare
@@ -60,7 +59,7 @@ begin
 end
 $fn$;
 
--- kept_for: how long a job is kept. A rule for its kind goes before one for its queue. Internal; PostgreSQL inlines it.
+-- kept_for: a job's retention period. A rule for its kind overrides a rule for its queue. Internal; inlined.
 --
 -- Params   p_rules: seconds by "kind:NAME" and "queue:NAME", and by "*" for all other jobs.
 create or replace function {schema}.kept_for(p_rules jsonb, p_queue text, p_kind text) returns interval
@@ -68,14 +67,14 @@ language sql immutable as $fn$
     select make_interval(secs => coalesce(p_rules -> ('kind:' || p_kind), p_rules -> ('queue:' || p_queue), p_rules -> '*')::float8)
 $fn$;
 
--- kept_between: the shortest and the longest time of such rules. Internal.
+-- kept_between: the shortest and the longest retention period in such rules. Internal.
 create or replace function {schema}.kept_between(p_rules jsonb[], out shortest interval, out longest interval)
 language sql immutable as $fn$
     select make_interval(secs => min(e.value::float8)), make_interval(secs => max(e.value::float8))
       from unnest(p_rules) as r (rules), jsonb_each(r.rules) e
 $fn$;
 
--- thinned_after: by when a done job with this time of retention is removed. The delay lets one pass remove many. Internal.
+-- thinned_after: the age by which a job with this retention is deleted. The slack lets one pass delete many. Internal.
 create or replace function {schema}.thinned_after(p_keep interval) returns interval
 language sql immutable as $fn$
     select p_keep + least(interval '1 day', greatest(interval '10 minutes', p_keep / 4))
@@ -90,18 +89,18 @@ language sql stable as $fn$
     offset 0
 $fn$;
 
--- indexed_until: the beginning of the first day that index_day has not dealt with.
+-- indexed_until: the start of the first day that index_day has not indexed yet.
 create or replace function {schema}.indexed_until() returns timestamptz
 language plpgsql stable security definer set search_path = pg_catalog, pg_temp set quote_all_identifiers = off as $fn$
 begin
-    -- Each filtered page asks, so the names come from the server's cache, and not from history_days.
+    -- Every filtered page calls this, so it gets the names from the catalog cache instead of history_days.
     return (select coalesce(to_date(min(substring(p.name from '[.]history_([0-9]{8})$')), 'YYYYMMDD')::timestamp at time zone 'UTC', 'infinity')
               from (select i.inhrelid::regclass::text from pg_inherits i where i.inhparent = '{schema}.history'::regclass offset 0) p (name)
              where case when p.name not like '%"' then to_regclass(p.name || '_by_queue') is null end);
 end
 $fn$;
 
--- index_day: index the first such day by kind and by queue, if it is over. The indexes are as in 0048_filters.sql.
+-- index_day: index the first unindexed partition by kind and by queue, once its day is over (as in 0048_filters.sql).
 --
 -- Returns  the name of its partition; null if there is none, or if another supervisor does this.
 -- Locks    the partition, against deletes. It gives up as drop_partitions does.
@@ -124,12 +123,12 @@ begin
 end
 $fn$;
 
--- thin_history: remove done jobs that are kept for less time than their partition. Internal; called by prune_piece.
+-- thin_history: delete done jobs whose retention is shorter than their partition's. Internal; called by prune_piece.
 --
--- An index for this would slow down every acknowledgement. So a pass reads a partition from its first page to its last,
--- and notes when the rows that it has left will need the next pass. A job with tags stays as long as its result, logs, streams
--- and messages do, up to the longest time: a delete by tag finds them only through it.
--- Params   p_rules: as for kept_for. p_limit: a call reads one page for each ten of it.
+-- An index for this would slow down every acknowledgement. Instead, a pass scans a partition page by page and records
+-- when the remaining rows need another pass. A job with tags is kept as long as its result, logs, streams and messages,
+-- up to the longest retention, because deleting by tag finds those only through the job.
+-- Params   p_rules: as in kept_for. p_limit: a call reads p_limit / 10 pages.
 -- Returns  whether a pass was due.
 -- Locks    one partition, and the rows that it removes.
 create or replace function {schema}.thin_history(p_rules jsonb, p_limit integer) returns boolean
@@ -156,7 +155,7 @@ begin
     if not found then
         return false;
     end if;
-    if v_pass.page = 0 then  -- jobs may still end in this partition, behind the pass
+    if v_pass.page = 0 then  -- new rows may still land on pages that the pass has read
         v_pass.next_at := case when v_pass.day < now() - interval '2 days' then 'infinity' else now() + {schema}.thinned_after(v_kept.shortest) end;
     end if;
     v_to := v_pass.page + greatest(1, p_limit / 10);
@@ -193,11 +192,11 @@ begin
 end
 $fn$;
 
--- compact_partition: write one thinned partition of a past day anew, because no new row would ever use its free space.
+-- compact_partition: rewrite one thinned partition of a past day, because no new rows will ever reuse its free space.
 --
--- Returns  its name; no row if there is none to write.
--- Locks    the partition, exclusively; it gives up as drop_partitions does. To keep that short, it takes only one that has
---          been vacuumed and has at most 32 MiB of rows left, and reads these by their index.
+-- Returns  its name, or no row if none needs it.
+-- Locks    the partition, exclusively, with the timeout of drop_partitions. To keep the lock short, it only takes a
+--          vacuumed partition with at most 32 MiB of rows left, and reads them by index.
 create or replace function {schema}.compact_partition() returns setof text
 language plpgsql security definer set search_path = pg_catalog, pg_temp set lock_timeout = '200ms' set enable_sort = off set jit = off as $fn$
 declare

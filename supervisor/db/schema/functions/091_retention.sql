@@ -1,9 +1,9 @@
--- Retention: each kind of row that grows old is a chore of its own (PRUNED in constants.py, db/chores.py).
+-- Retention: deleting old rows. Each kind of row has its own maintenance task (PRUNED in constants.py, db/chores.py).
 --
 -- p_keep has the rules of kept_for (090_history.sql) for each of "done", "dead" and "cancelled".
 
--- is_still_needed: whether a dead or cancelled job is gathered by a job that is kept, or holds its keys for one that has not
--- ended. Internal.
+-- is_still_needed: whether a dead or cancelled job must be kept, because it is a child job of a retained workflow or an
+-- unfinished job holds keys on its behalf. Internal.
 create or replace function {schema}.is_still_needed(p_id bigint) returns boolean
 language plpgsql stable {pinned_joins} as $fn$
 begin
@@ -14,10 +14,10 @@ begin
 end
 $fn$;
 
--- overdue_dead: dead and cancelled jobs whose time is over, without those that are set aside or still needed. Internal.
+-- overdue_dead: dead and cancelled jobs past their retention, except those set aside or still needed. Internal.
 --
--- Index    dead_letter_finished for those beyond the longest time. If times differ, then dead_letter_kinds, twice for each
---          queue, status and kind. So no job is read whose time is not over.
+-- Index    dead_letter_finished for jobs past the longest retention. If the periods differ, also dead_letter_kinds,
+--          twice per queue, status and kind. Jobs within their retention are not scanned.
 create or replace function {schema}.overdue_dead(p_keep jsonb, p_limit integer) returns bigint[]
 language plpgsql {pinned_joins} set enable_sort = off set enable_incremental_sort = off as $fn$
 declare
@@ -50,10 +50,10 @@ begin
 end
 $fn$;
 
--- remove_dead: remove these dead or cancelled jobs, and what belongs to them. Internal.
+-- remove_dead: delete these dead or cancelled jobs and their related rows. Internal.
 --
--- Params   p_before: a job that has ended again since this time stays. p_limit: the most children to cancel. A job stays
---          until it has none.
+-- Params   p_before: keep a job that has finished again since this time. p_limit: the most waiting jobs to cancel. A
+--          job is kept until no job waits for it.
 -- Returns  how many jobs and links were removed.
 create or replace function {schema}.remove_dead(p_ids bigint[], p_before timestamptz, p_limit integer) returns bigint
 language plpgsql {pinned_joins} as $fn$
@@ -77,7 +77,7 @@ begin
 end
 $fn$;
 
--- set_dead_aside: set aside the dead or cancelled job that is to be removed first.
+-- set_dead_aside: make retention skip the dead or cancelled job that it would delete first (044_set_aside.sql).
 --
 -- Returns  its id; null if there is none.
 create or replace function {schema}.set_dead_aside(p_keep jsonb) returns bigint
@@ -90,9 +90,10 @@ begin
 end
 $fn$;
 
--- prune_piece: do one piece of a chore of retention.
+-- prune_piece: run one batch of a retention task.
 --
--- Returns  how many rows were dealt with. About p_limit or more: others may be due. -1: another supervisor does this chore.
+-- Returns  how many rows it processed. About p_limit or more means that more may be due. -1: another supervisor is at
+--          it.
 -- Rights   those of its owner.
 create or replace function {schema}.prune_piece(p_chore text, p_keep jsonb, p_limit integer) returns bigint
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
@@ -120,7 +121,7 @@ begin
             select x.ctid from {schema}.tally x where x.minute < v_now - interval '7 days'
              order by x.minute, x.queue, x.event limit p_limit for update skip locked));
     when 'run_stats' then
-        -- 144 rows of each period stay: 2.4 hours of minutes, 36 hours of quarters, 36 days of six hours.
+        -- Keep 144 periods of each length: 2.4 hours by the minute, 36 hours by the quarter hour, 36 days by six hours.
         delete from {schema}.run_stats s where s.ctid = any (array(
             select x.ctid from unnest(array[60, 900, 21600]) as p (period_s)
              cross join lateral (select r.ctid from {schema}.run_stats r

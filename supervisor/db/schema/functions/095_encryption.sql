@@ -1,9 +1,11 @@
--- key_usage: how many rows need each key of encryption. For people and programs:
+-- Reporting on encryption keys.
+
+-- key_usage: count the rows that each encryption key is needed to read.
 --
 --     select * from supervisor.key_usage();
 --
--- Returns  one row for each key and store (ENCRYPTED in schema/constants.py). key_id null: values that are not encrypted.
---          The steps of one finished job are one row, which may need several keys.
+-- Returns  one row per key and kind of stored data (ENCRYPTED in schema/constants.py). A null `key_id` counts
+--          unencrypted values. All steps of a finished job count as one row, which can need several keys.
 -- Locks    none. It reads all stores in one snapshot, so a job that moves to another table is counted once.
 -- Rights   those of its owner.
 create or replace function {schema}.key_usage() returns table (key_id text, store text, rows bigint)

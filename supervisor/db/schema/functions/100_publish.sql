@@ -1,4 +1,7 @@
--- event_problem: describe what is wrong with a new event; null if nothing is. Internal.
+-- The transactional outbox: adding events in the caller's transaction. A relay (110_relay.sql) or Debezium
+-- (105_debezium.sql) sends them to the broker. Events are hashed by key into 64 parts, each led by one relay.
+
+-- event_problem: an error text for an invalid event, otherwise null. Internal.
 create or replace function {schema}.event_problem(p_topic text, p_payload jsonb, p_key text, p_headers jsonb) returns text
 language sql stable as $fn$
     select coalesce(case
@@ -11,7 +14,7 @@ language sql stable as $fn$
         when jsonb_typeof(p_headers) is distinct from 'object'
             then 'headers must be a JSON object, not ' || coalesce(jsonb_typeof(p_headers), 'null')
         when p_headers <> '{}' then (
-            -- The same rule as publish() of the package: a token of HTTP, which every broker accepts.
+            -- The same rule as Python's publish(): a header name must be an HTTP token, which every broker accepts.
             select case
                 when bool_or(h.key !~ $re$^[!#$%&'*+.^_`|~0-9A-Za-z-]{1,100}$$re$ or lower(h.key collate "C") = 'ce-')
                     then 'the names of headers must be 1 to 100 letters, digits and !#$%&''*+-.^_`|~'
@@ -21,15 +24,13 @@ language sql stable as $fn$
     end, {schema}.name_problem('topic', p_topic), {schema}.json_problem('payload', p_payload, {max_payload_bytes}))
 $fn$;
 
--- publish: add one event in the caller's transaction. Programs in every language can call it.
+-- publish: add one event to the outbox, in the caller's transaction.
 --
--- Params   topic: where the broker sends it.
---          payload: a JSON object. key: events with the same key are published in the order of their
---          transactions; without a key there is no order. headers: a JSON object, sent as text. event_id: the id by
---          which consumers recognise a duplicate. If it is not given, the database makes one.
--- Returns  one row: the row's id, and the event's id.
--- Rights   It runs with the rights of its owner, in the caller's transaction. A producer needs only EXECUTE, and no
---          right to any table.
+-- Params   topic: the broker's topic. payload: a JSON object. key: events with the same key are published in the order
+--          of their transactions. Events without a key are unordered. headers: a JSON object, whose values are sent as
+--          text. event_id: the id that consumers use to detect duplicates. It is generated if you omit it.
+-- Returns  one row with the outbox row's `id` and the event id, `event`.
+-- Rights   those of its owner. A producer needs only EXECUTE, and no table privileges.
 create or replace function {schema}.publish(
     topic    text,
     payload  jsonb default '{}',
@@ -87,8 +88,7 @@ begin
     with wanted as materialized (
         select e.ordinality::integer as ord, x.topic, coalesce(x.payload, '{}') as payload, x.key,
                coalesce(x.headers, '{}') as headers, coalesce(x.event_id, gen_random_uuid()) as event_id,
-               -- The transaction's number comes first, then the ids, in the order of the array. The table's defaults do
-               -- the same.
+               -- Assign the transaction id first and then the row ids, in array order, as the table's defaults do.
                pg_current_xact_id() as xid,
                nextval(v_ids) as id
           from jsonb_array_elements(events) with ordinality as e (value, ordinality)
@@ -102,9 +102,9 @@ begin
 end
 $fn$;
 
--- outbox_added: send one wake-up per statement, but only if an idle relay waits for it. The notification queue has one
--- lock for the whole server, and a busy relay reads again anyway. The function runs with the rights of its owner,
--- because a role that publishes may not be able to read the relays.
+-- outbox_added: send one wake-up per statement, but only if a relay is idle. NOTIFY takes a server-wide lock, and a
+-- busy relay reads again anyway. It runs with its owner's rights, because a publisher may not be allowed to read
+-- `relay`.
 create or replace function {schema}.outbox_added() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 begin

@@ -1,11 +1,11 @@
--- How events leave through the write-ahead log, for Debezium.
+-- Publishing outbox events through the write-ahead log, for Debezium.
 --
 --     insert into outbox --+--> outbox --> relay                      without the trigger outbox_to_log
 --                          '--> outbox_log --> log --> Debezium       with it
 --
--- The trigger is the mode, and its arguments are the settings. So the mode holds for every producer, also for one whose
--- snapshot is older than the switch, and it costs nothing where relays are used. Creating or dropping the trigger waits
--- for all transactions that have published: the events of one transaction never straddle a switch.
+-- The trigger's existence selects the mode, and its arguments are the settings. The mode therefore applies to every
+-- producer, even one with a snapshot from before the switch, and costs nothing when relays are used. Creating or
+-- dropping the trigger waits for all transactions that have published, so no transaction straddles a switch.
 
 -- debezium_mode: the arguments of the trigger; no row if events go to relays.
 --
@@ -42,8 +42,8 @@ $fn$;
 
 -- kafka_headers: the headers of an event, as a relay sends them to Kafka (outbox/event.py). Internal.
 --
--- A connector sends only the headers that its configuration names. So those that it does not always name
--- (outbox/debezium.py) are also packed into one header, supervisor-headers.
+-- A connector sends only the headers listed in its configuration. Headers outside the standard list
+-- (outbox/debezium.py) are therefore also packed into one header, supervisor-headers.
 create or replace function {schema}.kafka_headers(p_event {schema}.outbox, p_source text) returns jsonb
 language plpgsql stable as $fn$
 declare
@@ -73,10 +73,10 @@ begin
 end
 $fn$;
 
--- kafka_message: an event as the connector unpacks it (outbox/debezium.py). Internal.
+-- kafka_message: an event in the format that the connector unpacks (outbox/debezium.py). Internal.
 --
--- Raises   22023 if Kafka would refuse the event. Nothing can take an event out of the log again, and the connector
---          would stop at it for good.
+-- Raises   22023 if Kafka would reject the event. It could never be removed from the log, and would block the
+--          connector.
 create or replace function {schema}.kafka_message(p_event {schema}.outbox, p_source text, p_max_bytes integer)
 returns text
 language plpgsql stable as $fn$
@@ -119,9 +119,9 @@ $fn$;
 -- to_log: write a new event to the log instead of the outbox.
 --
 -- The event stays in the outbox if the log would lose it, as after a failover without the slot. Later events of its
--- part then stay behind it, until a relay has sent it or use_debezium has moved it.
+-- part then stay there too, until a relay has sent it or use_debezium has moved it.
 --
--- Params   of the trigger: the slot's name, the most bytes of an event, the last id before the switch, the source.
+-- Params   trigger arguments: the slot's name, the maximum event size, the last id before the switch, and the source.
 --          Rows up to that id were moved by the switch, although an older snapshot still sees them.
 create or replace function {schema}.to_log() returns trigger
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
@@ -148,14 +148,14 @@ begin
 end
 $fn$;
 
--- begin_handover: hold relays back until the slot has delivered what is committed by the end of this transaction.
+-- begin_handover: pause relays until the slot has delivered everything committed up to this transaction.
 create or replace function {schema}.begin_handover(p_slot text) returns void
 language sql as $fn$
     insert into {schema}.outbox_handover (slot) values (p_slot) on conflict (slot) do update set lsn = null
 $fn$;
 
--- end_handover: let relays go on if the slot has delivered its events, or never will. Every heartbeat of a relay or of
--- the connector calls this.
+-- end_handover: resume relays if the slot has delivered its events, or never will. Every relay or connector heartbeat
+-- calls this.
 create or replace function {schema}.end_handover() returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 declare
@@ -174,8 +174,8 @@ begin
 end
 $fn$;
 
--- debezium_beat: the connector's heartbeat. The row that it writes is published, so the slot has something to confirm
--- while there are no events, and the server can remove old log.
+-- debezium_beat: the connector's heartbeat. It writes a published row, so that the slot advances and the server can
+-- recycle WAL even when there are no events.
 --
 -- Raises   55000 if events go to a connector of another name.
 create or replace function {schema}.debezium_beat(p_name text) returns void
@@ -195,7 +195,7 @@ begin
        set confirmed_at = c.probe_at, probe_lsn = pg_current_wal_insert_lsn(), probe_at = now()
       from pg_replication_slots s
      where s.slot_name = c.name and s.confirmed_flush_lsn >= c.probe_lsn and c.probe_at < now();
-    -- After a restore into another server, the old place may lie far ahead of its log.
+    -- After a restore into another server, the stored LSN may be far ahead of that server's WAL.
     update {schema}.outbox_connector c set probe_lsn = pg_current_wal_insert_lsn()
      where c.probe_lsn > pg_current_wal_insert_lsn();
     perform {schema}.end_handover();

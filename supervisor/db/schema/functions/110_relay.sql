@@ -1,14 +1,14 @@
--- How a relay reads the outbox without a cursor, and without reading dead rows.
+-- The outbox relay, which sends events to the broker. Events are hashed by key into 64 parts, each led by one relay.
 --
--- For each part, a relay remembers the highest id that it has read (its position). It also remembers the snapshot of
--- its last read. If a row appears later at or below a position, its transaction was open in that snapshot, or began
--- after it (a replayed event has its old id). So each read needs two index ranges: for each part the ids above the
--- position, and by xid the rows of those transactions that are at or below it. Both ranges have almost only live rows.
--- Events that were published and deleted lie below the position. So no read meets them again, even if an old snapshot
--- keeps them from being vacuumed.
+-- A relay reads without missing late commits and without scanning dead rows. It remembers the highest id that it has
+-- read in each part (its position), and the snapshot of its last read. A row that later appears at or below a position
+-- comes from a transaction that was open in that snapshot or began after it (a replayed event keeps its old id). Each
+-- read therefore scans two index ranges: ids above each position, and by xid the rows of those transactions. Both
+-- contain almost only live rows. Published and deleted events are below the position, so they are never read again,
+-- even if an old snapshot prevents vacuuming.
 --
--- Order: all rows of one read come from one snapshot. If a transaction has waited for another one, it has the higher
--- ids, and is not visible earlier. So for each key, the ids are the order in which events must be published.
+-- Order: each read uses one snapshot. A transaction that waited for another has higher ids and does not become visible
+-- before it. For each key, id order is therefore the order in which events must be published.
 
 -- read_outbox: read the pending events that were not read before.
 --
@@ -65,10 +65,10 @@ begin
 end
 $fn$;
 
--- lead_parts: report that a relay runs, and take its fair share of the parts that no relay leads.
+-- lead_parts: a relay's heartbeat, which also takes its fair share of the parts that have no leader.
 --
--- Returns  every part that the relay leads now, with its token and the id from which to read. share: how many parts it
---          should have. If it has more, it gives them back by give_parts, as soon as none of their events is in flight.
+-- Returns  every part that the relay leads, with its fencing token and the id from which to read. share: how many parts
+--          it should lead. It returns any surplus through give_parts, once none of those parts' events is in flight.
 -- Locks    its own row; and parts that are free or whose relay has expired, with SKIP LOCKED.
 create or replace function {schema}.lead_parts(
     p_relay bigint, p_name text, p_host text, p_pid integer, p_version text, p_broker text, p_state text, p_waiting boolean,
@@ -127,8 +127,7 @@ begin
 end
 $fn$;
 
--- raise_low: store where a new leader of a part begins to read. Only the present leader can do this, and the value only
--- rises.
+-- raise_low: advance the id from which a part's next leader starts reading. Only the current leader can do this.
 create or replace function {schema}.raise_low(p_relay bigint, p_parts smallint[], p_tokens bigint[], p_lows bigint[]) returns void
 language sql as $fn$
     update {schema}.outbox_part p set low = u.low
@@ -136,10 +135,9 @@ language sql as $fn$
      where p.part = u.part and p.holder = p_relay and p.token = u.token and p.low < u.low
 $fn$;
 
--- confirm_events: remove events from the outbox that the broker has confirmed. They are kept in outbox_sent for a
--- while, if that is wanted.
+-- confirm_events: delete events that the broker has confirmed, and copy them to outbox_sent if p_keep is true.
 --
--- Params   arrays of one length, with one event per position, and the token under which the relay leads its part.
+-- Params   parallel arrays, with each event's part, the relay's fencing token for that part, and the event's id.
 -- Returns  the ids that were removed. If an id is missing, the relay no longer leads the event's part. The new leader
 --          publishes the event again, with the same event id.
 -- Index    outbox_pkey, one search per event.
@@ -150,11 +148,10 @@ language plpgsql {pinned_joins} set enable_sort = off as $fn$
 begin
     return query
     with led as materialized (
-        -- This takes no lock against a change of the leader: the broker has the event, so it may be removed in any
-        -- case.
+        -- No lock against a change of leader is needed: the broker has the event, so deleting it is always safe.
         select p.part, p.token from {schema}.outbox_part p where p.part = any (p_parts) and p.holder = p_relay),
     mine as materialized (
-        -- Find the rows by their key first, then delete them by their place: see read_outbox.
+        -- Look the rows up by key, then delete them by ctid: see read_outbox.
         select o.tid from unnest(p_parts, p_tokens, p_ids) as c (part, token, id)
          cross join lateral (
                select o.ctid as tid from {schema}.outbox o where o.part = c.part and o.id = c.id offset 0) o
@@ -171,11 +168,10 @@ begin
 end
 $fn$;
 
--- refuse_events: store that the broker has refused events. They are tried again later, or parked if they have no
--- attempts left.
+-- refuse_events: record that the broker rejected events. They are retried, or moved to outbox_parked if out of
+-- attempts.
 --
--- Params   arrays of one length, as for confirm_events, with the reason of each refusal. p_base_s, p_cap_s: the
---          backoff.
+-- Params   parallel arrays, as in confirm_events, with each error. p_base_s, p_cap_s: the backoff.
 -- Returns  for each event whose part the caller leads: whether it is parked, its attempts so far, seconds until it may
 --          be tried again.
 create or replace function {schema}.refuse_events(
@@ -220,7 +216,7 @@ language sql stable as $fn$
     select distinct p.part, p.key from {schema}.outbox_parked p where p.part = any (p_parts) and p.key is not null
 $fn$;
 
--- replay_events: put parked events back at their old places in the order, with all their attempts available again.
+-- replay_events: return parked events to the outbox with their original ids, and reset their attempts.
 --
 -- Returns  the ids that were put back. Other ids were not parked.
 -- Rights   those of its owner. An operator may call this without a right to change a table.
@@ -242,7 +238,7 @@ begin
 end
 $fn$;
 
--- drop_events: delete parked events, so that other events of their keys go on. Returns the ids that were deleted.
+-- drop_events: delete parked events, which unblocks later events with the same keys. Returns the deleted ids.
 create or replace function {schema}.drop_events(p_ids bigint[]) returns setof bigint
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 begin

@@ -1,8 +1,10 @@
--- first_seen: note that a consumer handles an event, in the transaction that handles it.
+-- The inbox, which deduplicates events that a consumer receives, and the maintenance of the inbox and the outbox.
+
+-- first_seen: record that a consumer is handling an event, in the transaction that handles it.
 --
--- Returns  true the first time. false: the event was handled before, or it was received with this id from any source.
---          If another transaction is handling the same event by this function, this call waits for it. If that
---          transaction is rolled back, this one is the first.
+-- Returns  true the first time. false if the event was handled before, or was received with this id from any source. If
+--          another transaction is handling the same event through this function, the call waits for it, and returns
+--          true if that transaction rolls back.
 create or replace function {schema}.first_seen(p_consumer text, p_event_id text) returns boolean
 language plpgsql security definer
 set search_path = pg_catalog, pg_temp set enable_seqscan = off {pinned_scans} as $fn$
@@ -18,10 +20,10 @@ begin
 end
 $fn$;
 
--- note_received: note events that a consumer has received. Each is known by its source and its id. Internal.
+-- note_received: record events that a consumer has received, identified by source and id. Internal.
 --
--- Params   event_ids, sources: one event per position. A source is null if the event names none.
--- Returns  the positions, from 1, of the new events. If an event was noted by its id alone, it is not new, from any
+-- Params   event_ids, sources: parallel arrays. A source is null if the event has none.
+-- Returns  the positions, from 1, of the new events. An id that first_seen has recorded is a duplicate for every
 --          source.
 create or replace function {schema}.note_received(p_consumer text, p_event_ids text[], p_sources text[])
 returns table (ord bigint)
@@ -48,10 +50,10 @@ set enable_nestloop = off as $fn$
     select w.ord from fresh join wanted w on w.event_id = fresh.event_id and w.source = fresh.source
 $fn$;
 
--- receive: add a job for each event that is new to this consumer, all in this transaction.
+-- receive: enqueue a job for each event that is new to this consumer, all in this transaction.
 --
--- Params   events: event ids, and for each a job as enqueue_many takes it, one pair per position. The job's headers
---          have the event's source, under event.
+-- Params   p_event_ids, p_jobs: parallel arrays, with jobs in the format of enqueue_many. The event's source is in the
+--          job's header `event`.
 -- Returns  how many events were new. The others are duplicates, for which nothing is done.
 create or replace function {schema}.receive(p_consumer text, p_event_ids text[], p_jobs jsonb) returns integer
 language plpgsql {pinned_scans} as $fn$

@@ -1,4 +1,6 @@
--- celery_put: store a value, unless the key has another one that is final.
+-- The Celery compatibility layer: its key-value store for task states and chords, and lookups and revocation of tasks.
+
+-- celery_put: store a value, unless the key already has a different, final value.
 --
 -- Params   p_keep_s: for how many seconds; null: for ever.
 -- Returns  whether the key has this value now.
@@ -23,7 +25,7 @@ begin
 end
 $fn$;
 
--- celery_has: whether any key begins with a text and a colon. Also those count that have expired and are not removed yet.
+-- celery_has: whether any key starts with p_prefix and a colon, including expired keys that are not deleted yet.
 create or replace function {schema}.celery_has(p_prefix text) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 begin
@@ -39,7 +41,7 @@ begin
 end
 $fn$;
 
--- celery_size_chord: say how many members a chord has (p_size), or how many it gains (p_more).
+-- celery_size_chord: set the number of a chord's members (p_size), or increase it (p_more).
 create or replace function {schema}.celery_size_chord(p_key text, p_size integer, p_more integer, p_keep_s float8) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 begin
@@ -49,10 +51,10 @@ begin
 end
 $fn$;
 
--- celery_end_member: store how a member of a chord has ended. It counts once, and only a success replaces a failure.
+-- celery_end_member: record the outcome of a chord member. It counts once, and only a success overwrites a failure.
 --
--- Returns  whether that was news, and all members have ended.
--- Locks    the chord, so that the last member sees all others. They expire with it, so none is ever missing.
+-- Returns  true if this call changed the outcome and all members have finished.
+-- Locks    the chord, so that the last member sees all others. Members expire with the chord, so none is ever missing.
 create or replace function {schema}.celery_end_member(p_key text, p_part text, p_value json, p_succeeded boolean, p_keep_s float8)
 returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
@@ -76,8 +78,9 @@ $fn$;
 
 -- celery_jobs: the queued and running jobs of these tasks. Internal.
 --
--- Params   p_labels: the unique key of a task's job; further jobs of the same task have it as a tag (celery/message.py).
--- Returns  also the transaction that has last written each job.
+-- Params   p_labels: a label identifies a task. It is the unique key of its job, and a tag on further jobs
+--          (celery/message.py).
+-- Returns  also the transaction that last wrote each job.
 -- Index    job_unique, job_tags.
 create or replace function {schema}.celery_jobs(p_labels text[]) returns table (label text, id bigint, writer xid)
 language plpgsql stable set enable_seqscan = off set jit = off as $fn$
@@ -104,8 +107,8 @@ begin
 end
 $fn$;
 
--- celery_cancel, for a revoke: those jobs that a worker holds are left alone, unless p_kill is true. Then they are asked
--- to stop, and their workers are killed if they still run after p_kill_after_s seconds.
+-- celery_cancel, for a revoke: running jobs are left alone unless p_kill is true. In that case they are asked to stop,
+-- and their workers are killed if they are still running after p_kill_after_s seconds.
 --
 -- Returns  the labels of those that a worker holds.
 create or replace function {schema}.celery_cancel(p_labels text[], p_kill boolean, p_kill_after_s float8) returns setof text
@@ -123,9 +126,9 @@ begin
 end
 $fn$;
 
--- celery_uncommitted: whether the caller's open transaction has added one of these tasks.
+-- celery_uncommitted: whether the caller's open transaction has enqueued one of these tasks.
 --
--- The caller sees no rows of other open transactions. Its subtransactions have later ids than it has itself.
+-- The caller cannot see rows of other open transactions, and its subtransactions have higher xids than its own.
 create or replace function {schema}.celery_uncommitted(p_labels text[]) returns boolean
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 declare
@@ -138,9 +141,9 @@ begin
 end
 $fn$;
 
--- celery_fill: give the job of a task its payload. The caller has added the job in its open transaction.
+-- celery_fill: set the payload of a task's job, which the caller has enqueued in its open transaction.
 --
--- The limit of a task applies to its arguments. In base64 they can exceed the limit that `enqueue` has for a payload.
+-- A task's size limit applies to its raw arguments. In base64 they can exceed the payload limit of `enqueue`.
 create or replace function {schema}.celery_fill(p_id bigint, p_payload jsonb) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 begin

@@ -29,7 +29,7 @@ begin
 end
 $fn$;
 
--- celery_lanes: the first 1000 lanes that have jobs. The table `lane` learns of a new one only after a moment. Internal.
+-- celery_lanes: the first 1000 (queue, priority) pairs with jobs. The table `lane` lags slightly behind. Internal.
 --
 -- Index    job_lane, once per lane.
 create or replace function {schema}.celery_lanes() returns table (queue text, priority smallint)
@@ -76,11 +76,11 @@ begin
 end
 $fn$;
 
--- celery_requests: the tasks that workers hold, or the tasks that are due later.
+-- celery_requests: the tasks that workers have claimed, or the tasks that are due later.
 --
--- Params   p_which: held, scheduled, or named (the tasks of p_labels that are either). p_most: the most jobs to read in
---          each lane or rate_key, and the most to return. Claimed jobs are at the start of their lane. The reports of the
---          workers name those that are behind a backlog of tasks which only other supervisors can run.
+-- Params   p_which: held, scheduled, or named (the tasks of p_labels that are either). p_most: the most jobs to read
+--          per lane or rate_key, and to return. Claimed jobs are normally at the head of their lane. Those behind a
+--          backlog that only other supervisors can run are found through the workers' reports.
 -- Returns  parent, worker: the supervisor that holds the job and the worker's session, with the worker's last report;
 --          null for a job that is due later. at: when it was claimed, or when it is due. payload: null after 64 MiB.
 -- Index    job_lane, gated_rate_waiting, job_pkey.
@@ -195,10 +195,10 @@ begin
 end
 $fn$;
 
--- celery_follow_up: the failure handler of a job, in the queue where it must run. Internal; called by follow_up_jobs.
+-- celery_follow_up: choose the queue for a Celery task's failure handler. Internal; called by follow_up_jobs.
 --
--- The caller of a Celery task can choose any queue, and there may be supervisors only for that one. So the failure handler
--- goes to the task's queue, unless no running supervisor works on that queue and one works on the usual queue.
+-- A caller can send a task to any queue, and that may be the only queue with supervisors. The failure handler therefore
+-- goes to the task's queue, unless no running supervisor serves that queue and one serves the handler's usual queue.
 -- Params   p_job: as the handler declares it. p_queue: the queue of the job that has ended.
 create or replace function {schema}.celery_follow_up(p_job jsonb, p_queue text) returns jsonb
 language plpgsql as $fn$

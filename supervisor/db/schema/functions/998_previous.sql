@@ -1,7 +1,7 @@
--- Internal functions of the published release, with the meaning that they have there. This release calls none of them.
+-- Compatibility wrappers for internal functions of the published release. This release calls none of them.
 --
--- A call that begins during a migration waits for a table, and then goes on with its old text. From there it calls the
--- functions of this release, by their old names and parameters. tests/upgrade/test_calls_under_way.py holds such calls.
+-- A call that begins during a migration waits for a table lock and then continues with its old function body, which
+-- calls other functions by their old names and signatures. tests/upgrade/test_calls_under_way.py tests such calls.
 --
 -- What must hold   The old callers never unpark a job, so each function here unparks the jobs that it admits.
 -- Elsewhere        functions that no such call can reach (000_dropped.sql).
@@ -153,15 +153,16 @@ language sql as $fn$
     select {schema}.prune_dead(p_status, p_since, p_before, p_limit)
 $fn$;
 
--- prune_sites: one chore of prune_piece.
+-- prune_sites: the need_sites task of prune_piece.
 create or replace function {schema}.prune_sites(p_limit integer) returns void
 language sql as $fn$
     select {schema}.prune_piece('need_sites', null, p_limit)
 $fn$;
 
--- prune: a piece of every chore of retention, in one transaction.
+-- prune: one batch of every retention task, in one transaction.
 --
--- Params   p_reach: of the status with the shorter time, only jobs that expired within the last p_reach are read. null: all.
+-- Params   p_reach: for the status with the shorter retention, read only jobs that expired within this interval; null:
+--          all.
 -- Returns  how many rows were removed. The caller repeats this while it returns p_limit or more.
 create or replace function {schema}.prune(
     p_keep_history interval, p_keep_dead interval, p_keep_cancelled interval, p_reach interval, p_limit integer

@@ -1,10 +1,10 @@
--- Drops the old forms of functions that could not be replaced in place. The new form gets their rights
+-- Drops the old versions of functions that could not be replaced in place. The new version inherits their grants
 -- (carried_rights.py).
 --
--- There are two kinds:
--- * A function that has gained parameters since the published release: a documented one, or one that the release calls
---   itself. With two forms, a call that leaves parameters out would be ambiguous.
--- * A function that this installation has renamed, because its result has changed (installing.py).
+-- There are two cases:
+-- * A documented function, or one that the published release calls directly, has gained parameters. With both overloads
+--   present, a call that omits parameters would be ambiguous.
+-- * This installation has renamed a function because its result type changed (installing.py).
 do $do$
 declare
     f      regprocedure;
