@@ -305,23 +305,31 @@ class Order(models.Model):
 
 
 def test_the_examples_of_the_page_work_as_they_are_printed(project: Project, db: Database) -> None:
-    settings, migrate, tasks, view, run, options, handler, tests = (one.code for one in examples("django.md", __file__))
+    printed = [one.code for one in examples("django.md", __file__)]
+    settings, migrate, tasks, view, run, options, handler, workflow, tests = printed
     own = settings.replace("# ...", '"shop",') + 'ROOT_URLCONF = "urls"\nMIDDLEWARE = []\n'
     project.settings(own.replace('"django_tasks",', "") if IN_DJANGO else own)
     declared, enqueued = options.split("\n\n\n")
     project.write("urls.py", "urlpatterns = []")
     project.write("shop/models.py", ORDER)
-    project.write("shop/tasks.py", "\n".join([tasks, declared, handler]))
+    project.write("shop/tasks.py", "\n".join([tasks, declared, handler, workflow]))
     project.write("shop/tests.py", tests)
     project.manage("makemigrations", "shop")
     project.manage(*migrate.partition("#")[0].split()[2:])
     names = "from django.db import connection, transaction\nfrom shop.tasks import *\nemail = 'ann@example.org'\n"
-    project.shell(f"{names}{view}{enqueued}confirm.enqueue(connection, order_id=order.pk)")
+    fulfilled = (
+        "from supervisor import signal\n"
+        "other = Order.objects.create(email='bob@example.org')\n"
+        "fulfil.enqueue(connection, order_id=other.pk)\n"
+        "signal(connection, f'packed:{other.pk}')\n"
+    )
+    project.shell(f"{names}{view}{enqueued}confirm.enqueue(connection, order_id=order.pk)\n{fulfilled}")
 
     assert run == "python manage.py supervisor run\n"
     project.run()
 
-    done = db.rows("select kind from supervisor.jobs where status = 'done'")
-    assert set(done) == {("shop.tasks.write_receipt",), ("shop.tasks.sync_stock",), ("order.confirm",)}
-    assert db.rows("select email, status from shop_order") == [("ann@example.org", "confirmed")]
+    done = {kind for (kind,) in db.rows("select kind from supervisor.jobs where status = 'done'")}
+    assert done == {"shop.tasks.write_receipt", "shop.tasks.sync_stock", "order.confirm", "order.fulfil"}
+    orders = db.rows("select email, status from shop_order order by id")
+    assert orders == [("ann@example.org", "confirmed"), ("bob@example.org", "shipped")]
     assert "Ran 1 test" in project.manage("test", "--keepdb", "--no-input")

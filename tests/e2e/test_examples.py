@@ -70,6 +70,7 @@ def test_an_example_passes_its_tests(
 
 #: The example that each block of a page is taken from.
 SHOWN: Final = {
+    "fastapi.md": ["fastapi"] * 4,
     "flask.md": ["flask"] * 4,
     "from-arq-rq-dramatiq.md": ["arq_rq_dramatiq"],
     "from-celery.md": ["celery"] * 2,

@@ -17,4 +17,4 @@ def report() -> str:
 def sign_up(conn: Connection, email: str) -> None:
     with conn.transaction():
         [(user_id,)] = conn.execute("insert into users (email) values (%s) returning id", [email])
-        welcome.enqueue(conn, user_id)  # commits with the user, or not at all
+        welcome.enqueue(conn, user_id)  # the job commits with the new user

@@ -1,4 +1,4 @@
-"""`arq arq_hand_over.WorkerSettings`"""
+"""An arq worker that forwards its jobs to pg-supervisor: `arq arq_hand_over.WorkerSettings`."""
 
 import asyncio
 

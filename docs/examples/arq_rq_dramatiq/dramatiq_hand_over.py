@@ -1,4 +1,4 @@
-"""`dramatiq dramatiq_hand_over`"""
+"""A Dramatiq worker that forwards its messages to pg-supervisor: `dramatiq dramatiq_hand_over`."""
 
 import dramatiq
 from dramatiq.brokers.redis import RedisBroker

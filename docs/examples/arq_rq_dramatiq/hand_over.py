@@ -1,4 +1,4 @@
-"""For the move: makes a job of what waits in Redis. The key makes one job of a message that is delivered twice."""
+"""Forwards a message from the old queue to pg-supervisor. The unique key deduplicates redelivered messages."""
 
 import os
 

@@ -1,4 +1,4 @@
-"""Deploy this to the RQ workers in the place of rq_before.py: RQ finds functions by their module."""
+"""Forwards RQ jobs to pg-supervisor. Deploy it under the name rq_before.py, because RQ jobs store the module name."""
 
 from rq import get_current_job
 

@@ -41,7 +41,7 @@ def test_what_waits_in_redis_becomes_one_job(conn, monkeypatch):
     import dramatiq_hand_over
     import rq_hand_over
 
-    message = SimpleNamespace(id="rq", message_id="dramatiq")  # what the workers of these libraries know
+    message = SimpleNamespace(id="rq", message_id="dramatiq")  # stands in for the current job or message
     monkeypatch.setattr(rq_hand_over, "get_current_job", lambda: message)
     monkeypatch.setattr(dramatiq_hand_over.CurrentMessage, "get_current_message", lambda: message)
     for _ in range(2):

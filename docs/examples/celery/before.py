@@ -21,4 +21,4 @@ def report():
 def sign_up(conn: Connection, email: str) -> None:
     with conn.transaction():
         row = conn.execute("insert into users (email) values (%s) returning id", [email]).fetchone()
-    welcome.delay(row[0])  # no mail if the process dies before this line, or if the broker is down
+    welcome.delay(row[0])  # lost if the process dies before this line, or if the broker is down

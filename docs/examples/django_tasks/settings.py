@@ -1,4 +1,4 @@
-"""The settings during the move: both backends are installed, and new tasks go to pg-supervisor."""
+"""The settings during the migration: both backends are installed, and new tasks go to pg-supervisor."""
 
 import importlib.util
 

@@ -1,7 +1,7 @@
 from datetime import timedelta
 
 import pytest
-import supervisor.django.handlers  # noqa: F401 - finds the tasks, as a worker does
+import supervisor.django.handlers  # noqa: F401 - loads the tasks, as a worker does
 from django.core.management import call_command
 from django.db import connection
 from django.utils import timezone

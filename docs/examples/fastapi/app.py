@@ -39,7 +39,7 @@ async def add_order(email: str, session: Database) -> dict[str, int]:
     async with session.begin():
         order = Order(email=email)
         session.add(order)
-        await session.flush()  # gives the order its id
+        await session.flush()  # assigns order.id
         await confirm.enqueue(session, order_id=order.id)  # the job exists only if the order is committed
     return {"id": order.id}
 

@@ -10,7 +10,7 @@ pytest_plugins = ["supervisor.testing.pytest"]
 
 @pytest.fixture
 def client(supervisor_db: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[TestClient]:
-    """The application on a database of its own. The tests run its jobs themselves."""
+    """A client for the application, with a fresh database and no supervisor."""
     monkeypatch.setenv("SUPERVISOR_DATABASE_URL", supervisor_db)
     monkeypatch.setenv("SUPERVISOR_APPLICATION_SERVICE", "off")
     with TestClient(app) as client:

@@ -8,6 +8,6 @@ from models import Order
 
 @handler("order.confirm", max_attempts=5, timeout=30)
 async def confirm(job: Job, order_id: int) -> None:
-    async with job_session(job) as session:  # the new status and the end of the job commit together
+    async with job_session(job) as session:  # commits the update and marks the job as done
         order = await session.get_one(Order, order_id)
         order.status = "confirmed"

@@ -1,4 +1,4 @@
-"""The application as it runs in production: its service runs the jobs."""
+"""Tests the application as it runs in production, with a real supervisor started by the lifespan."""
 
 import time
 

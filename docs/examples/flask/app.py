@@ -19,7 +19,7 @@ def create_app() -> Flask:
     def add_order():
         order = Order(email=request.form["email"])
         db.session.add(order)
-        db.session.flush()  # gives the order its id
+        db.session.flush()  # assigns order.id
         confirm.enqueue(db.session, order_id=order.id)  # the job exists only if the order is committed
         db.session.commit()
         return {"id": order.id}, 201

@@ -3,7 +3,7 @@ from collections.abc import Iterator
 from flask import Flask
 from supervisor import Job, middleware, on_worker_start
 
-from app import create_app  # this imports the handlers too
+from app import create_app  # also imports the handlers
 
 
 @on_worker_start

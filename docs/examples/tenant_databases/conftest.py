@@ -1,4 +1,4 @@
-"""Real databases and real services, on the server that comes with pg-supervisor."""
+"""Fixtures that run real supervisors against databases on the embedded PostgreSQL."""
 
 import os
 import subprocess
@@ -34,7 +34,7 @@ def databases(supervisor_server):
 
 @pytest.fixture
 def run_service(tmp_path):
-    """Runs the service until it has no more jobs."""
+    """Run a supervisor until no jobs are left."""
 
     def run(*words):
         command = [sys.executable, "manage.py", "supervisor", "run", "--until-idle=0.5", "--processes=1", *words]

@@ -9,7 +9,7 @@ TENANTS = ("acme", "globex")
 
 @pytest.fixture(autouse=True)
 def shop(databases):
-    import supervisor.django.handlers  # noqa: F401 - it finds the tasks
+    import supervisor.django.handlers  # noqa: F401 - loads the tasks
 
     from shop import tasks
 
@@ -37,7 +37,7 @@ def test_each_service_runs_the_tasks_of_its_tenant_on_that_database(shop, run_se
         receipts[name] = shop.write_receipt.enqueue(1)
         drain(connections[name])
     tenant.set(None)
-    for name in TENANTS:  # the id of a result names its database
+    for name in TENANTS:  # a result id includes its database alias
         assert shop.write_receipt.get_result(receipts[name].id).return_value == f"Order 1 for ann@{name}.example"
 
 

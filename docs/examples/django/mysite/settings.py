@@ -9,7 +9,7 @@ STATIC_URL = "static/"
 USE_TZ = True
 
 DATABASES = {
-    # The server is the one of PGHOST, PGPORT, PGUSER and PGPASSWORD.
+    # Set PGHOST, PGPORT, PGUSER and PGPASSWORD to choose the server.
     "default": {"ENGINE": "django.db.backends.postgresql", "NAME": os.environ.get("PGDATABASE", "shop")},
 }
 

@@ -1,4 +1,4 @@
-"""What runs in worker processes. `manage.py supervisor run` finds it here."""
+"""The shop's tasks and handlers. `manage.py supervisor run` imports this module automatically."""
 
 from supervisor import Job, handler
 from supervisor.django import job_atomic, task
@@ -14,5 +14,5 @@ def write_receipt(order_id: int) -> str:
 
 @handler("order.confirm", max_attempts=5)
 def confirm(job: Job, order_id: int) -> None:
-    with job_atomic(job):  # the new status and the end of the job commit together
+    with job_atomic(job):  # commits the update and marks the job as done
         Order.objects.filter(pk=order_id).update(status="confirmed")

@@ -6,7 +6,7 @@ from .models import Order
 from .tasks import confirm, write_receipt
 
 
-@csrf_exempt  # so that curl can order
+@csrf_exempt  # lets you place an order with curl
 def orders(request: HttpRequest) -> JsonResponse:
     if request.method != "POST":
         return JsonResponse({"orders": list(Order.objects.values())})

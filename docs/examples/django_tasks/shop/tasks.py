@@ -1,4 +1,4 @@
-"""The tasks are the same before and after the move."""
+"""The tasks do not change when you switch backends."""
 
 try:
     from django.tasks import task

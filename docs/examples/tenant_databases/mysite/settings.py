@@ -4,7 +4,7 @@ import os
 SECRET_KEY = "only for this example"  # noqa: S105
 USE_TZ = True
 
-PREFIX = os.environ.get("DATABASE_PREFIX", "shop")  # the server is the one of PGHOST, PGPORT, PGUSER and PGPASSWORD
+PREFIX = os.environ.get("DATABASE_PREFIX", "shop")  # PGHOST, PGPORT, PGUSER and PGPASSWORD choose the server
 DATABASES = {
     alias: {"ENGINE": "django.db.backends.postgresql", "NAME": f"{PREFIX}_{alias}"}
     for alias in ("default", "acme", "globex")

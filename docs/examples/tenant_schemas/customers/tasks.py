@@ -14,8 +14,8 @@ def of_tenant() -> dict[str, str]:
 
 @middleware
 def in_tenant(job: Job) -> Iterator[None]:
-    with suppress(RuntimeError):  # there is no event loop
+    with suppress(RuntimeError):  # raised in a synchronous task, which has no event loop
         asyncio.get_running_loop()
-        raise Cancel("async tasks share one connection, and so its schema: write a plain function")
+        raise Cancel("async tasks share one connection and its schema, so use a synchronous task")
     with schema_context(job.headers.get("schema", "public")):
         yield

@@ -6,7 +6,7 @@ from django_tasks_db.models import DBTaskResult
 class Command(BaseCommand):
     help = "Move the tasks that wait in the table of django-tasks-db to the backend in TASKS."
 
-    @transaction.atomic  # no task is lost, and none runs twice
+    @transaction.atomic  # each task is enqueued and deleted in one transaction
     def handle(self, *args, **options):
         waiting = DBTaskResult.objects.select_for_update(skip_locked=True).filter(status="READY")
         for old in waiting:
