@@ -117,7 +117,7 @@ STAGES = {
     ),
     "outbox.md": Stage(sql="create table orders (id int, total int)"),
     "results.md": Stage(A_POOL_AND_A_WORKER, "create table report (id int)"),
-    "retries.md": Stage("from unittest.mock import Mock\nbilling, videos = Mock(), Mock()"),
+    "retries.md": Stage("from unittest.mock import AsyncMock, Mock\nbilling, videos = AsyncMock(), Mock()"),
     "roles.md": Stage(roles=("shop_web", "shop_jobs", *(f"supervisor_{purpose}" for purpose in PURPOSES))),
 }
 
