@@ -96,6 +96,9 @@ INTERNAL = {
     "123 db/test_roles.py::test_functions_of_producers_and_operators_run": "FUNCTIONS[name]",
     "2 dashboard/test_failures.py::test_failures_are_searched_by_text": "supervisor.note_failure(",
     "2 dashboard/test_failures.py::test_odd_commands_are_refused": 'listed["looked"]',  # how many rows a query read
+    # They hold a call by the locks that the release's own migration script takes.
+    "3 upgrade/test_calls_under_way.py::test_a_check_of_the_gates": "wait_event = 'relation'",
+    "3 upgrade/test_calls_under_way.py::test_the_script_and_a_transaction": "wait_event = 'relation'",
     "1 db/test_roles.py::test_public_has_nothing": "TRIGGERS",  # a list of internal functions
     **{f"1 adapters/test_{name}.py::test_a_bulk_goes_in": "PART_BYTES" for name in ("asyncpg", "django", "sqlalchemy")},
     "1 adapters/test_asyncpg.py::test_a_part_that_fails": "PART_BYTES",
@@ -217,6 +220,14 @@ EDITS = {
         *('"jobs", jobs=(later, dead)),', '"jobs"),'),
         *("wait(jobs[job_id], wait)", 'wait(jobs[job_id], wait, (later, dead) if wait.kind == "jobs" else None)'),
     ),
+    # It compares an upgraded database with a new one, including the record of which release ran each migration.
+    "234 db/test_schema_script.py": (
+        '"select version, name, functions, functions_by, roles from supervisor.migration order by version"',
+        '"select version, name, roles, case when version = max(version) over () then (functions, functions_by) end "'
+        '"from supervisor.migration order by version"',
+    ),
+    # It counts the rows of an internal table, which has a row for each kind in a database that comes from 0.3.0.
+    "34 faults/test_endings.py": ("from supervisor.follow_up", "from supervisor.follow_up where job ? 'job'"),
     # It compares rights in the order of their grants.
     "12 db/test_roles.py": (
         '"select relname::text, relacl::text',

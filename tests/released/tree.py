@@ -6,6 +6,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
+from tests.released import rewordings
 from tests.released.exceptions import EDITS, of_release
 from tests.released.names import ROOT, place, with_from_imports
 
@@ -42,13 +43,15 @@ def unpack(release: str, commit: str, root: Path, old_package: Path) -> None:
     shutil.copy(Path(__file__).with_name("plugin.py"), root / "released_plugin.py")
     _share_history(root)
     edits = {"tests/support/database.py": (_MIGRATE, f"{_PREPARE}; {_MIGRATE}")} | of_release(release, EDITS)
+    new_wording = rewordings.listed()
     for file in (root / "tests").rglob("*.py"):
-        text, pairs = file.read_text(), edits.get(str(file.relative_to(root)), ())
+        path = str(file.relative_to(root))
+        text, pairs = file.read_text(), edits.get(path, ())
         for old, new in zip(pairs[::2], pairs[1::2], strict=True):
             before, after = text.split(old)
             text = before + new + after
         text = _DROPS_SETTINGS.sub(r'if \2 == "SUPERVISOR_AS_RELEASE" or \1', text)
-        file.write_text(follow_moves(text))
+        file.write_text(follow_moves(rewordings.reworded(path, text, new_wording)))
 
 
 def follow_moves(source: str) -> str:

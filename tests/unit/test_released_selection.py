@@ -1,9 +1,11 @@
 """`make released` selects the right tests of earlier releases, and judges their results. No such test runs here."""
 
+import ast
 import json
 
 import pytest
 
+from tests.released import rewordings
 from tests.released.results import Results
 from tests.released.selection import Selection
 from tests.released.tree import GONE, follow_moves
@@ -94,3 +96,14 @@ def test_the_setting_explains_a_failure_only_on_a_new_database(tmp_path):
 def test_a_case_that_passes_only_when_repeated_is_named(tmp_path):
     results = results_of(tmp_path, UNLISTED, new=["failed", "passed"])
     assert (results.open_failures("new"), results.unsteady("new")) == (set(), {UNLISTED})
+
+
+def test_a_reworded_message_is_replaced_only_in_the_function_that_was_adapted():
+    old = 'def test_a(n):\n    assert "é" + ("one "\n        "two") == f"job {n} ends"\ndef test_b(): "é" + "one two"\n'
+    new = 'def test_a(n):\n    assert "é" + "three" == f"job {n} has finished"\n'
+    table = {"tests/test_x.py::test_a": rewordings.changes(ast.parse(old).body[0], ast.parse(new).body[0])}
+
+    edited = rewordings.reworded("tests/test_x.py", old, table)
+
+    assert ast.unparse(ast.parse(edited)) == ast.unparse(ast.parse(new + 'def test_b(): "é" + "one two"'))
+    assert edited.count("\n") == old.count("\n")
