@@ -96,7 +96,6 @@ def test_the_examples_of_testing(shop: Database) -> None:
     def always_fails() -> None:
         raise ValueError
 
-    alone, jobs, plugin = printed("testing.md")
-    run_sync(alone, send_welcome=send_welcome, conn=shop.connect(autocommit=False))
+    jobs, plugin = printed("testing.md")
     run_sync(jobs, send_welcome=send_welcome, always_fails=always_fails)
     assert plugin == 'pytest_plugins = ["supervisor.testing.pytest"]\n'

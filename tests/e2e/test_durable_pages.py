@@ -1,4 +1,4 @@
-"""The examples of docs/durable.md, its section in docs/testing.md, and docs/agents.md work as they are printed."""
+"""The examples in the guides on workflows and in docs/testing.md work as they are printed."""
 
 import os
 import re
@@ -6,17 +6,22 @@ import shlex
 import subprocess
 import sys
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from bench.tools.ports import free_port
-from supervisor import result_of
+from supervisor import AsyncJob, Cancel, result_of, workflow
+from tests.durable.stage import Stage, stage  # noqa: F401
 from tests.support import warm
 from tests.support.database import Database
 from tests.support.pages import examples
 from tests.support.servers import Server
 from tests.support.waiting import wait_until
+
+# ruff: noqa: F811 - the fixture
 
 ROOT = Path(__file__).parents[2]
 
@@ -29,6 +34,7 @@ from parcels import send
 from supervisor.testing import drain
 
 with psycopg.connect(sys.argv[1]) as conn:
+    conn.execute("create table shipment (id serial, labels text[])")
     send.enqueue(conn, ["book", "lamp"])
     drain(conn)
     print(conn.execute("select labels from shipment").fetchall())
@@ -124,6 +130,68 @@ def test_from_the_first_step_to_a_signal(db: Database, terminals: Terminals) -> 
     assert printed == ["order 7: charged", "order 7: shipped, paid by payment-7"]
 
 
+def test_a_signal_with_a_wrong_value_is_repaired(db: Database, terminals: Terminals) -> None:
+    page = blocks("durable.md", terminals.place)
+    terminals.start(words(page["service"]))
+    terminals.command(page["commands"].splitlines()[0])
+    terminals.command("""supervisor signal approval:7 '"yes"'""")
+    db.wait_for("select last_error like 'TypeError%%' from supervisor.jobs", True, 20)
+    *replace, cancel, retry = page["repair"].splitlines()
+    for line in (*replace, cancel):
+        terminals.command(line)
+    wait_until(lambda: db.statuses() == {"cancelled": 1}, 20, "the job is cancelled")
+    terminals.command(retry)
+    wait_until(lambda: db.statuses() == {"done": 1}, 20, "the job is done")
+    printed = [line for line in terminals.log.read_text().splitlines() if line.startswith("order")]
+    assert printed == ["order 7: charged", "order 7: shipped, paid by payment-7"]
+
+
+def declared(page: str, block: str, place: Path, **given: object) -> dict[str, Any]:
+    """Run a block of *page* that uses the *given* names, and return the names that it then has."""
+    file = place / f"{block}.py"
+    file.write_text(blocks(page, place)[block])
+    names = {"__name__": block, "workflow": workflow, "AsyncJob": AsyncJob, **given}
+    exec(compile(file.read_text(), file, "exec"), names)
+    return names
+
+
+@pytest.mark.parametrize("block", ["wrong", "right"])
+def test_a_customer_switches_to_invoices_while_the_workflow_waits(stage: Stage, tmp_path: Path, block: str) -> None:
+    def pays_by_invoice(order_id: int) -> bool:
+        return bool(stage.effects)
+
+    names = declared(
+        "durable.md", block, tmp_path, pays_by_invoice=pays_by_invoice,
+        charge=partial(stage.do, "charge"), send_invoice=partial(stage.do, "invoice"),
+    )  # fmt: skip
+    stage.id = names["bill"].enqueue(stage.conn, 7).id
+    assert stage.go().signal("approval:7").effects == ["charge 7"]
+    if block == "right":
+        stage.done()
+    else:
+        [printed] = [one.code for one in examples("durable.md", __file__) if one.language == "text"]
+        assert stage.error("step").startswith(" ".join(printed.split()))
+
+
+def test_documents_are_rendered_in_branches(stage: Stage, tmp_path: Path) -> None:
+    names = declared("durable.md", "parallel", tmp_path, render=stage.do)
+    stage.id = names["documents"].enqueue(stage.conn, 7).id
+    assert sorted(stage.go().done()) == ["invoice 7", "label 7"]
+
+
+def test_a_failure_handler_deletes_the_download(stage: Stage, tmp_path: Path) -> None:
+    def load_rows(path: str) -> None:
+        raise Cancel("not a CSV file")
+
+    names = declared(
+        "endings.md", "failure_handler", tmp_path, download=partial(stage.do, "download"), load_rows=load_rows,
+        delete_file=partial(stage.do, "delete"),
+    )  # fmt: skip
+    names["run_import"].enqueue(stage.conn, "rows.csv")
+    assert stage.go().effects == ["download rows.csv", "delete download rows.csv"]
+    assert [ran.status for ran in stage.ran] == ["dead", "done"]
+
+
 def test_a_conversation(db: Database, terminals: Terminals) -> None:
     page = blocks("messages.md", terminals.place)
     enqueue, no, _, yes, show = page["commands"].splitlines()
@@ -210,7 +278,7 @@ def test_jobs_a_transaction_and_a_sleep(db: Database, tmp_path: Path) -> None:
 def test_the_tests_of_a_durable_handler(server: Server, tmp_path: Path, fault: bool) -> None:
     blocks("durable.md", tmp_path)
     page = blocks("testing.md", tmp_path)
-    assert {"test_orders.py", "test_deaths.py"} <= page.keys()
+    assert {"test_handler.py", "test_enqueue.py", "test_drain.py", "test_orders.py", "test_deaths.py"} <= page.keys()
     (tmp_path / "conftest.py").write_text('pytest_plugins = ["supervisor.testing.pytest"]\n')
     if fault:
         test = tmp_path / "test_deaths.py"
@@ -221,9 +289,9 @@ def test_the_tests_of_a_durable_handler(server: Server, tmp_path: Path, fault: b
         text=True, timeout=100,
     )  # fmt: skip
     if not fault:
-        assert "2 passed" in done.stdout, done.stdout
+        assert "6 passed" in done.stdout, done.stdout
         return
-    assert "1 failed, 1 passed" in done.stdout, done.stdout
+    assert "1 failed, 5 passed" in done.stdout, done.stdout
     [printed] = [block.code for block in examples("testing.md", __file__) if block.language == "text"]
     for line in printed.splitlines():
         assert line in done.stdout

@@ -75,7 +75,7 @@ SHOWN: Final = {
     "from-arq-rq-dramatiq.md": ["arq_rq_dramatiq"],
     "from-celery.md": ["celery"] * 2,
     "from-django-tasks.md": ["django_tasks"],
-    "saga.md": ["saga"],
+    "saga.md": ["saga"] * 10,
     "tenants.md": ["tenant_schemas", "tenant_databases"],
 }
 

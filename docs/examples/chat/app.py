@@ -1,6 +1,6 @@
-"""A chat whose answers survive the death of their worker. Run it with `uvicorn app:app`.
+"""A chatbot whose answers survive a worker crash. Run it with `uvicorn app:app`.
 
-It has no login. In your application, each route must check that the chat belongs to the user.
+It has no authentication. In a real application, each route must check that the chat belongs to the user.
 """
 
 from collections.abc import AsyncGenerator
@@ -19,7 +19,7 @@ from supervisor.errors import MessageRefused
 from jobs import TABLES, converse
 
 Chat = Annotated[int, fastapi.Path(gt=0, lt=2**63)]
-Text = Annotated[str, Body(embed=True, max_length=4000, pattern=r"^[^\x00]+$")]  # PostgreSQL stores no NUL
+Text = Annotated[str, Body(embed=True, max_length=4000, pattern=r"^[^\x00]+$")]  # PostgreSQL rejects NUL
 
 
 @asynccontextmanager
@@ -60,7 +60,7 @@ async def say(request: Request, chat: Chat, text: Text) -> None:
 @app.post("/chats/{chat}/approvals/{token}", status_code=204)
 async def decide(request: Request, chat: Chat, token: UUID, approved: Annotated[bool, Body(embed=True)]) -> None:
     async with request.state.pool.connection() as conn:
-        await signal(conn, f"approval:{chat}:{token}", approved)  # only the first one counts, so a double click is safe
+        await signal(conn, f"approval:{chat}:{token}", approved)  # a second signal is ignored: double clicks are safe
 
 
 @app.get("/chats/{chat}/events")

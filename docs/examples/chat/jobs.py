@@ -1,4 +1,4 @@
-"""One job holds one conversation. All that the page shows comes from its stream, and each step's part is one line."""
+"""Each conversation is one workflow. The page displays its stream, in which a step writes one line of the chat."""
 
 from datetime import timedelta
 from uuid import uuid4
@@ -19,7 +19,7 @@ PATIENCE = timedelta(days=1)
 
 @workflow("chat.converse", max_crashes=10)
 async def converse(job: AsyncJob) -> None:
-    lines: list[Line] = []  # each run builds it again from the stored steps
+    lines: list[Line] = []  # every replay rebuilds this list from the recorded steps
 
     async def keep(line: Line) -> None:
         lines.append(line)
@@ -42,7 +42,7 @@ async def converse(job: AsyncJob) -> None:
 async def refund_if_approved(job: AsyncJob, wanted: Refund) -> str:
     token = await job.step("ask", ask, job, f"Refund order {wanted.order_id}?")
     try:
-        approved = await job.wait_for(f"approval:{job.id}:{token}", timeout=PATIENCE)  # needs no worker meanwhile
+        approved = await job.wait_for(f"approval:{job.id}:{token}", timeout=PATIENCE)  # releases the worker
     except SignalTimeout:
         approved = False
     if not approved:
@@ -52,7 +52,7 @@ async def refund_if_approved(job: AsyncJob, wanted: Refund) -> str:
 
 
 async def answer(job: Job, lines: tuple[Line, ...]) -> tuple[Line, Refund | None]:
-    """Ask the model. If the worker dies here, the page takes these words back, and the next run asks again."""
+    """Call the model. If the worker dies here, the page discards the partial answer, and the step runs again."""
     out, text, wanted = job.stream(), "", None
     async for piece in model.reply(lines, request_id=job.step_key()):
         if isinstance(piece, Refund):

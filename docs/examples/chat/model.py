@@ -1,4 +1,4 @@
-"""A fake model. Like a real one, it is slow, and words each answer differently. Put your provider in `reply`."""
+"""A fake language model that is slow and gives varying answers, like a real one. Call your provider in `reply`."""
 
 import asyncio
 import os
@@ -28,13 +28,13 @@ class Line:
 
 @dataclass(frozen=True)
 class Refund:
-    """The model wants to use its tool."""
+    """The model's request to call the refund tool."""
 
     order_id: int
 
 
 async def reply(lines: Sequence[Line], request_id: str) -> AsyncIterator[str | Refund]:
-    """Yield the words of the next answer, and then the tool that it wants, if any."""
+    """Yield the words of the next answer, followed by a tool call if there is one."""
     last, order = lines[-1], None
     if last.role == "tool":
         text = f"{last.text} Is there anything else?"
@@ -53,7 +53,7 @@ async def reply(lines: Sequence[Line], request_id: str) -> AsyncIterator[str | R
 
 
 def crash_once(request_id: str) -> None:
-    """Kill this worker, unless the request has killed one already."""
+    """Kill this worker, but only on the first attempt of the request."""
     crashed = Path(tempfile.gettempdir(), f"chat-crashed-{request_id}")
     if not crashed.exists():
         crashed.touch()

@@ -1,4 +1,4 @@
-"""A shop whose orders are a saga. Run it with `uvicorn app:app`."""
+"""A shop that processes each order as a saga. Run it with `uvicorn app:app`."""
 
 from collections.abc import AsyncGenerator, AsyncIterator
 from contextlib import asynccontextmanager
@@ -49,9 +49,9 @@ FoundOrder = Annotated[Order, Depends(find_order)]
 async def add_order(count: Annotated[int, Query(gt=0, le=1000)], session: Database) -> dict[str, int]:
     order = Order(product="lamp", count=count)
     session.add(order)
-    await session.flush()  # gives the order its id
+    await session.flush()  # assigns order.id
     order.job_id = (await fulfil.enqueue(session, order_id=order.id)).id
-    await session.commit()  # the order and its workflow, or neither
+    await session.commit()  # commits the order and its workflow together
     return {"id": order.id}
 
 

@@ -1,4 +1,4 @@
-"""A stand-in for a payment provider. Like a real one, it acts once for each idempotency key, and is not rolled back."""
+"""A fake payment provider. Like a real one, it honours idempotency keys, and a database rollback does not undo it."""
 
 import os
 from dataclasses import dataclass
@@ -25,5 +25,5 @@ def book(payment: Payment, idempotency_key: str) -> Payment:
 
 
 def amounts(order_id: int) -> list[int]:
-    """What was booked for an order, charges first."""
+    """Return the amounts booked for an order: charges first, then refunds."""
     return sorted((int(one.name.split()[1]) for one in _folder().glob(f"{order_id} *")), reverse=True)

@@ -11,7 +11,7 @@ pytest_plugins = ["supervisor.testing.pytest"]
 
 @pytest.fixture
 def client(supervisor_db: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[TestClient]:
-    """The application with a database and a bank of its own. The tests run its jobs themselves."""
+    """The application with a fresh database and bank. It starts no supervisor, so each test runs the jobs."""
     monkeypatch.setenv("SUPERVISOR_DATABASE_URL", supervisor_db)
     monkeypatch.setenv("BANK_FOLDER", str(tmp_path / "bank"))
     with monkeypatch.context() as starting:

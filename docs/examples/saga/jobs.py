@@ -1,4 +1,4 @@
-"""The workflow of an order, and its compensations."""
+"""The order workflow and its compensations."""
 
 from datetime import timedelta
 
@@ -13,13 +13,14 @@ from steps import Reservation, charge, render, reserve, screen, ship
 async def release(job: Job, reservation: Reservation | None, order_id: int) -> None:
     async with job_session(job) as session:
         (await session.get_one(Order, order_id)).status = "cancelled"
-        if reservation is not None:  # None: the step did not finish, so its writes were rolled back
+        if reservation is not None:  # None means that the step did not finish, so its writes were rolled back
             product = await session.get_one(Product, reservation.product, with_for_update=True)
             product.stock += reservation.count
 
 
 def refund(job: Job, payment: bank.Payment | None, order_id: int) -> None:
-    amount = payment.amount if payment else sum(bank.amounts(order_id))  # None: only the bank knows what happened
+    # If the step did not finish, the customer may still have been charged, so ask the bank.
+    amount = payment.amount if payment else sum(bank.amounts(order_id))
     if amount:
         bank.book(bank.Payment(order_id, -amount), idempotency_key=job.step_key())
 
@@ -27,7 +28,7 @@ def refund(job: Job, payment: bank.Payment | None, order_id: int) -> None:
 @workflow("order.fulfil", version=2, compensate={"reserve": release, "charge": refund})
 async def fulfil(job: AsyncJob, order_id: int) -> None:
     reservation = await job.step("reserve", reserve, job, order_id)
-    if job.version >= 2:  # orders that version 1 has begun skip the new step
+    if job.version >= 2:  # orders that started under version 1 skip this step
         await job.step("screen", screen, reservation)
     await job.step("charge", charge, job, order_id, reservation.total, attempts=3)
 

@@ -1,4 +1,4 @@
-"""The workflow as it was before it screened orders. The test of a deploy begins an order with it."""
+"""Version 1 of the workflow, without fraud screening. test_deploy.py uses it to start an order."""
 
 from datetime import timedelta
 

@@ -1,4 +1,4 @@
-"""The steps of the workflow. All of its I/O is here."""
+"""The steps of the order workflow, which do all of its I/O."""
 
 from dataclasses import dataclass
 
@@ -17,7 +17,7 @@ class Reservation:
 
 
 async def reserve(job: Job, order_id: int) -> Reservation:
-    async with job_session(job) as session:  # commits together with the step, so exactly once
+    async with job_session(job) as session:  # commits with the step, so the stock is reduced exactly once
         order = await session.get_one(Order, order_id)
         product = await session.get_one(Product, order.product, with_for_update=True)
         if product.stock < order.count:

@@ -1,4 +1,4 @@
-"""Each way in which an order can end, also if the worker dies at any point."""
+"""Tests every outcome of an order, and that a crash at any point does not change it."""
 
 import os
 import shutil
@@ -7,6 +7,7 @@ from datetime import timedelta
 import psycopg
 import pytest
 from fastapi.testclient import TestClient
+from supervisor import Cancel
 from supervisor.testing import drain, survives
 
 import bank
@@ -16,7 +17,7 @@ STATE = "select status, stock from orders, products"
 
 
 def run_jobs(url: str, days: int = 0) -> tuple[str, int, list[int]]:
-    """Run the due jobs. Return the order's status, the stock, and what the bank has booked."""
+    """Run the due jobs. Return the order's status, the stock, and the amounts booked at the bank."""
     with psycopg.connect(url) as conn:
         drain(conn, ahead=timedelta(days=days))
         [(status, stock)] = conn.execute(STATE).fetchall()
@@ -45,6 +46,16 @@ def test_a_rejected_or_cancelled_order_is_refunded(client: TestClient, superviso
 def test_an_order_without_a_decision_is_refunded_after_three_days(client: TestClient, supervisor_db: str) -> None:
     client.post("/orders", params={"count": 2})
     assert run_jobs(supervisor_db, days=4) == ("cancelled", 100, [60, -60])
+
+
+def test_a_failed_step_is_refunded(client: TestClient, supervisor_db: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def broken_render(document: str, order_id: int) -> str:
+        raise Cancel("invalid address")
+
+    monkeypatch.setattr("jobs.render", broken_render)
+    client.post("/orders", params={"count": 2})
+    client.post("/orders/1/decision", params={"approved": True})
+    assert run_jobs(supervisor_db) == ("cancelled", 100, [60, -60])
 
 
 @pytest.mark.parametrize("count", [51, 101])
