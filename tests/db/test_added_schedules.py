@@ -68,7 +68,7 @@ def test_handlers_and_applications_keep_their_own_entries(db: Database) -> None:
     for command in ("add_schedule('k', 'k', '@x')", "add_schedule('k', 'k', '* * * * *')", "remove_schedule('k')"):
         with pytest.raises(psycopg.errors.InvalidParameterValue, match=r"declares|cron has"):
             conn.execute(f"select supervisor.{command}".encode())
-    with pytest.raises(InvalidSchedule, match="name: 'k' is an entry that a handler declares"):
+    with pytest.raises(InvalidSchedule, match="name: 'k' is a schedule that a handler declares"):
         add_schedule(conn, "k", "k", cron="* * * * *")
     # A release without the handler's entry retires that one; one that declares the name later leaves it alone.
     assert declare(db) == {"k"}

@@ -158,7 +158,7 @@ def test_children_go_on_only_if_they_would_have(status: str, db: Database) -> No
     check_gates(db)
     assert worker.claim(9).ids == (children if status == "done" else children[2:])
     if status != "done":
-        why = f"job {parent}, which this one waited for, was deleted"
+        why = f"prerequisite job {parent} was deleted"
         assert db.rows("select status, last_error from supervisor.dead_letter") == [("cancelled", why)] * 2
 
 

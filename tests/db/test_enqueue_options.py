@@ -146,7 +146,7 @@ REFUSED: list[tuple[dict[str, Any], str, str]] = [
     ),
     (
         {"unique_key": "u", "unique_states": ["done"]}, "unique_for",
-        "unique_for is not given, and unique_states has one that ends never",
+        "unique_for is required if unique_states includes done, dead or cancelled",
     ),
 ]  # fmt: skip
 

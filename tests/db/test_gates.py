@@ -451,7 +451,7 @@ def test_a_dead_parent_holds_or_cancels_or_is_passed_over(
         look(worker.conn)  # the grandchild's note came with the child's end
         found = stored(db, child)
         assert (found["status"], found["reason"]) == ("cancelled", "parent")
-        assert found["last_error"] == f"job {parent}, which this one waited for, is dead"
+        assert found["last_error"] == f"prerequisite job {parent} is dead"
         assert stored(db, grandchild)["reason"] == "parent"
         return
     assert (at_gate(db, child), at_gate(db, grandchild)) == ("parents", "parents")
@@ -485,7 +485,7 @@ def test_a_child_of_a_forgotten_dead_parent_is_cancelled_and_says_why(db: Databa
     db.rows("select supervisor.prune('30 d', '30 d', 100)")
     assert stored(db, parent) == {}
     assert (stored(db, child)["reason"], db.value("select count(*)::int from supervisor.job_after")) == ("parent", 0)
-    assert "forgotten" in stored(db, child)["last_error"]
+    assert "at the end of its retention period" in stored(db, child)["last_error"]
 
 
 def test_pruning_a_dead_job_frees_the_key_it_held_and_its_rows(db: Database, worker: Holder) -> None:

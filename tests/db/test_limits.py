@@ -125,4 +125,4 @@ def test_an_option_in_json_is_named_if_it_is_unknown_or_has_the_wrong_type(db: D
     conn.add_notice_handler(lambda notice: said.append(notice.message_primary))
     for options in ('{"priority": 1, "unique_key": "u"}', '{"priorty": 1}'):
         conn.execute(f"select supervisor.{call}".encode(), [options])
-    assert said == ["these are no options of a job, and are ignored: 'priorty'"]
+    assert said == ["ignoring unknown job options: 'priorty'"]

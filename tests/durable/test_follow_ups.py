@@ -387,7 +387,9 @@ def test_a_retry_from_a_forgotten_step_names_the_undoing(stage, undone):
         raise Cancel("no")
 
     stage.play(order, when_dead=undoing(stage, undone))
-    with pytest.raises(SupervisorError, match=f"has no step 'c'.* follow-up has undone {undone}, .* plain retry"):
+    with pytest.raises(
+        SupervisorError, match=f"has no step 'c'.* failure handler has compensated {undone}, .* plain retry"
+    ):
         stage.retry(from_step="c")
 
 

@@ -14,7 +14,7 @@ begin
     if not exists (select from {schema}.migration m where m.as_release = any ({keep_sql_limits})) then
         return p_problem;
     end if;
-    raise warning '%', p_problem using hint = 'It is accepted only because this database expects an earlier release.';
+    raise warning '%', p_problem using hint = 'It is accepted only for compatibility with the earlier release that this database expects.';
     return null;
 end
 $fn$;
@@ -106,7 +106,7 @@ declare
          cross join lateral jsonb_object_keys(e.job - array['kind', 'payload', {all_texts}]) as k);
 begin
     if v_names is not null then
-        raise warning 'these are no options of a job, and are ignored: %', left(v_names, 500);
+        raise warning 'ignoring unknown job options: %', left(v_names, 500);
     end if;
 end
 $fn$;

@@ -142,7 +142,7 @@ begin
             begin
                 v_made := {schema}.filled_key('tags', v_tag #>> '{}', p_payload, p_arguments, not p_own @> v_tag);
                 if length(v_made) > 100 or v_made collate "C" ~ (E'[,\\u0001-\\u001f\\u007f-\\u009f\\u2028\\u2029]|^' || c_space || '|' || c_space || '$') then
-                    raise exception 'it would be too long, or have a comma, a control character or a space at its ends' using errcode = '22023';
+                    raise exception 'the result would be too long, or have a comma, a control character or surrounding spaces' using errcode = '22023';
                 end if;
                 v_tag := to_jsonb(v_made);
             exception when invalid_parameter_value then

@@ -104,7 +104,7 @@ language sql stable as $fn$
         when cardinality(p_unique_states) = 0 or not p_unique_states <@ array['queued', 'running', 'done', 'dead', 'cancelled']
             then 'unique_states must be one or more of queued, running, done, dead, cancelled'
         when p_unique_for_s is null and not p_unique_states <@ array['queued', 'running']
-            then 'unique_for is not given, and unique_states has one that ends never'
+            then 'unique_for is required if unique_states includes done, dead or cancelled'
         when p_start_within_s <= 0 or p_start_within_s > 316224000 then 'start_within must be above 0 and at most 3660 days'
         when p_finish_within_s <= 0 or p_finish_within_s > 316224000 then 'finish_within must be above 0 and at most 3660 days'
         when p_progress_timeout_s <= 0 or p_progress_timeout_s > 31622400 then 'progress_timeout must be above 0 and at most 366 days'
@@ -160,7 +160,7 @@ language sql as $fn$
     walked as materialized (
         select up.id from up limit 10001 + cardinality(p_after))
     select case when bool_or(w.id = p_id) then 'after: job ' || p_id || ' would wait for itself'
-                when count(*) > 10000 + cardinality(p_after) then 'after: more than 10000 jobs stand before these' end
+                when count(*) > 10000 + cardinality(p_after) then 'after: too many indirect prerequisites to check for a cycle (over 10000)' end
       from walked w
 $fn$;
 

@@ -123,7 +123,7 @@ begin
     perform {schema}.check_queue(set_queue.queue);
     if num_nonnulls(set_queue.max_running, set_queue.rate_limit, set_queue.rate_period, set_queue.max_per_worker) = 0 then
         raise exception 'nothing to set: give max_running, max_per_worker or rate_limit' using errcode = '22023',
-            hint = 'unset_queue takes the limits of a queue away';
+            hint = 'to remove limits, use unset_queue';
     end if;
     if set_queue.max_running not between 1 and 10000 then
         raise exception 'max_running is %, must be 1 to 10000', set_queue.max_running using errcode = '22023',

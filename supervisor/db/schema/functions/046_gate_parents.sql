@@ -42,7 +42,7 @@ begin
            and run.there is null
     loop
         if r.status is not null and r.failed = 'cancel' then
-            perform {schema}.cancel_child(p_child, format('job %s, which this one waited for, is %s', r.parent, r.status));
+            perform {schema}.cancel_child(p_child, format('prerequisite job %s is %s', r.parent, r.status));
             return '{}';
         elsif r.status is null or r.failed = 'run' then
             delete from {schema}.job_after l where l.parent = r.parent and l.child = p_child;
@@ -107,8 +107,8 @@ begin
         if found then
             delete from {schema}.job_after l where l.parent = r.parent and l.child = r.child;
             if found and exists (select from {schema}.gated g where g.job_id = r.child and g.gate = {parents_gate}) then
-                perform {schema}.cancel_child(r.child, format('job %s, which this one waited for, was %s for so long '
-                                                              'that it has been forgotten', r.parent, r.status));
+                perform {schema}.cancel_child(r.child, format('prerequisite job %s was %s, and was deleted '
+                                                              'at the end of its retention period', r.parent, r.status));
             end if;
         elsif not exists (select from {schema}.job j where j.id = r.child) then
             delete from {schema}.job_after l where l.parent = r.parent and l.child = r.child;

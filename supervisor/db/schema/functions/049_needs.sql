@@ -398,13 +398,13 @@ declare
     v_open boolean;
 begin
     if p_name is null or p_name = '' or octet_length(p_name) > 200 then
-        raise exception 'the name of a need must have 1 to 200 bytes' using errcode = '22023';
+        raise exception 'the name of a dependency must be 1 to 200 bytes long' using errcode = '22023';
     end if;
     if {schema}.name_problem('name', p_name) is not null then
         raise exception '%', {schema}.name_problem('name', p_name) using errcode = '22023';
     end if;
     if p_for is null or p_for <= interval '0' or p_for > interval '31 days' then
-        raise exception 'a need can be closed for up to 31 days' using errcode = '22023';
+        raise exception 'a dependency can be marked unavailable for up to 31 days' using errcode = '22023';
     end if;
     if octet_length(p_by) > 200 then
         raise exception 'by must be at most 200 bytes long, not %', octet_length(p_by) using errcode = '22023';

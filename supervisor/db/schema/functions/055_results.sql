@@ -144,7 +144,7 @@ $fn$;
 create or replace function {schema}.refuse_commit() returns void
 language plpgsql as $fn$
 begin
-    raise exception 'the run has lost its job, so the transaction of its handler is rolled back' using errcode = 'QS004';
+    raise exception 'the run has lost the lease on its job, so the transaction of its handler is rolled back' using errcode = 'QS004';
 end
 $fn$;
 

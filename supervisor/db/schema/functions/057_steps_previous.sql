@@ -11,7 +11,7 @@ begin
       join {schema}.session s on s.id = j.lease
      cross join lateral {schema}.settle(
                j.lease, array[j.id], array[j.claims], array['unknown'],
-               array[format('release %s.0 cannot go on with this job, which %s. It waits for a service of a later release', p_release, p_why)],
+               array[format('release %s.0 cannot go on with this job, which %s. It waits for a supervisor of a later release', p_release, p_why)],
                array[null], array[null::float8], '{1}', '{300}', 0, null) as settled
      -- The caller may have lost the job to a newer worker already.
      where j.id = p_id

@@ -41,7 +41,7 @@ begin
     if found and (not p_to_answer or {schema}.answerable(v_step)) then
         return v_step;
     elsif v_step.again = 'answered' then
-        raise exception 'job % has begun other steps with the answer for step %, so a correction would not reach them: '
+        raise exception 'job % has already used the answer for step % in later steps, so it cannot be changed: '
                         'a retry from the step repeats it and all later ones. Preview that with `supervisor jobs retry % --dry-run --from STEP`',
               p_id, translate(quote_literal(p_step), E'\r\n', '  '), p_id using errcode = '22023';
     end if;
@@ -62,8 +62,8 @@ begin
                     || case when not p_to_answer then '' when v_doubted then ' in doubt' else ' that can be answered' end
                     || ', only ' || translate(v_some, E'\r\n', '  ')
                     || case when v_more > 0 then ' and ' || v_more || ' more' else '' end end
-          || coalesce('. A follow-up has undone ' || translate(v_undone, E'\r\n', '  ')
-                      || ', so such a step and those that followed from it no longer count. A plain retry runs them again', '')
+          || coalesce('. A failure handler has compensated ' || translate(v_undone, E'\r\n', '  ')
+                      || ', which discards each such step and its dependent steps. A plain retry runs them again', '')
           using errcode = '22023';
 end
 $fn$;
@@ -195,7 +195,7 @@ begin
         update {schema}.step s
            set state = case when p_again then 'failed' else 'done' end, again = case when p_again then 'next' else 'answered' end,
                value = p_value, seen = null, until = null, ended_at = clock_timestamp(),
-               last_error = coalesce(s.last_error, case when p_again then 'an operator has said that it has not happened' end)
+               last_error = coalesce(s.last_error, case when p_again then 'an operator reported that the step had no effect' end)
          where s.job_id = p_id and s.name = v_step.name and s.number = v_step.number;
     end if;
     return query select * from {schema}.retry_job(array[p_id]);

@@ -34,7 +34,7 @@ create or replace function {schema}.refuse_message(p_job bigint, p_why text) ret
 language plpgsql as $fn$
 begin
     if p_why = 'full' then
-        raise exception 'job % has % messages that it has not received, the most: send more when it has caught up',
+        raise exception 'job % has % messages that it has not received, which is the limit: send more when it has caught up',
                         p_job, {max_messages} using errcode = '54000';
     elsif p_why is not null then
         raise exception 'job % is %: only a queued or running job takes messages', p_job, p_why using errcode = '55000';

@@ -49,7 +49,7 @@ begin
                        least(300, greatest(1, coalesce(extract(epoch from v_now - j.unknown_since), 0))) * {jitter}),
                    unknown_since = coalesce(j.unknown_since, v_now),
                    last_error = case when j.unknown_since is null
-                                     then format('no handler for kind %L in a worker that looked: put back for workers that know it', j.kind)
+                                     then format('no handler for kind %L in the worker that found it: postponed for a worker that has one', j.kind)
                                      else j.last_error end
               from strange s
              where j.ctid = s.tid

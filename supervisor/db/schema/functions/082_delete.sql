@@ -22,7 +22,7 @@ begin
     loop
         continue when not exists (select from {schema}.job j where j.id = r.child);
         if r.lost is not null then
-            perform {schema}.cancel_child(r.child, format('job %s, which this one waited for, was deleted', r.lost));
+            perform {schema}.cancel_child(r.child, format('prerequisite job %s was deleted', r.lost));
         else
             insert into {schema}.gate_note (gate, key)
             values (case when r.gathers then {step_gate} else {parents_gate} end, case when r.gathers then 'j:' else '' end || r.child);
@@ -204,7 +204,8 @@ $fn$;
 --
 --     select supervisor.remove_signal('approval:17');
 --
--- Workflows that are already waiting for the signal still receive it. Their copy is deleted when they are.
+-- Workflows that are already waiting for the signal still receive it. Each keeps a copy of the value, which is deleted
+-- with the workflow.
 --
 -- Returns  whether the signal existed.
 -- Locks    the signal, and the waits that have not read it. Also their queued jobs, because a worker that claimed one

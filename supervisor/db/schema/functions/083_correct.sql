@@ -29,7 +29,7 @@ begin
         exit when found;
     end loop;
     if status is null then
-        raise exception 'job: % is done or does not exist: only a queued, dead or cancelled job can be corrected', p_id using errcode = '22023';
+        raise exception 'job: % is done or does not exist: only a queued, dead or cancelled job can be edited', p_id using errcode = '22023';
     elsif status = 'running' then
         raise exception 'job: % is running: cancel it first, or wait until its run has ended', p_id using errcode = '22023';
     end if;
@@ -108,7 +108,7 @@ begin
                 continue when p_keys ->> v_option is null;
             end if;
         elsif v_option <> 'fair_key' and v_queued then
-            raise exception 'arguments: they change the % of the queued job %: cancel it first, then correct and retry it', v_option, p_id
+            raise exception 'arguments: they change the % of the queued job %: cancel it first, then edit and retry it', v_option, p_id
                 using errcode = '22023';
         elsif v_option = 'ordering_key' and v_gate.ordering_hold and v_gate.gate = {dead_gate} then
             raise exception 'arguments: they change the ordering_key that job % holds: free it first, with release_order', p_id

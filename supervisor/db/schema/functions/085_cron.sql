@@ -279,8 +279,8 @@ begin
 exception when invalid_parameter_value then
     if sqlerrm like '%cannot be filled from an encrypted payload%' then
         raise exception 'name: schedule % is encrypted, and the keys that its handler declares now are not filled for it. %',
-            quote_literal(v_row.name), 'A service that can decrypt it does that within a minute, if its payload has their arguments'
-            using errcode = '22023', hint = 'start a service and try again, or add the schedule again';
+            quote_literal(v_row.name), 'A supervisor that can decrypt it fills them within a minute, if the payload has their arguments'
+            using errcode = '22023', hint = 'start a supervisor and try again, or add the schedule again';
     end if;
     raise;
 end
@@ -302,7 +302,7 @@ declare
 begin
     if num_nonnulls(set_schedule.cron, set_schedule.tz, set_schedule.missed, set_schedule.every, set_schedule.jitter) = 0 then
         raise exception 'nothing to set: give cron, tz or missed, or every or jitter' using errcode = '22023',
-            hint = 'unset_schedule goes back to what the handler says';
+            hint = 'to remove overrides, use unset_schedule';
     end if;
     perform {schema}.check_timing(set_schedule.cron, set_schedule.tz, set_schedule.missed);
     set_schedule.cron := {schema}.timing_of(set_schedule.cron, set_schedule.every, set_schedule.jitter);
@@ -416,8 +416,8 @@ begin
      where s.added_at is not null
     returning s.revision = 1 into v_new;
     if not found then
-        raise exception 'name: % is an entry that a handler declares', quote_literal(add_schedule.name) using errcode = '22023',
-            hint = 'choose another name, or change that entry with set_schedule';
+        raise exception 'name: % is a schedule that a handler declares', quote_literal(add_schedule.name) using errcode = '22023',
+            hint = 'choose another name, or change that schedule with set_schedule';
     end if;
     if exists (select from {schema}.waiting) and current_setting('pg_supervisor.notify', true) is distinct from 'off' then
         perform pg_notify({channel}, '{"schedules": true, "cancel": 0, "session": 0, "claims": 0}');
@@ -439,7 +439,7 @@ begin
         return true;
     end if;
     if exists (select from {schema}.schedule s where s.name = remove_schedule.name) then
-        raise exception 'name: % is an entry that a handler declares', quote_literal(remove_schedule.name) using errcode = '22023',
+        raise exception 'name: % is a schedule that a handler declares', quote_literal(remove_schedule.name) using errcode = '22023',
             hint = 'pause it, or remove it from the handler';
     end if;
     return false;

@@ -92,8 +92,8 @@ $fn$;
 
 -- prune_piece: run one batch of a retention task.
 --
--- Returns  how many rows it processed. About p_limit or more means that more may be due. -1: another supervisor is at
---          it.
+-- Returns  how many rows it processed. About p_limit or more means that more may be due. -1: another supervisor is
+--          running this task.
 -- Rights   those of its owner.
 create or replace function {schema}.prune_piece(p_chore text, p_keep jsonb, p_limit integer) returns bigint
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$

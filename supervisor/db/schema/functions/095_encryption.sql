@@ -1,6 +1,6 @@
 -- Reporting on encryption keys.
 
--- key_usage: count the rows that each encryption key is needed to read.
+-- key_usage: count the stored rows that depend on each encryption key.
 --
 --     select * from supervisor.key_usage();
 --
