@@ -1,22 +1,23 @@
-"""Background jobs in PostgreSQL: jobs commit with your data, a supervisor runs them.
+"""A job queue and workflow engine on PostgreSQL. Jobs are enqueued in the same transaction as your data.
 
-The public names. Declaring:  handler, Handler, Job, Batch, Backoff, Cron; a handler raises Retry, Snooze,
-Unavailable or Cancel.
-Around jobs:  on_worker_start, on_worker_stop, middleware, on_error, on_enqueue.
-Programs that are meant to stay:  outlive.
-Enqueueing:  enqueue, enqueue_many, enqueue_batch, NewJob, Enqueued, EnqueuedBatch, or a handler's own `.enqueue`.
-Jobs that go on where they stopped:  job.step, job.sleep, job.wait_for, job.receive; signal, send, Found, InDoubt.
-Parts of such a job that run side by side:  job.spawn, job.wait_all, job.wait_first, job.timeout, JobBranch.
-After a job that has ended badly:  Ended, EndedStep, job.undo.
-When a job will run:  forecast, Forecast.
-Waiting for what a job returns:  result_of, Results, or the `.result` of an Enqueued.
-Looking at jobs:  get_job, list_jobs, job_stack.  Commands:  cancel_jobs, retry_jobs, reschedule_jobs, delete_jobs.
-Events:  publish, publish_many, NewEvent, Published; at the other end inbox.
-The Citus node of a tenant:  node_of, CitusNode.
-Running a small service in an application:  supervisor_service.
+The public names, by purpose:
 
-Everything that declares or enqueues jobs imports this, so it stays light: nothing
-of the service (its loop, its logs, its command line) is loaded from here.
+* Define jobs: handler, Handler, Job, Batch, Backoff, Cron. A handler may raise Retry, Snooze, Unavailable or Cancel.
+* Enqueue jobs: a handler's `.enqueue`, enqueue, enqueue_many, enqueue_batch, NewJob, Enqueued, EnqueuedBatch.
+* Workflows: workflow, job.step, job.sleep, job.wait_for, job.receive, signal, send, Found, InDoubt.
+* Parallel branches of a workflow: job.spawn, job.wait_all, job.wait_first, job.timeout, JobBranch.
+* Failure handlers and compensation: Ended, EndedStep, job.undo.
+* Hooks: on_worker_start, on_worker_stop, middleware, on_error, on_enqueue.
+* Wait for a result: result_of, Results, Enqueued.result.
+* Inspect jobs: get_job, list_jobs, job_stack, forecast, Forecast.
+* Manage jobs: cancel_jobs, retry_jobs, reschedule_jobs, delete_jobs.
+* Outbox and inbox: publish, publish_many, NewEvent, Published, inbox.
+* Keep a subprocess running after its job: outlive.
+* Find a tenant's Citus node: node_of, CitusNode.
+* Run a supervisor together with an application: supervisor_service.
+
+Every producer imports this package, so it must stay quick to import. It does not load the supervisor's main loop,
+logging or command line.
 """
 
 import sys as _sys

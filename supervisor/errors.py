@@ -1,37 +1,36 @@
-"""The errors of this package: one class for each cause that a caller can act on.
+"""The exceptions that this package raises. They all derive from `SupervisorError`.
 
-Each error has its facts as fields, and its text is one line: what happened, with
-its numbers, and what to do. A text never contains a secret or the values of a
-payload, because errors end up in logs, in the database and on screens.
+Each exception exposes its details as attributes. Its message is one line that says what happened and what to do.
+Messages never contain secrets or payload values, because they are logged, stored and displayed.
 
     SupervisorError
       InvalidJob, InvalidEvent, InvalidQueue,
       InvalidSchedule, InvalidHandler,
-      InvalidHook                       the caller's input is invalid; nothing was sent
-      UniqueConflict                    another job holds the unique key, and the call has on_conflict="raise"
-      UnknownKind, UnknownArguments     the job needs workers of another version, or with other handlers
-      CannotDecrypt                     a stored value is encrypted with a key that this process does not have
-      PayloadInvalid                    no worker can run the job
-      InvalidResult                     the handler returned a value that cannot be stored
-      InvalidStep                       a step cannot be run as it is written, or its stored value does not fit
+      InvalidHook                       the caller's input is invalid; nothing was sent to the database
+      UniqueConflict                    the unique key is in use, and the call has on_conflict="raise"
+      UnknownKind, UnknownArguments     the job needs a worker with other handlers or newer code
+      CannotDecrypt                     this process does not have the encryption key
+      PayloadInvalid                    the payload does not match the handler's parameters
+      InvalidResult                     the handler's return value cannot be stored
+      InvalidStep                       a step cannot be run, recorded or replayed
       SignalTimeout, MessageTimeout, BranchCancelled,
-      StepTimeout, JobsFailed           what a job has waited for did not come, or has failed
-      MessageRefused                    the job takes no message; nothing was sent
-      IllegalMove, LeaseLost            a write was refused, because the job is in another state or at another worker
-      NotExactlyOnce                    a write was refused, because it would not commit with the end of its job
+      StepTimeout, JobsFailed           a step or wait of a workflow timed out or failed
+      MessageRefused                    the job cannot receive messages
+      IllegalMove, LeaseLost            the job is in another state, or belongs to another worker
+      NotExactlyOnce                    a write could not commit together with its job
       JobUnknown, ResultGone, JobFailed,
       JobCancelled, CannotWait,
-      StreamGone                        there is no result to wait for, or no stream to read
-      DatabaseUnavailable               the database does not answer
-      SessionClosed                     the worker lost its session, because it was taken for dead
-      SchemaMissing, SchemaTooNew       the schema does not fit this release
-      CitusUnsupported                  the queue cannot work in this set-up of Citus
-      NodeUnknown                       no single Citus node has the rows that were asked for
-      PlatformUnsupported               the call does not run on Windows
+      StreamGone                        a result or stream is not available
+      DatabaseUnavailable               the database cannot be reached
+      SessionClosed                     the worker's session has expired
+      SchemaMissing, SchemaTooNew       the schema does not match this release
+      CitusUnsupported                  this Citus configuration is not supported
+      NodeUnknown                       the rows are not on exactly one Citus node
+      PlatformUnsupported               the feature is not available on Windows
       SettingsInvalid, HandlersFailed,
       BrokerRefused, ServiceNotReady    the process cannot start
 
-Elsewhere: what a handler raises on purpose (model/outcome.py).
+The exceptions that a handler raises on purpose, such as `Retry` and `Cancel`, are in model/outcome.py.
 """
 
 from __future__ import annotations
@@ -41,15 +40,15 @@ from typing import Any, ClassVar, NamedTuple
 
 
 class SupervisorError(Exception):
-    """The base of all errors raised by this package. Their texts never contain a payload or a secret."""
+    """The base class of this package's errors. Their messages never contain payload values or secrets."""
 
 
 class _Refused(SupervisorError, ValueError):
-    """Input was refused before any statement was sent. The caller's transaction is unchanged.
+    """The input was rejected before any SQL was sent, so the caller's transaction is unaffected.
 
     Attributes:
-        field: The argument or option that was refused.
-        reason: What is wrong with it.
+        field: The name of the invalid argument or option.
+        reason: Why it is invalid.
     """
 
     _what: ClassVar[str]
@@ -64,30 +63,31 @@ class _Refused(SupervisorError, ValueError):
 
 
 class InvalidJob(_Refused):
-    """A job was refused before any statement was sent. The caller's transaction is unchanged.
+    """A job's payload, one of its options, or the connection is invalid.
 
-    A value cannot be stored, or would not be read back unchanged. Or the connection is closed, was returned to its
-    pool, or is not to PostgreSQL.
+    This is raised for a value that cannot be stored or would not be read back unchanged. It is also raised for a
+    connection that is closed, was returned to its pool, or is not to PostgreSQL. Nothing was written, and your
+    transaction is still usable.
 
     Attributes:
-        field: The path of the invalid value: ``queue``, ``payload.items[3].name``.
-        reason: Why it is invalid. It does not quote the value.
+        field: The path of the invalid value, such as `queue` or `payload.items[3].name`.
+        reason: Why the value is invalid. The value itself is not included.
     """
 
     _what = "job"
 
 
 class InvalidEvent(InvalidJob):
-    """An event was refused before any statement was sent. It has the same attributes as InvalidJob."""
+    """An event is invalid, and was rejected before any SQL was sent. The attributes are those of `InvalidJob`."""
 
     _what = "event"
 
 
 class InvalidQueue(_Refused):
-    """Settings of a queue were refused before any statement was sent. The caller's transaction is unchanged.
+    """A queue setting is invalid. No SQL was sent, and your transaction is still usable.
 
     Attributes:
-        field: The invalid setting.
+        field: The name of the invalid setting.
         reason: Why it is invalid.
     """
 
@@ -95,13 +95,14 @@ class InvalidQueue(_Refused):
 
 
 class InvalidSchedule(_Refused):
-    """A cron entry, or a command for one, was refused.
+    """A schedule, or an operation on a schedule, is invalid.
 
-    The caller's transaction can go on, unless only the database could tell. It is aborted if the entry does not exist,
-    if a retired entry is to run, or if `add_schedule` gets a name that a handler declares.
+    Your transaction is usually still usable. It is aborted in three cases that only the database can detect: the
+    schedule does not exist, you try to run a retired schedule, or you pass `add_schedule` a name that a handler already
+    declares.
 
     Attributes:
-        field: The invalid value: cron, tz, missed, payload, name, by.
+        field: The name of the invalid argument, such as `cron`, `tz`, `missed`, `payload`, `name` or `by`.
         reason: Why it is invalid.
     """
 
@@ -109,11 +110,11 @@ class InvalidSchedule(_Refused):
 
 
 class _KindError(SupervisorError):
-    """The base of errors that concern one kind of jobs.
+    """The base class of errors that concern one kind of job.
 
     Attributes:
-        kind: The kind of the handler or the job.
-        reason: What is wrong.
+        kind: The kind of the handler or job.
+        reason: A description of the problem.
     """
 
     def __init__(self, kind: str, reason: str) -> None:
@@ -123,18 +124,22 @@ class _KindError(SupervisorError):
 
 
 class InvalidHandler(_KindError, ValueError):
-    """A function cannot be a handler as it is declared. This is raised while its module is imported."""
+    """A `@handler` or `@workflow` declaration is invalid.
+
+    The decorator raises this when its module is imported. The functions in `supervisor.testing` also raise it when they
+    find a mistake in a workflow's source code.
+    """
 
     def __str__(self) -> str:
         return f"handler {self.kind!r} refused: {self.reason}"
 
 
 class InvalidHook(SupervisorError, ValueError):
-    """A function cannot be a hook as it is declared. This is raised while its module is imported.
+    """A hook's declaration is invalid. The decorator raises this when its module is imported.
 
     Attributes:
-        name: The module and the name of the function.
-        reason: What is wrong.
+        name: The function's name, including its module.
+        reason: A description of the problem.
     """
 
     def __init__(self, name: str, reason: str) -> None:
@@ -147,14 +152,14 @@ class InvalidHook(SupervisorError, ValueError):
 
 
 class UniqueConflict(SupervisorError):
-    """Another job holds the unique key, and the call has ``on_conflict="raise"``.
+    """A job's unique key is already in use, and you passed `on_conflict="raise"`.
 
-    The call enqueued nothing. The caller's transaction is not aborted and can go on.
+    Nothing was enqueued. Your transaction is still usable.
 
     Attributes:
-        unique_key: The key. If the call had several jobs, the first key that is taken.
-        job_id: The job that holds the key.
-        more: How many other jobs of the same call have a key that is taken.
+        unique_key: The key. For a bulk enqueue, the first key that is in use.
+        job_id: The id of the existing job that holds the key.
+        more: The number of other jobs in the same call whose keys are also in use.
     """
 
     def __init__(self, unique_key: str, job_id: int, more: int = 0) -> None:
@@ -164,12 +169,12 @@ class UniqueConflict(SupervisorError):
         self.more = more
 
     def __str__(self) -> str:
-        rest = f"; {self.more} more jobs of this call have a key that is taken" if self.more else ""
+        rest = f"; other conflicts in this call: {self.more}" if self.more else ""
         return f"unique key {self.unique_key!r} is held by job {self.job_id}{rest}; nothing was enqueued"
 
 
 class UnknownKind(SupervisorError):
-    """This worker has no handler for the job's kind, neither by name nor by alias.
+    """This worker has no handler whose kind or aliases match the job's kind.
 
     Attributes:
         kind: The job's kind.
@@ -181,19 +186,19 @@ class UnknownKind(SupervisorError):
 
     def __str__(self) -> str:
         return (
-            f"this worker has no handler for kind {self.kind!r}: the job is put back for workers that have one. "
-            "If none has, add the handler's module to SUPERVISOR_HANDLERS. If the handler was renamed, give it "
+            f"this worker has no handler for kind {self.kind!r}: the job is put back for workers that have one. If no "
+            "worker does, add the handler's module to SUPERVISOR_HANDLERS. If the handler was renamed, give it "
             "aliases=(old name,)"
         )
 
 
 class CannotDecrypt(SupervisorError):
-    """A stored value is encrypted, and this process cannot decrypt it.
+    """This process cannot decrypt a stored value.
 
     Attributes:
-        key_id: The id of the key that is needed.
+        key_id: The id of the key that the value was encrypted with.
         known: The ids of the keys that this process has.
-        damaged: Whether it has the key, but the value was changed since it was encrypted.
+        damaged: True if the key is available, but the value was modified after it was encrypted.
     """
 
     def __init__(self, key_id: str, known: Sequence[str] = (), *, damaged: bool = False) -> None:
@@ -208,41 +213,48 @@ class CannotDecrypt(SupervisorError):
         has = f"has only {', '.join(self.known)}" if self.known else "is not set here"
         return (
             f"the value is encrypted with key {self.key_id}, and SUPERVISOR_PAYLOAD_KEYS {has}: "
-            "add that key, and restart this program"
+            "add that key, and restart this process"
         )
 
 
 class PayloadInvalid(_KindError):
-    """A stored payload does not fit the parameters of its handler. The reason names fields, never values."""
+    """A stored payload does not match its handler's parameters. The message lists the fields, but not their values."""
 
     def __str__(self) -> str:
         return f"payload does not fit the handler of kind {self.kind!r}: {self.reason}"
 
 
 class UnknownArguments(PayloadInvalid):
-    """A stored payload has arguments that this version of its handler does not take. A newer version may take them."""
+    """A stored payload has arguments that this version of the handler does not accept.
+
+    The job is returned to the queue, because a worker with newer code may accept them.
+    """
 
     def __str__(self) -> str:
         return (
-            f"the handler of kind {self.kind!r} does not take all arguments in this version: {self.reason}. The job is "
-            "put back for workers of a newer version. If there is none, enqueue it without these arguments"
+            f"this version of the handler of kind {self.kind!r} does not accept these arguments: {self.reason}. The "
+            "job is put back for workers of a newer version. If there are none, enqueue it again without these "
+            "arguments"
         )
 
 
 class InvalidResult(_KindError, ValueError):
-    """A handler with `result_for` returned a value that cannot be stored. The job is then dead at once."""
+    """A handler with `result_for` returned a value that cannot be stored. The job becomes dead without a retry."""
 
     def __str__(self) -> str:
         return f"the result of kind {self.kind!r} cannot be stored: {self.reason}"
 
 
 class InvalidStep(_KindError, ValueError):
-    """A step of a job cannot be run, stored or read back. The job is then dead at once. Do not catch it.
+    """A workflow step cannot be run, recorded or replayed.
+
+    Typical causes are a result that cannot be stored as JSON, and a replay that diverges from the recorded steps. The
+    job becomes dead without a retry. Do not catch this exception.
 
     Attributes:
         kind: The job's kind.
-        step: The name of the step.
-        reason: Why, and what to do. It quotes no value.
+        step: The step's name.
+        reason: The cause and the remedy. It contains no argument or result values.
     """
 
     def __init__(self, kind: str, step: str, reason: str) -> None:
@@ -255,10 +267,12 @@ class InvalidStep(_KindError, ValueError):
 
 
 class SignalTimeout(SupervisorError, TimeoutError):
-    """A job has waited for a signal, and it did not come in time. If the handler does not catch this, the job is dead.
+    """`job.wait_for` or `job.wait_for_first` timed out before a signal arrived.
+
+    If the workflow does not catch this, the job becomes dead.
 
     Attributes:
-        name: The name of the signal.
+        name: The signal's name.
     """
 
     def __init__(self, name: str) -> None:
@@ -270,10 +284,10 @@ class SignalTimeout(SupervisorError, TimeoutError):
 
 
 class BranchCancelled(SupervisorError):
-    """A handler has asked for the result of a branch that was cancelled.
+    """A workflow asked for the result of a branch that was cancelled.
 
     Attributes:
-        name: What `job.spawn` has called it.
+        name: The name that was passed to `job.spawn`.
     """
 
     def __init__(self, name: str) -> None:
@@ -281,16 +295,18 @@ class BranchCancelled(SupervisorError):
         self.name = name
 
     def __str__(self) -> str:
-        remedy = "to wait only for its end, use job.wait_all([branch], return_exceptions=True)"
+        remedy = "to wait until it has stopped, use job.wait_all([branch], return_exceptions=True)"
         return f"the branch {self.name!r} was cancelled, and has no result: {remedy}"
 
 
 class MessageTimeout(SupervisorError, TimeoutError):
-    """A job has waited for a message, and none came in time. If the handler does not catch this, the job is dead.
+    """`job.receive` or `job.receive_until` timed out while waiting for a message.
+
+    If the workflow does not catch this, the job becomes dead.
 
     Attributes:
-        topic: What the job has asked for.
-        received: The messages that `receive_until` had taken before.
+        topic: The topic that the job was waiting on.
+        received: The messages that `receive_until` had already received.
     """
 
     def __init__(self, topic: str) -> None:
@@ -304,12 +320,13 @@ class MessageTimeout(SupervisorError, TimeoutError):
 
 
 class MessageRefused(SupervisorError):
-    """A message was not sent, because its job could not receive it. The caller's transaction can go on.
+    """A message was not sent, because the job cannot receive it. Your transaction is still usable.
 
     Attributes:
-        reason: The job is done, dead, cancelled or unknown; or full: *most* messages wait for it already.
-        job_id: The id of the job.
-        most: How many messages may wait for one job.
+        reason: `done`, `dead` or `cancelled` if the job has finished, `unknown` if there is no such job, or `full` if
+            the job has too many unread messages.
+        job_id: The job's id.
+        most: The maximum number of unread messages per job.
     """
 
     def __init__(self, job_id: int, reason: str, most: int) -> None:
@@ -320,18 +337,18 @@ class MessageRefused(SupervisorError):
 
     def __str__(self) -> str:
         if self.reason == "full":
-            remedy = "send more when it has caught up"
-            return f"job {self.job_id} has {self.most} messages that it has not received, the most: {remedy}"
+            remedy = "send more after it has received some of them"
+            return f"job {self.job_id} has reached the limit of {self.most} unread messages: {remedy}"
         remedy = "; retry it first" if self.reason in ("dead", "cancelled") else ""
         return f"job {self.job_id} is {self.reason}: only a queued or running job takes messages{remedy}"
 
 
 class StepTimeout(SupervisorError, TimeoutError):
-    """A try of a step has taken longer than its `timeout`. It may have had its effect all the same.
+    """An attempt of a step exceeded the step's `timeout`. Its side effects may still have happened.
 
     Attributes:
-        step: The name of the step.
-        seconds: Its timeout.
+        step: The step's name.
+        seconds: The timeout, in seconds.
     """
 
     def __init__(self, step: str, seconds: float) -> None:
@@ -345,12 +362,12 @@ class StepTimeout(SupervisorError, TimeoutError):
 
 
 class FailedJob(NamedTuple):
-    """A gathered job that has failed.
+    """A child job that did not succeed, as listed in `JobsFailed.failed`.
 
     Attributes:
-        id, kind: Those of the job.
-        status: dead or cancelled; or gone, if its record or its result is missing.
-        reason, error: Why it has ended, and its last error.
+        id, kind: The child job's id and kind.
+        status: `dead`, `cancelled`, or `gone` if the job or its result no longer exists.
+        reason, error: Why the job failed or was cancelled, and its last error.
     """
 
     id: int
@@ -366,12 +383,14 @@ class FailedJob(NamedTuple):
 
 
 class JobsFailed(SupervisorError):
-    """Some gathered jobs are dead or cancelled, or their results are gone. If this is not caught, the job is dead.
+    """Some child jobs of `job.gather` are dead or cancelled, or their results no longer exist.
+
+    If the workflow does not catch this, it becomes dead too.
 
     Attributes:
-        step: The name of the step that gathered them.
-        failed: For each of them its id, kind, status, reason and last error.
-        total: How many jobs were gathered.
+        step: The name that was passed to `job.gather`.
+        failed: A `FailedJob` for each child job that did not succeed.
+        total: The total number of child jobs.
     """
 
     _NAMED: ClassVar[int] = 5
@@ -393,10 +412,10 @@ class JobsFailed(SupervisorError):
 
 
 class JobUnknown(SupervisorError):
-    """No job has this id: it never existed, its transaction was not committed, or it was deleted since.
+    """No job has this id. The job never existed, its transaction has not committed, or it has been deleted.
 
     Attributes:
-        job_id: The id that was asked for.
+        job_id: The requested id.
     """
 
     def __init__(self, job_id: int) -> None:
@@ -412,10 +431,10 @@ class JobUnknown(SupervisorError):
 
 
 class StreamGone(JobUnknown):
-    """The streams of a job are no longer kept.
+    """A job's streams have expired, or the job was deleted.
 
     Attributes:
-        hours: For how long streams are kept after a job is done.
+        hours: How long streams are kept after a job is done.
     """
 
     def __init__(self, job_id: int, hours: int) -> None:
@@ -428,39 +447,42 @@ class StreamGone(JobUnknown):
 
 
 class ResultGone(JobUnknown):
-    """The job is done, but its result is no longer kept."""
+    """The job succeeded, but its result has expired. The handler's `result_for` sets how long results are kept."""
 
     def __str__(self) -> str:
         return f"job {self.job_id} is done, but its result has expired: increase the handler's result_for"
 
 
 class JobFailed(SupervisorError):
-    """The job whose result was waited for is dead. It does not run again unless an operator retries it.
+    """The job whose result you are waiting for is dead: it has failed permanently.
 
-    The reasons are those that the log and `supervisor jobs show` give:
+    A dead job does not run again unless you retry it. `reason` is one of these codes, which also appear in the log and
+    in `supervisor jobs show`:
 
-    * `attempts`: it has failed `max_attempts` times.
-    * `crashes`: it has killed its worker `max_crashes` times.
-    * `cancel`: it raised `Cancel`.
-    * `no_retry`: it raised an error that has None in `retry_on`.
-    * `payload`: its handler cannot take its payload.
-    * `result`: it returned a value that cannot be stored.
-    * `deadline`: it was not done within its `finish_within`.
-    * `unknown_kind`: it waited too long for a worker with a handler for its kind.
-    * `no_key`: it waited too long for a worker with its key of encryption.
-    * `step`: a step cannot be run, stored or matched with an earlier run (`InvalidStep`).
-    * `handled`: it acted on the error of a step and then raised, so a retry would end in the same way.
-    * `committed`: its own transaction ended it, so a later step could not run. It cannot be retried.
-    * `in_doubt`: a step may or may not have happened; `supervisor jobs answer` says which.
-    * `signal`: it raised `SignalTimeout`.
-    * `message`: it raised `MessageTimeout`.
-    * `jobs`: it raised `JobsFailed`.
+    * `attempts`: the job failed `max_attempts` times.
+    * `crashes`: the job crashed its worker `max_crashes` times.
+    * `cancel`: the handler raised `Cancel`.
+    * `no_retry`: the handler raised an exception that `retry_on` maps to `None`.
+    * `payload`: the payload does not match the handler's parameters.
+    * `result`: the return value cannot be stored.
+    * `deadline`: the job did not finish within `finish_within`.
+    * `unknown_kind`: the job waited too long for a worker that has its handler.
+    * `no_key`: the job waited too long for a worker that has its encryption key.
+    * `step`: a step cannot be run, recorded or replayed (`InvalidStep`).
+    * `handled`: the workflow caught a step's exception, ran another step, and then raised. A retry would replay the
+      same exception and fail again.
+    * `committed`: the handler called a step after `job.transaction()` had already completed the job. The job cannot be
+      retried.
+    * `in_doubt`: it is unknown whether a step took effect. Record the outcome with `supervisor jobs answer`.
+    * `signal`: the workflow did not catch `SignalTimeout`.
+    * `message`: the workflow did not catch `MessageTimeout`.
+    * `jobs`: the workflow did not catch `JobsFailed`.
 
     Attributes:
         job_id: The job's id.
-        reason: Why it is dead; see above.
-        error: The text of its last error, many lines. None if there is none.
-        attempts: How often its handler failed.
+        reason: One of the codes above.
+        error: The job's last error, which may span several lines, or `None`.
+        attempts: The number of failed attempts.
     """
 
     def __init__(self, job_id: int, reason: str | None, error: str | None, attempts: int | None) -> None:
@@ -476,14 +498,20 @@ class JobFailed(SupervisorError):
 
 
 class JobCancelled(SupervisorError):
-    """The job whose result was waited for was cancelled.
+    """The job whose result you are waiting for was cancelled.
+
+    `reason` is one of these codes:
+
+    * `operator`: someone cancelled the job.
+    * `parent`: a prerequisite job (`after=`) is dead or cancelled. For a child job, the workflow that started it has
+      stopped waiting, for example at its deadline.
+    * `expired`: the job did not start within `start_within`.
+    * `deleted`: someone deleted the job.
 
     Attributes:
         job_id: The job's id.
-        reason: ``operator``; ``parent`` if a job that had to be done first is dead or cancelled, or if the job that
-            gathered it has stopped waiting, as at its deadline; ``expired`` if it had not started in time; ``deleted``
-            if an operator has deleted it.
-        error: The text of its last error. None if there is none.
+        reason: One of the codes above.
+        error: The job's last error, or `None`.
     """
 
     def __init__(self, job_id: int, reason: str | None, error: str | None) -> None:
@@ -497,10 +525,13 @@ class JobCancelled(SupervisorError):
 
 
 class CannotWait(SupervisorError, ValueError):
-    """The caller cannot wait for a result in this way, because it would never arrive. Nothing was sent.
+    """The connection or arguments cannot be used to wait for a result. No SQL was sent.
+
+    The usual cause is a connection with an open transaction. A job that was enqueued in that transaction cannot run
+    until you commit, so the wait would never end.
 
     Attributes:
-        reason: Why, and what to do.
+        reason: The cause and the remedy.
     """
 
     def __init__(self, reason: str) -> None:
@@ -512,11 +543,11 @@ class CannotWait(SupervisorError, ValueError):
 
 
 class IllegalMove(SupervisorError):
-    """The event is not possible in the job's status.
+    """The requested state transition is not allowed in the job's current status.
 
     Attributes:
-        status, event: The job's status, and what was to happen to it.
-        allowed: The events that are possible in this status.
+        status, event: The job's status, and the requested transition.
+        allowed: The transitions that are allowed in this status.
     """
 
     def __init__(self, status: str, event: str, allowed: Sequence[str] = ()) -> None:
@@ -531,12 +562,13 @@ class IllegalMove(SupervisorError):
 
 
 class LeaseLost(SupervisorError):
-    """The run no longer holds its job: the lease expired, or the job was cancelled. Uncommitted work is rolled back.
+    """This run no longer owns its job, because the lease expired or the job was cancelled.
 
-    `job.transaction()` raises it at the end of its block. Do not catch it.
+    `job.transaction()` raises this at the end of its block, and rolls back the block's writes. Do not catch it: another
+    worker may already be running the job.
 
     Attributes:
-        job_id: The id of the job.
+        job_id: The job's id.
     """
 
     def __init__(self, job_id: int) -> None:
@@ -548,13 +580,13 @@ class LeaseLost(SupervisorError):
 
 
 class NotExactlyOnce(SupervisorError):
-    """A block of `job_atomic` or `job_session` was refused: its writes would not commit with the end of the job.
+    """A `job_atomic` or `job_session` block was rejected, because its writes could not commit atomically with the job.
 
     The block has written nothing, and the attempt fails.
 
     Attributes:
-        job_id: The job.
-        reason: What stands in the way.
+        job_id: The job's id.
+        reason: Why the writes could not commit with the job.
         remedy: What to change.
     """
 
@@ -569,12 +601,12 @@ class NotExactlyOnce(SupervisorError):
 
 
 class DatabaseUnavailable(SupervisorError):
-    """The database did not answer.
+    """The database could not be reached, or did not respond.
 
     Attributes:
-        reason: The error of the connection, without secrets.
-        seconds: How long the connection was tried. 0 if it failed at once.
-        unsure: Whether a statement had been sent. It may or may not have been committed.
+        reason: The connection error, with secrets removed.
+        seconds: How long the client kept trying to connect, or 0 if it failed immediately.
+        unsure: True if a statement had already been sent. That statement may or may not have committed.
     """
 
     def __init__(self, reason: str, seconds: float = 0.0, *, unsure: bool = False) -> None:
@@ -589,14 +621,16 @@ class DatabaseUnavailable(SupervisorError):
 
 
 class SessionClosed(SupervisorError):
-    """This worker's session has expired or ended. The worker has lost all its leases and cannot claim jobs."""
+    """This worker's session has expired or was closed. The worker has lost all its leases and cannot claim jobs."""
 
 
 class SchemaMissing(SupervisorError):
-    """The schema is missing, or older than this release needs. The caller's transaction is aborted.
+    """The queue's schema does not exist, or is too old for this release. Run `supervisor migrate`.
+
+    The failed statement has aborted your transaction.
 
     Attributes:
-        schema: Its name.
+        schema: The schema's name.
     """
 
     def __init__(self, schema: str) -> None:
@@ -611,12 +645,12 @@ class SchemaMissing(SupervisorError):
 
 
 class SchemaTooNew(SupervisorError):
-    """The schema was migrated by a newer release.
+    """The schema was migrated by a newer release than this one.
 
     Attributes:
         schema: The schema's name.
-        found: The version of the schema.
-        known: The newest version that this release knows.
+        found: The schema version in the database.
+        known: The newest schema version that this release supports.
     """
 
     def __init__(self, schema: str, found: int, known: int) -> None:
@@ -633,14 +667,14 @@ class SchemaTooNew(SupervisorError):
 
 
 class CitusUnsupported(SupervisorError):
-    """The queue cannot work in this set-up of Citus. Nothing was changed. The text has the cause and the remedy."""
+    """This Citus configuration is not supported. Nothing was changed. The message gives the cause and the remedy."""
 
 
 class NodeUnknown(SupervisorError, LookupError):
-    """`node_of` cannot name one node for the rows of *table*.
+    """`node_of` could not find a single Citus node that stores the requested rows.
 
     Attributes:
-        table, reason: The table, and why it has no such node.
+        table, reason: The table's name, and why the lookup failed.
     """
 
     def __init__(self, table: str, reason: str) -> None:
@@ -653,10 +687,10 @@ class NodeUnknown(SupervisorError, LookupError):
 
 
 class SettingsInvalid(SupervisorError):
-    """At least one setting is invalid.
+    """One or more settings are invalid.
 
     Attributes:
-        problems: All problems, one line each, without secrets.
+        problems: One line for each problem, with secrets removed.
     """
 
     def __init__(self, problems: Sequence[str]) -> None:
@@ -668,10 +702,10 @@ class SettingsInvalid(SupervisorError):
 
 
 class PlatformUnsupported(SupervisorError):
-    """This does not run on Windows.
+    """The feature is not available on Windows.
 
     Attributes:
-        what, remedy: What was tried, and what to do instead.
+        what, remedy: The unsupported feature, and what to do instead.
     """
 
     def __init__(self, what: str, remedy: str) -> None:
@@ -684,11 +718,11 @@ class PlatformUnsupported(SupervisorError):
 
 
 class HandlersFailed(SupervisorError):
-    """A module of handlers could not be imported.
+    """A handler module could not be imported.
 
     Attributes:
         module: The module's name.
-        traceback_text: The whole traceback, many lines. The text of the error has only its last line.
+        traceback_text: The full traceback. The exception's message contains only its last line.
     """
 
     def __init__(self, module: str, traceback_text: str) -> None:
@@ -703,15 +737,15 @@ class HandlersFailed(SupervisorError):
 
 
 class ServiceNotReady(SupervisorError):
-    """A supervisor that an application starts cannot run jobs, or could not in time. The text says why."""
+    """The supervisor that `supervisor_service` started failed, or was not ready in time. The message says why."""
 
 
 class BrokerRefused(SupervisorError):
-    """The address of a broker is invalid. Nothing was sent.
+    """A message broker's URL is invalid. Nothing was sent.
 
     Attributes:
-        setting: The variable that contains the address.
-        reason: Why it is invalid, and what to do, without any part of a password.
+        setting: The environment variable that contains the URL.
+        reason: The cause and the remedy. It contains no part of the password.
     """
 
     def __init__(self, setting: str, reason: str) -> None:

@@ -1,4 +1,4 @@
-"""Names that programs import from here; `from supervisor import handler` is the documented way."""
+"""An alternative import path. Prefer `from supervisor import handler`."""
 
 import sys
 

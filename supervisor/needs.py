@@ -1,6 +1,6 @@
-"""See what jobs lack while a provider is unavailable; hold the jobs that need it, or let them run.
+"""Inspect and control dependencies (`needs=`): list the unavailable ones, and block or release their jobs.
 
-This is the public path. The code is in control/needs.py.
+This is the public import path. The implementation is in control/needs.py.
 """
 
 from supervisor.control.needs import Need, close_need, needs, open_need

@@ -1,4 +1,4 @@
-"""Names that programs import from here; `from supervisor import retry_jobs` is the documented way."""
+"""An alternative import path. Prefer `from supervisor import retry_jobs`, and likewise for the other functions."""
 
 from supervisor.control.jobs import Cancelled, Retried, cancel_jobs, release_order, retry_jobs
 

@@ -1,4 +1,4 @@
-"""Agents of Pydantic AI whose work survives deploys and crashes: each call of the model and of a tool is a step.
+"""Run Pydantic AI agents as workflows that survive crashes and deploys. Each model call and tool call is a step.
 
     agent = Agent("openai:gpt-5", name="support", capabilities=[JobDurability()])
 
@@ -174,35 +174,44 @@ def _current() -> _Running:
 
 @contextmanager
 def steps_of(job: Job, *, stream: str | None = None) -> Iterator[None]:
-    """Make the calls of agents in this block steps of *job*. The agents need the capability JobDurability.
+    """Record the model calls and tool calls of agents in this block as steps of `job`.
 
-    The run id, the conversation id and the tokens of approvals are the same in all runs of the job. The tools of one
-    run are called one after the other. To limit the time of a run, put it in `asyncio.timeout`: the `timeout=` of
-    `agent.run` starts anew in each run of the job.
+    Each agent needs the `JobDurability` capability. You can call it with `run`, `run_stream`, `run_stream_events` or
+    `iter`. After a crash, the agent resumes at the first call that was not recorded.
 
-    Runs of one agent side by side are told apart by their prompts, message histories and `deps`, but not by other
-    arguments such as `instructions=`. The `deps` may change between runs of the job if the prompts differ from each
-    other.
+        with steps_of(job):
+            result = await agent.run(question)
 
-    If `RetryOnModelErrors`, `ModelFallback` or a hook catches an error, later runs take the same way without a call.
-    If all tries fail, the job's next attempt begins with the first try, or after the last wait of more than 30 s.
+    **Replay.** The agent's run id, conversation id and approval tokens stay the same in every replay. The start of an
+    agent run is itself a step, named `shop__run` for an agent named `shop`. Within one agent run, tools are called
+    sequentially.
 
-    If the value of a tool has more than 16 MiB or no JSON form, the job is dead, and the tool is not called again.
+    **Timeouts.** To limit an agent run, wrap it in `asyncio.timeout`. The `timeout=` argument of `agent.run` restarts
+    on every replay.
 
-    The agents may be called by `run`, `run_stream`, `run_stream_events` or `iter`. The start of each run is a step too,
-    such as `shop__run` for the agent `shop`. An answer that a fallback rejects is taken back from the stream.
+    **Concurrent runs.** Concurrent runs of one agent are matched to their recorded steps by prompt, message history and
+    `deps`. Other arguments, such as `instructions=`, are not compared. If the runs have different prompts, `deps` may
+    change between replays.
+
+    **Errors.** If `RetryOnModelErrors`, `ModelFallback` or a hook catches an error, a replay follows the same path
+    without calling the model. If every retry of a model call fails, the job's next attempt starts again from the first
+    of them, or from after the last pause that was longer than 30 seconds. If a tool's result is larger than 16 MiB or
+    is not JSON-serializable, the job becomes dead and the tool is not called again.
 
     Args:
-        stream: The name of a stream of the job, which gets the text of the models' answers as it comes. Arguments of
-            tools, structured output and thinking are not written. Give each run its own if they go side by side.
+        stream: The name of a job stream that receives the model's text as it is generated. Tool arguments, structured
+            output and thinking are not streamed. If a fallback rejects a response, its text is retracted from the
+            stream. Give concurrent agent runs separate streams.
 
     Raises:
-        RuntimeError: The handler is not `async def`.
+        RuntimeError: The handler is not an `async def` function.
     """
     try:
         asyncio.get_running_loop()
     except RuntimeError:
-        raise RuntimeError(f"steps_of needs an `async def` handler, and that of {job.kind} is a plain one") from None
+        raise RuntimeError(
+            f"steps_of needs an `async def` handler, but the handler of {job.kind} is synchronous"
+        ) from None
     token = _running.set(_Running(job, stream))
     try:
         yield
@@ -224,7 +233,7 @@ class _Codec:
 
 
 def _invalid(error: Exception) -> InvalidStep:
-    return InvalidStep(_current().job.kind, "of an agent", f"its value cannot be stored, or no longer be read: {error}")
+    return InvalidStep(_current().job.kind, "of an agent", f"its result cannot be stored or read back: {error}")
 
 
 def _with_fields(error: ModelAPIError) -> ModelAPIError:
@@ -315,14 +324,19 @@ def _advice(job: Job, error: Exception, answer: StepName) -> str:
     """What a person can do after *error*."""
     what = f"{type(error).__name__}: {str(error).partition(chr(10))[0][:_QUOTED_CHARS].rstrip('.')}"
     return (
-        f"{what}. A retry would get the same stored answers of the model. Asking it again repeats that step and all "
-        f"later ones, and the model may call its tools again. Preview that with: {preview_retry(job.id, answer.label)}"
+        f"{what}. A retry would replay the model's recorded responses and fail again. Asking the model again repeats "
+        "that step and all later ones, so it may call its tools again. Preview that with: "
+        f"{preview_retry(job.id, answer.label)}"
     )
 
 
 @dataclass(init=False)
 class JobDurability(BaseDurabilityCapability[AgentDepsT]):
-    """Gives an agent steps. The agent needs a name, and keeps it: the name is part of the names of its steps."""
+    """A Pydantic AI capability that records an agent's calls as steps when it runs inside `steps_of`.
+
+    The agent must have a name. Do not change the name while jobs are in progress, because step names are derived from
+    it.
+    """
 
     engine_spec: ClassVar[DurabilityEngineSpec] = DurabilityEngineSpec(
         engine_name="pg-supervisor",

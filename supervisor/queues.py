@@ -1,6 +1,6 @@
-"""Pause queues, or limit them: how many jobs run at one time, and how many start in a period.
+"""Pause and resume queues, and set their concurrency and rate limits.
 
-This is the public path. The code is in control/queues.py.
+This is the public import path. The implementation is in control/queues.py.
 """
 
 from supervisor.control.queues import QueueSettings, pause_queue, queue_settings, resume_queue, set_queue, unset_queue

@@ -1,4 +1,4 @@
-"""Names that programs import from here; `from supervisor import result_of` is the documented way."""
+"""An alternative import path. Prefer `from supervisor import Results, result_of`."""
 
 from supervisor.client.results import Results, result_of
 

@@ -1,6 +1,6 @@
-"""Add schedules while supervisors run, list all entries with their next runs, and give commands for them.
+"""Add, list, change, pause and remove schedules at run time, without restarting a supervisor.
 
-This is the public path. The code is in control/schedules.py.
+This is the public import path. The implementation is in control/schedules.py.
 """
 
 from supervisor.control.schedules import (

@@ -1,4 +1,4 @@
-"""Reports failed attempts and the spans of runs to Sentry.
+"""Report failed attempts to Sentry, and trace each run of a job as a span.
 
     sentry_sdk.init(dsn="...", integrations=[SupervisorIntegration()])      in a module of the handlers
 
@@ -52,16 +52,19 @@ _first: Final = threading.Lock()
 
 
 class SupervisorIntegration(Integration):
-    """Makes an event of each failed attempt, and a span of each run.
+    """A Sentry integration that reports each failed attempt as an event, and each run as a span.
 
-    An event has the tags `job.id`, `job.kind` and `job.queue`, and a context `job` with the attempt. Tags and
-    breadcrumbs of a run stay with that run. `Cancel` makes an event too, unless `init` gets `ignore_errors=[Cancel]`. A
-    batch handler that raises makes one event for the whole call.
+        sentry_sdk.init(dsn="...", integrations=[SupervisorIntegration()])
 
-    Spans need `traces_sample_rate`. A span continues the trace of the program that added the job, if that has the
-    integration too.
+    Events have the tags `job.id`, `job.kind` and `job.queue`, and a `job` context that includes the attempt number.
+    Tags and breadcrumbs that a handler sets apply only to its own run. `Cancel` is reported too, unless you pass
+    `ignore_errors=[Cancel]` to `init`. If a batch handler raises, one event is sent for the whole batch.
 
-    With encryption, no event has values of variables. Texts of errors, log lines and breadcrumbs are sent as they are.
+    Spans require `traces_sample_rate`. If the producer also uses this integration, the span continues the producer's
+    trace.
+
+    When payload encryption is on, local variables are removed from all events. Exception messages, log lines and
+    breadcrumbs are sent unchanged.
     """
 
     identifier = "pg_supervisor"

@@ -1,6 +1,6 @@
-"""The story of one job: what happened to it, event by event, from the database.
+"""Read a job's event history: what happened to the job, and when.
 
-This is the public path. The code is in control/story.py.
+This is the public import path. The implementation is in control/story.py.
 """
 
 from supervisor.control.handler_steps import HandlerStep, steps_of

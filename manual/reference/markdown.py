@@ -3,6 +3,10 @@
 import re
 import textwrap
 from collections.abc import Iterable, Sequence
+from typing import Final
+
+#: A bold lead-in such as `**Errors.**`, a parameter such as `*name*`, or any other star.
+_STARS: Final = re.compile(r"(?<!\S)(\*\*[A-Z][^*]*\.\*\*)|(?<![\w*])\*(\w+)\*(?![\w*])|\*")
 
 
 def page(title: str, source: str, parts: Iterable[str]) -> str:
@@ -12,14 +16,14 @@ def page(title: str, source: str, parts: Iterable[str]) -> str:
 
 
 def inline(text: str) -> str:
-    """*text* in one line. What Markdown would take for markup is escaped, and the names of pages become links."""
+    """Return *text* as one line of Markdown. Markup other than bold lead-ins is escaped, and page names are linked."""
     pieces = re.split(r"(`[^`]*`)", " ".join(text.replace("``", "`").split()))
     return "".join(piece if piece.startswith("`") else _plain(piece) for piece in pieces)
 
 
 def _plain(text: str) -> str:
     text = text.replace("<", "&lt;").replace("[", r"\[").replace("]", r"\]").replace("__", r"\_\_")
-    text = re.sub(r"(?<![\w*])\*(\w+)\*(?![\w*])|\*", lambda found: f"`{found[1]}`" if found[1] else r"\*", text)
+    text = _STARS.sub(lambda found: found[1] or (f"`{found[2]}`" if found[2] else r"\*"), text)
     return re.sub(r"\bdocs/(([\w-]+)\.md(?:#[\w-]+)?)", r"[\2.md](\1)", text)
 
 

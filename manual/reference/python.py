@@ -1,4 +1,4 @@
-"""Makes docs/api.md from the signatures and docstrings of the public names.
+"""Generates docs/api.md from the signatures and docstrings of the public names.
 
 A module is public if `pg_supervisor` has it too. Its public names are those of `__all__`, or without that all which it
 defines. The page also has the types that these take and return, wherever they are defined.
@@ -20,12 +20,15 @@ from manual.reference import markdown
 from supervisor.control.selection import CONDITIONS
 
 _INTRODUCTION: Final = """\
-Every public name of Python, with its signature. The [guides](index.md) say when to use which. Each module can also be
-imported from `pg_supervisor` in place of `supervisor`.
+This page describes every public class and function. If you are new to the API, start with [`handler`](#handler),
+[`workflow`](#workflow), [`Job`](#class-job), [`enqueue`](#enqueue) and [`JobOptions`](#class-joboptions), or read the
+[guides](index.md).
 
-A function that takes a connection works with sync and async ones. With an async connection, await its answer. The
-signatures here show the sync form."""
-_OTHER_TYPES: Final = "Types of arguments and answers"
+A function that takes a connection accepts both synchronous and async connections. With an async connection, await the
+call. The signatures on this page show the synchronous form.
+
+Every module can also be imported from `pg_supervisor` instead of `supervisor`."""
+_OTHER_TYPES: Final = "Argument and return types"
 _PROTOCOL_METHODS: Final = {"__call__", "__enter__", "__aenter__", "__iter__", "__aiter__", "__await__"}
 _SECTION: Final = re.compile(r"^(Args|Attributes|Returns|Yields|Raises):\n((?:(?: .*)?(?:\n|$))+)", re.MULTILINE)
 _WIDTH: Final = 88
@@ -312,7 +315,7 @@ def _class(one: Class) -> Iterator[str]:
         yield "Bases: " + ", ".join(map(_linked, bases)) + "."
     yield from _attributes([member for member in members(one) if isinstance(member, Attribute)])
     if internal := _NOT_FOR_PROGRAMS.get(one.name):
-        yield "Its other members are internal: " + ", ".join(f"`{name}`" for name in internal.split()) + "."
+        yield "Internal members, which you should not use: " + ", ".join(f"`{name}`" for name in internal.split()) + "."
     for method in members(one):
         if isinstance(method, Function):
             yield f"#### `{one.name}.{method.name}()`"
@@ -346,7 +349,7 @@ def document() -> str:
     for title, names in sections.items():
         parts += [f"## {title}", _summary(title.strip("`"))]
         if elsewhere := [_link(name, one) for name, one in names.items() if one.path in written]:
-            parts.append(f"This module also has {', '.join(elsewhere)}.")
+            parts.append(f"This module also exports {', '.join(elsewhere)}.")
         parts += [part for one in names.values() if one.path not in written for part in _entry(one)]
         written |= {one.path for one in names.values()}
     return markdown.page("Python API", "the docstrings", parts)
@@ -354,6 +357,9 @@ def document() -> str:
 
 def _summary(module: str) -> str:
     if module == _OTHER_TYPES:
-        return "The signatures above name these types. A program gets such values or passes them, and imports nothing."
+        return (
+            "These types appear in the signatures above. You receive or pass their values, and do not need to import "
+            "them."
+        )
     found = _package() if module == "supervisor" else _package()[module.removeprefix("supervisor.")]
     return markdown.inline(described(found).partition("\n\n")[0])

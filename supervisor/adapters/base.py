@@ -33,8 +33,8 @@ MAX_DOCUMENT_BYTES: Final = 128 * 1024 * 1024
 _FINALLY_S: Final = 5.0
 
 IN_TRANSACTION: Final = (
-    "the connection is in a transaction: a job enqueued in it runs when it has been committed, so this would wait for "
-    "ever; wait after the commit, or over another connection"
+    "the connection is in a transaction, and a job that was enqueued in it cannot run until you commit: wait after "
+    "the commit, or on another connection"
 )
 
 #: The statements that begin, end and undo a block: SAVEPOINT in a transaction, TRANSACTION outside of one.
@@ -250,4 +250,4 @@ def _refuse_character(error: UnicodeEncodeError) -> None:
 
 
 def _too(error: Exception) -> str:
-    return f"undoing the block failed too: {type(error).__name__}: {error}"
+    return f"rolling back the block also failed: {type(error).__name__}: {error}"

@@ -121,8 +121,8 @@ def own_transaction(alias: str, job: Job, read_committed: bool) -> Iterator[Any]
         if level != "READ COMMITTED" and not is_tolerated(job.kind):
             raise NotExactlyOnce(
                 job.id,
-                f"the database {alias!r} has the isolation level {level}, and a job can end only at READ COMMITTED",
-                "If the block is right at that level, use job_atomic(job, read_committed=True)",
+                f"the database {alias!r} has the isolation level {level}, but completing a job needs READ COMMITTED",
+                "If READ COMMITTED is enough for the block, use job_atomic(job, read_committed=True)",
             )
         yield conn.driver
 
@@ -214,8 +214,8 @@ class OtherThreads:
             if sqlstate(error) != "25006":
                 raise
             self.refused = RuntimeError(
-                "a write of the ORM in another thread or process was refused: it has a connection of its own, so the "
-                "write could not be rolled back with the job. Write in the handler's thread (in async code through "
+                "an ORM write in another thread or process was refused: it uses a separate connection, so it could "
+                "not be rolled back with the job. Write in the handler's thread (in async code, through "
                 "sync_to_async), or let a worker run the job"
             )
             raise self.refused from error

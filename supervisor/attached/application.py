@@ -15,39 +15,45 @@ _DEFAULTS: Final = {"processes": 1, "health_port": "off", "drain_timeout_s": 5.0
 
 
 def supervisor_service(*, migrate: bool = False, start_timeout_s: float = 30.0, **settings: Any) -> ApplicationService:
-    """Run a small supervisor while an application runs.
+    """Run a small supervisor for as long as your application is running.
 
-    Use it in the application's lifespan: ``async with supervisor_service():`` around the ``yield``. In a sync
-    application use ``with``. The block begins when the workers take jobs, and ends when running jobs have ended.
+        @asynccontextmanager
+        async def lifespan(app: FastAPI):
+            async with supervisor_service(handlers="shop.jobs"):
+                yield
 
-    If a server starts several processes of the application, one of them runs the supervisor.
+    In a synchronous application, use `with`. Entering the block waits until the workers are ready to claim jobs, and
+    leaving it waits for the running jobs to finish.
 
-    Ctrl-C and SIGTERM go to the application only, and the supervisor logs to its stderr. If the application is killed,
-    the supervisor lets running jobs finish and ends. If the supervisor is killed, it is started again.
+    The supervisor is a separate process that logs to the application's stderr. If a web server starts several processes
+    of the application, only one of them runs the supervisor. `uvicorn --reload` restarts the supervisor together with
+    the application.
 
-    `uvicorn --reload` restarts the supervisor with the application. The start fails if the database cannot be reached
-    within *start_timeout_s*.
+    Ctrl-C and SIGTERM go only to the application. If the application is killed, the supervisor lets its running jobs
+    finish and then exits. If the supervisor is killed, it is restarted.
 
     Args:
-        migrate: Create or upgrade the schema first, as `supervisor run --migrate` does.
-        start_timeout_s: How long the start may take.
-        settings: Settings of the supervisor by name, such as ``handlers="shop.jobs"`` or ``queues="mail"``. The others
-            are read from SUPERVISOR_* variables. If neither sets them, there is one worker, no health server, and
-            running jobs have 5 seconds to finish.
+        migrate: Create or upgrade the schema first, like `supervisor run --migrate`.
+        start_timeout_s: The maximum time for startup, in seconds. Startup also fails if the database cannot be reached
+            in this time.
+        settings: Supervisor settings by name, such as `handlers="shop.jobs"` or `queues="mail"`. Other settings are
+            read from the `SUPERVISOR_*` environment variables. Three defaults differ from those of `supervisor run`:
+            there is one worker, there is no health server, and running jobs have 5 seconds to finish at shutdown.
 
     Raises:
-        SupervisorError: On entry, if the supervisor cannot start. The text says why. It is SettingsInvalid,
-            HandlersFailed, SchemaMissing, CitusUnsupported, PlatformUnsupported or ServiceNotReady.
+        SupervisorError: On entering the block, if the supervisor cannot start. The exception is one of
+            `SettingsInvalid`, `HandlersFailed`, `SchemaMissing`, `CitusUnsupported`, `PlatformUnsupported` and
+            `ServiceNotReady`.
     """
     return ApplicationService(settings, migrate=migrate, start_timeout_s=start_timeout_s)
 
 
 class ApplicationService:
-    """The supervisor of one application. Make it with `supervisor_service`.
+    """The context manager that `supervisor_service` returns.
 
     Attributes:
-        database_url: The address of its database, inside the block. Without SUPERVISOR_DATABASE_URL it is that of the
-            embedded PostgreSQL.
+        database_url: The supervisor's connection string, available inside the block. If no database is configured, this
+            points to the embedded PostgreSQL server.
     """
 
     database_url: str
@@ -68,7 +74,7 @@ class ApplicationService:
         settings = Settings.load_with(_DEFAULTS, **self._given)
         settings = settings.model_copy(update={"until_idle_s": None})  # it ends with the application
         if settings.application_service:
-            refuse_on_windows("the service", "use WSL or a container, or set SUPERVISOR_APPLICATION_SERVICE=false")
+            refuse_on_windows("the supervisor", "use WSL or a container, or set SUPERVISOR_APPLICATION_SERVICE=false")
         with ExitStack() as stack:
             self.database_url = stack.enter_context(database(settings))
             if self._migrate:

@@ -89,14 +89,14 @@ class Keeper:
             try:
                 if not self._serve():
                     return
-                reason = "it ended by itself"
+                reason = "it exited unexpectedly"
             except SupervisorError as error:
                 if not self._begun.is_set():
                     raise
                 reason = mask(str(error))
             if time.monotonic() - began > _CALM_S:
                 pause_s = _PAUSES_S[0]
-            log.warning("the service of this application has stopped: %s; starting it in %g s", reason, pause_s)
+            log.warning("this application's supervisor has stopped: %s; restarting it in %g s", reason, pause_s)
             self._stopping.wait(pause_s)
             pause_s = min(_PAUSES_S[1], 2 * pause_s)
 

@@ -97,7 +97,7 @@ class AttachedProcess:
             )
         except OSError as error:
             ours.close()
-            raise ServiceNotReady(f"its process cannot be started: {error}") from error
+            raise ServiceNotReady(f"the supervisor's process cannot be started: {error}") from error
         finally:
             theirs.close()
         self._link = ours
@@ -118,14 +118,14 @@ class AttachedProcess:
         """
         if not wait([self._link, self._events], timeout_s):
             reason = self._why()
-            raise ServiceNotReady(f"the service is not ready after {timeout_s:g} s{reason and ': '}{reason}")
+            raise ServiceNotReady(f"the supervisor is not ready after {timeout_s:g} s{reason and ': '}{reason}")
         if not self._link.poll():
             return False
         try:
             refusal = self._link.recv()
         except (EOFError, ConnectionError):
             code = self.wait()
-            raise ServiceNotReady(f"the service ended at its start with code {code}; its log lines say why") from None
+            raise ServiceNotReady(f"the supervisor exited during startup with code {code}; see its log") from None
         if refusal is not None:
             self.wait()
             raise refusal

@@ -87,28 +87,37 @@ def enqueue(
     payload: Mapping[str, Any] | None = None,
     **options: Unpack[EnqueueOptions],
 ) -> Enqueued | Coroutine[Any, Any, Enqueued]:
-    """Add one job, in the transaction *conn* is in. On an async connection, await the answer.
+    """Enqueue one job in the current transaction of `conn`.
+
+        with conn.transaction():
+            user_id = create_user(conn)
+            enqueue(conn, "email.welcome", {"user_id": user_id}, queue="email")
+
+    The job becomes visible to workers when the transaction commits, and is discarded if it rolls back. With an async
+    connection, await the call.
+
+    This function lets a producer enqueue a job without importing its handler. If you can import the handler, prefer
+    `Handler.enqueue`, which validates the arguments first. See docs/enqueue.md.
 
     Args:
-        conn: A psycopg Connection or AsyncConnection, an asyncpg Connection, a Django connection, or a SQLAlchemy
-            Connection, Session, AsyncConnection or AsyncSession. It is not committed, rolled back or closed.
-        kind: The handler's name, or the Handler.
-        payload: The handler's arguments by name; any mapping that JSON can hold.
-
-    The options are those of JobOptions, such as queue, priority, run_at or in_, unique_key, ordering_key and after, and
-    those that EnqueueOptions adds: on_conflict and schema.
+        conn: A psycopg, psycopg2, asyncpg or Django connection, or a SQLAlchemy `Connection`, `Session`,
+            `AsyncConnection` or `AsyncSession`. This function never commits, rolls back or closes it.
+        kind: The job's kind, or its `Handler`. If you pass a name, the database fills the placeholders in keys. A
+            placeholder that it cannot fill causes a database error, which aborts the transaction.
+        payload: The handler's arguments, as a JSON-serializable mapping.
+        options: Any of `EnqueueOptions`, such as `queue`, `priority`, `run_at`, `in_`, `unique_key`, `on_conflict`,
+            `ordering_key` or `after`.
 
     Returns:
-        The job's id, and whether the job was created. It is not created when another job holds the unique key.
+        The job's id, and whether the job was created. No job is created if its unique key is already in use.
 
     Raises:
-        InvalidJob: A value is bad; the error names the field. It is raised before any statement is sent. Only
-            parents are checked by a statement, which changes nothing: a parent must exist or have existed, and must
-            not wait for this job. The transaction can go on.
-        UniqueConflict: with on_conflict="raise". Nothing was added and the transaction can go on.
-        SchemaMissing: the database is not migrated; its error aborted the transaction.
-
-    If *kind* is a name, the database fills the braces in keys. If it cannot, its error aborts the transaction.
+        InvalidJob: An argument is invalid, and the exception's `field` says which. This includes a prerequisite job in
+            `after` that never existed, or that would itself wait for this job. Nothing was written, and the transaction
+            is still usable.
+        UniqueConflict: The unique key is in use, and `on_conflict` is `"raise"`. Nothing was enqueued, and the
+            transaction is still usable.
+        SchemaMissing: The database has not been migrated. The transaction is aborted.
     """
     if isinstance(kind, BoundHandler):
         job = kind.at(**options).from_payload({} if payload is None else payload)
@@ -132,27 +141,34 @@ def enqueue_many(
     on_conflict: OnConflict | None = None,
     schema: str | None = None,
 ) -> list[Enqueued] | Coroutine[Any, Any, list[Enqueued]]:
-    """Add many jobs. The jobs and the answers are the same as if `enqueue` was called for each, in this order.
+    """Enqueue many jobs atomically, in the current transaction of `conn`.
 
-    All jobs are added or none, in the transaction *conn* is in. They go in statements of up to 8 MiB, or 128 MiB if
-    *conn* is psycopg's own. Several statements share a savepoint, or a transaction of their own if none is open. Jobs
-    with unique keys must fit into one statement of 128 MiB. On psycopg's own connections, more than 2,000 jobs without
-    keys, parents and tags go by COPY if the role may insert into the table directly.
+        enqueue_many(conn, [send_welcome.new_job(user_id=7), NewJob("crm.sync", {"user_id": 7})])
 
-    With on_conflict="raise", one taken key is enough to raise UniqueConflict. The error names the first taken key.
-    None of the jobs is added then, but the rest of the transaction stays: the caller decides whether to go on.
+    The effect is the same as calling `enqueue` for each job in order, but it is much faster, and either all of the jobs
+    are enqueued or none are. With `on_conflict="raise"`, a single conflict rejects all of them.
 
-    Unique keys are taken in a fixed order, so that two bulks do not deadlock. They are taken one by one, which is
-    several times slower, if a job is replaced, if `unique_states` lack queued or running, and under REPEATABLE READ or
-    SERIALIZABLE.
+    **Large calls.** The jobs are sent in statements of up to 8 MiB, or 128 MiB on a plain psycopg connection. If
+    several statements are needed, they run in one savepoint, or in their own transaction if none is open. A call that
+    includes unique keys must fit in one statement of 128 MiB. On a plain psycopg connection, more than 2,000 jobs
+    without keys, prerequisite jobs or tags are sent with `COPY`, provided that the role may insert into the table
+    directly.
 
-    A bulk with 20 unique keys or more takes a subtransaction, and so may each replacement. Keep a transaction with more
-    than 64 of these short, because other sessions read a little more slowly while it is open.
+    **Unique keys.** Keys are locked in a fixed order, so concurrent calls do not deadlock. They are locked one at a
+    time, which is several times slower, if a job is replaced, if `unique_states` omits `queued` or `running`, or under
+    REPEATABLE READ or SERIALIZABLE.
+
+    A call with 20 or more unique keys uses a subtransaction, and so may each replaced job. Keep a transaction short if
+    it has more than 64 subtransactions, because it slightly slows down reads in other sessions while it is open.
+
+    Returns:
+        An `Enqueued` for each job, in the same order.
 
     Raises:
-        InvalidJob: A value is bad. It is raised as by `enqueue`; a NewJob is checked when it is made.
-        UniqueConflict: With on_conflict="raise", as described above.
-        SchemaMissing: the database is not migrated; its error aborted the transaction.
+        InvalidJob: An argument is invalid, as for `enqueue`. Each `NewJob` was already validated when it was created.
+        UniqueConflict: A unique key is in use, and `on_conflict` is `"raise"`. The exception reports the first
+            conflict. No job was enqueued, and the transaction is still usable.
+        SchemaMissing: The database has not been migrated. The transaction is aborted.
     """
     listed = list(jobs)
     for index, job in enumerate(listed):
@@ -187,22 +203,21 @@ def enqueue_batch(
     on_conflict: OnConflict | None = None,
     schema: str | None = None,
 ) -> EnqueuedBatch | Coroutine[Any, Any, EnqueuedBatch]:
-    """Add many jobs, and one more job that runs when all of them have ended. All are added or none.
+    """Enqueue a group of jobs, plus a final job that runs when they have all finished.
 
-    The answer has the fields `jobs` and `then`. The SQL function of this name also takes the ids of any number of jobs
-    that were added earlier.
+        enqueue_batch(conn, [resize.new_job(photo) for photo in photos], then=notify.new_job(album))
+
+    Either all of the jobs are enqueued or none are. This raises the same exceptions as `enqueue_many`. To wait for any
+    number of jobs that were enqueued earlier, use the SQL function of the same name, which also accepts job ids.
 
     Args:
-        jobs: As for `enqueue_many`. If there are none, *then* waits for nothing. If a job is not created because
-            another job holds its unique key, *then* waits for that other job.
-        then: The job that runs last, as in `then=report.new_job(day)`, or a handler whose job has no arguments.
-            By default it runs even if some of the others failed. With after_failed="hold" it waits until dead jobs
-            have been retried; with after_failed="cancel" it is cancelled as soon as one of them fails. It also waits
-            for the jobs in its own *after*.
-        on_conflict: Applies to all jobs, *then* included.
-
-    Raises:
-        The same errors as `enqueue_many`.
+        jobs: The jobs in the group, as for `enqueue_many`. If there are none, `then` does not wait. If a job's unique
+            key is already in use, `then` waits for the existing job instead.
+        then: The final job, or a handler that takes no arguments. By default it runs even if some jobs in the group are
+            dead or cancelled. With `after_failed="hold"`, it waits until those jobs are retried. With
+            `after_failed="cancel"`, it is cancelled as soon as one of them is dead or cancelled. It also waits for any
+            jobs in its own `after` option.
+        on_conflict: As for `enqueue`. It applies to all the jobs, including `then`.
     """
     listed = list(jobs)
     for index, job in enumerate(listed):
@@ -367,7 +382,7 @@ def _parts(jobs: Sequence[NewJob], asked: str, most: int) -> list[str]:
         return []
     if len(parts) > 1 and keyed:
         raise InvalidJob(
-            "jobs", f"are {total} bytes in one bulk, the limit is {MAX_DOCUMENT_BYTES}: send them in parts"
+            "jobs", f"are {total} bytes in one call, the limit is {MAX_DOCUMENT_BYTES}: send them in parts"
         )
     return [f"[{','.join(part)}]" for part in parts]
 

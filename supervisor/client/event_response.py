@@ -35,12 +35,14 @@ _RESET: Final = "id: 0\nevent: reset\ndata: {}\n\n"
 
 
 class EventResponse(NamedTuple):
-    """What to answer, in the order in which Starlette's `StreamingResponse` and Flask's `Response` take it.
+    """The parts of an HTTP response, as returned by `event_response`.
+
+    They are in the order in which Starlette's `StreamingResponse` and Flask's `Response` take their arguments.
 
     Attributes:
-        body: Yields texts. It is an async generator if the source is async.
-        status: 200, or 204 if the browser has got the end.
-        headers: The content type, and what keeps proxies from caching or holding back the events.
+        body: A generator of strings. It is an async generator if the source is async.
+        status: 200, or 204 if the browser has already received the end of the stream.
+        headers: The content type, and headers that stop proxies from caching or buffering the events.
     """
 
     body: Any
@@ -57,25 +59,29 @@ def event_response(
     open_for: float | timedelta = 5.0,
     schema: str | None = None,
 ) -> EventResponse:
-    """Answer a browser's `EventSource` with the stream *name* of *job*. Do not await this call.
+    """Build the HTTP response that sends a job's stream to a browser's `EventSource`.
 
-    The events are those of `server_sent_events`, and `reset`: the page must forget its chunks, and gets the stream from
-    its start. That happens if the stream lacks the page's last event, or has another one in its place, as after a
-    failover that has lost commits. The lost chunks do not come back.
+        body, status, headers = event_response(source, job_id, last_event_id=request.headers.get("Last-Event-ID"))
+        return StreamingResponse(body, status, headers)
 
-    After `end` the browser stops. To read a job that was retried since, open a new `EventSource`.
+    Do not await this call. In Django, return `StreamingHttpResponse(body, status=status, headers=headers)`.
 
-    With Django, return `StreamingHttpResponse(body, status=status, headers=headers)`.
+    The response has the same events as `server_sent_events`, plus `reset`. On `reset`, the page must discard its
+    chunks, and the stream is sent again from the start. This happens if the page's last event is missing from the
+    stream or has changed, for example after a failover that lost commits. The lost chunks are not recovered.
+
+    The browser stops reconnecting after the `end` event. If the job is retried after that, open a new `EventSource`.
+    See docs/streams.md.
 
     Args:
         source, job, name, schema: As for `stream_of`.
-        last_event_id: The request's header Last-Event-ID.
-        open_for: The response ends after so many seconds, and the browser goes on a quarter of a second later. Keep it
-            below the time that your web server gets to stop. A client that does not read can hold a response for
-            longer: limit that in the server, as by uvicorn's `--timeout-graceful-shutdown`.
+        last_event_id: The value of the request's `Last-Event-ID` header.
+        open_for: How many seconds each response stays open. The browser reconnects a quarter of a second later. Keep
+            this below your web server's shutdown timeout. A client that stops reading can hold a response open for
+            longer, so also set a limit in the server, such as uvicorn's `--timeout-graceful-shutdown`.
 
     Raises:
-        InvalidJob: A value is bad; the error names the field.
+        InvalidJob: An argument is invalid. The exception's `field` says which.
     """
     if not (seconds := seconds_of(open_for)):
         raise InvalidJob("open_for", "must be more than 0 seconds")

@@ -35,22 +35,23 @@ def forecast(
 def forecast(
     conn: UserConn | AsyncUserConn, job: Enqueued | int, *, schema: str | None = None
 ) -> Forecast | Coroutine[None, None, Forecast]:
-    """Estimate when a job starts and ends, from the jobs before it and the runs of the last 15 minutes.
+    """Estimate when a job will start and finish.
 
-    Call it in the transaction that adds the job, or after its commit. It allows for the job's priority, and for the
-    limits of its queue.
+    The estimate is based on the jobs ahead of it, its priority, its queue's limits, and the run times of the last 15
+    minutes. You can call this in the transaction that enqueues the job, or after that has committed.
 
-    The start is unknown if no supervisor runs, or if more than 50,000 jobs are ahead. The end is also unknown if no job
-    of the kind has ended in that time, or if no history is kept.
+    There is no estimate of the start if, for example, no supervisor is running or more than 50,000 jobs are ahead.
+    There is also no estimate of the finish if no job of this kind has finished in the last 15 minutes, or if the job
+    history is turned off. `Forecast.unknown` gives the reason.
 
     Args:
-        job: The answer of an enqueue, or an id.
+        job: An `Enqueued` or a job id.
 
     Raises:
-        InvalidJob: *job* is neither. It is raised before any statement is sent.
-        SchemaMissing: the database is not migrated.
+        InvalidJob: `job` is neither of these. No SQL was sent.
+        SchemaMissing: The database has not been migrated.
     """
     job_id: Any = job.id if isinstance(job, Enqueued) else job
     if isinstance(job_id, bool) or not isinstance(job_id, int) or not 0 < job_id < 2**63:
-        raise InvalidJob("job", "must be the answer of an enqueue, or an id")
+        raise InvalidJob("job", "must be an Enqueued object or a job id")
     return adapters.of(conn).run(forecast_sql.of_job(queue_schema(schema), job_id))

@@ -49,20 +49,29 @@ def inbox(
 def inbox(
     conn: UserConn | AsyncUserConn, consumer: str, event_id: UUID | str, *, schema: str | None = None
 ) -> AbstractContextManager[bool] | AbstractAsyncContextManager[bool]:
-    """Open a block that gets True if *event_id* is new to *consumer*. The event is noted unless the block raises.
+    """Deduplicate incoming events, so that your database writes for each event happen exactly once.
+
+        with inbox(conn, "billing", event_id) as is_new:
+            if is_new:
+                conn.execute("insert into invoice ...")
+
+    The context manager yields `True` if this consumer has not handled the event before. The event id is recorded in the
+    same transaction as the block's writes. If the block raises, both are rolled back, so the event can be handled
+    again.
+
+    An event id is remembered for `SUPERVISOR_KEEP_INBOX_DAYS`. An event that is redelivered after that counts as new.
 
     Args:
-        conn: Any connection that `enqueue` takes. An async connection needs `async with`.
-        consumer: The name of what handles the event. Each consumer has an inbox of its own.
-        event_id: A UUID, or any text of up to 512 bytes, that is unique among the events of this consumer. Usually it
-            is the event's id, `ce-id`. If several sources give out ids that are not UUIDs, join source and id.
-        schema: Where the inbox lives; SUPERVISOR_SCHEMA or "supervisor" when not given.
-
-    An event is remembered for SUPERVISOR_KEEP_INBOX_DAYS. If it comes again after that, it counts as new.
+        conn: Any connection that `enqueue` accepts. With an async connection, use `async with`.
+        consumer: The consumer's name. Each consumer has a separate inbox.
+        event_id: A UUID, or a string of up to 512 bytes, that is unique among this consumer's events. This is usually
+            the `ce-id` header. If events come from several sources whose ids are not UUIDs, combine the source and the
+            id.
+        schema: The PostgreSQL schema of the inbox. The default is `SUPERVISOR_SCHEMA`, or else `"supervisor"`.
 
     Raises:
-        InvalidEvent: A value is bad; the error names the field. It is raised before any statement is sent.
-        SchemaMissing: the database is not migrated; its error aborted the transaction.
+        InvalidEvent: An argument is invalid, and the exception's `field` says which. No SQL was sent.
+        SchemaMissing: The database has not been migrated. The transaction is aborted.
     """
     try:
         where = queue_schema(schema)

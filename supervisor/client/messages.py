@@ -47,22 +47,26 @@ def send(
 def send(
     conn: UserConn | AsyncUserConn, job: Enqueued | int, topic: str, value: object = None, *, schema: str | None = None
 ) -> Coroutine[Any, Any, None] | None:
-    """Send *value* to *job*, in the transaction that *conn* is in. It waits there until the job receives *topic*.
+    """Send a message to a job, in the current transaction of `conn`.
 
-    This locks nothing of the job, and a message whose transaction is still open holds up no other. Messages are removed
-    with their job. Those of a done job stay for a day, or for as long as its payload.
+    The message is stored until the job calls `job.receive(topic)`. Sending does not lock the job, and an uncommitted
+    message does not block other messages.
+
+    Messages are deleted together with their job. After a job is done, its messages are kept for a day, or for as long
+    as its payload is kept. See docs/messages.md.
 
     Args:
-        conn: Any connection that `enqueue` takes. With an async connection, await the answer.
-        job: The answer of `enqueue`, or the job's id. It may have been enqueued in the same transaction.
-        topic: Up to 512 bytes.
-        value: Anything with a JSON form, up to 1 MiB. `Job.receive` returns it.
-        schema: Where the queue lives; SUPERVISOR_SCHEMA or "supervisor" when not given.
+        conn: Any connection that `enqueue` accepts. With an async connection, await the call.
+        job: An `Enqueued` or a job id. The job may have been enqueued in the same transaction.
+        topic: The topic that the job receives on, up to 512 bytes.
+        value: Any JSON-serializable value, up to 1 MiB. `job.receive` returns it.
+        schema: The PostgreSQL schema of the queue. The default is `SUPERVISOR_SCHEMA`, or else `"supervisor"`.
 
     Raises:
-        MessageRefused: The job has ended, is unknown, or has too many messages. The transaction can go on.
-        InvalidJob: A value is bad; the error names the field. It is raised before any statement is sent.
-        SchemaMissing: the database is not migrated.
+        MessageRefused: The job has finished, does not exist, or has too many unread messages. The transaction is still
+            usable.
+        InvalidJob: An argument is invalid, and the exception's `field` says which. No SQL was sent.
+        SchemaMissing: The database has not been migrated.
     """
     return adapters.of(conn).run(messages_sql.send(queue_schema(schema), _id("job", job), topic, _text(topic, value)))
 
@@ -78,21 +82,25 @@ def send_or_start(
 def send_or_start(
     conn: UserConn | AsyncUserConn, job: NewJob, topic: str, value: object = None, *, schema: str | None = None
 ) -> Enqueued | Coroutine[Any, Any, Enqueued]:
-    """Send *value* to the job that holds the unique key of *job*. If there is none, enqueue *job* and send it to that.
+    """Send a message to the job that holds a unique key, first enqueuing that job if there is none.
 
-    Both happen in one statement. If the job is done without having received the message, *job* is enqueued then, and
-    gets it. A message starts at most one job. A dead or cancelled job keeps its messages for its retry.
+        send_or_start(conn, chat.at(unique_key="chat:7").new_job(7), "reply", {"text": "Hello"})
+
+    The lookup, the enqueue and the send happen in one statement. If the existing job succeeds without receiving the
+    message, `job` is enqueued at that point and receives it instead. One message starts at most one job. A dead or
+    cancelled job keeps its messages in case it is retried.
 
     Args:
-        job: As in `chat.at(unique_key="chat:7").new_job(7)`. Its handler may declare the key instead. The other
-            arguments are those of `send`.
+        job: The job to enqueue if necessary. It must have a unique key, either its own or one that its handler
+            declares.
+        conn, topic, value, schema: As for `send`.
 
     Returns:
-        The id of the job that has the message, and whether it was created.
+        The id of the job that the message was sent to, and whether that job was created.
 
     Raises:
-        MessageRefused: The job has too many messages, or it has ended and still holds its key (`unique_for`).
-        InvalidJob: A value is bad, or *job* has no unique key.
+        MessageRefused: The job has too many unread messages, or has finished but still holds its key (`unique_for`).
+        InvalidJob: An argument is invalid, or `job` has no unique key.
     """
     if not isinstance(job, NewJob):
         raise InvalidJob("job", f"must be a NewJob, as from handler.new_job(...), not {type(job).__name__}")
@@ -120,13 +128,14 @@ def hand_on_messages(
 def hand_on_messages(
     conn: UserConn | AsyncUserConn, job: Enqueued | int, to: Enqueued | int, *, schema: str | None = None
 ) -> int | Coroutine[Any, Any, int]:
-    """Move the messages that the ended *job* has not received to the job *to*, and return how many there were.
+    """Move the unread messages of a finished job to the job `to`, and return how many were moved.
 
-    They keep their order. The role needs the rights of an operator or a worker, so a follow-up can do this.
+    The messages keep their order. The database role needs operator or worker privileges, so a failure handler can call
+    this.
 
     Raises:
-        InvalidJob: *job* is still queued or running. The transaction can go on.
-        MessageRefused: *to* takes no message, as for `send`.
+        InvalidJob: `job` is still queued or running. The transaction is still usable.
+        MessageRefused: The job `to` cannot receive messages, as for `send`.
     """
     return adapters.of(conn).run(messages_sql.hand_on(queue_schema(schema), _id("job", job), _id("to", to)))
 

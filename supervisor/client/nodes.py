@@ -26,11 +26,11 @@ __all__ = ["CitusNode", "node_of"]
 
 @dataclass(frozen=True, slots=True)
 class CitusNode:
-    """A server of a Citus cluster.
+    """A node of a Citus cluster, as returned by `node_of`.
 
     Attributes:
-        host, port: The address under which the other servers know it.
-        is_here: Whether the connection that has asked leads to this server.
+        host, port: The address that the other nodes use to reach this node.
+        is_here: Whether the connection that you passed to `node_of` is connected to this node.
     """
 
     host: str
@@ -47,15 +47,16 @@ def node_of(
 def node_of(
     conn: UserConn | AsyncUserConn, table: str, tenant: int | str | UUID | None = None
 ) -> CitusNode | Coroutine[Any, Any, CitusNode]:
-    """Return the node that has the rows of *tenant* in *table*. The answer holds until that shard is moved.
+    """Return the Citus node that stores a tenant's rows of `table`. The result is valid until the shard is moved.
 
     Args:
-        conn: Any connection that `enqueue` takes, to any server of the cluster. With an async one, await the answer.
-        table: A distributed table, named as in a statement.
-        tenant: The value of its distribution column. Leave it out for a table of a distributed schema.
+        conn: Any connection that `enqueue` accepts, to any node of the cluster. With an async connection, await the
+            call.
+        table: The name of a distributed table, as you would write it in SQL.
+        tenant: The tenant's value of the distribution column. Omit it for a table in a distributed schema.
 
     Raises:
-        NodeUnknown: The database does not have Citus, or no single node has these rows.
+        NodeUnknown: Citus is not installed in the database, or the rows are not on exactly one node.
     """
     return adapters.of(conn).run(_look_up(table, None if tenant is None else str(tenant)))
 

@@ -70,21 +70,23 @@ def publish(
     event_id: UUID | str | None = None,
     schema: str | None = None,
 ) -> Published | Coroutine[Any, Any, Published]:
-    """Add one event to the outbox, in the transaction *conn* is in. With an async connection, await the answer.
+    """Add an event to the transactional outbox, in the current transaction of `conn`.
+
+    After the transaction commits, a relay delivers the event to your message broker at least once. With an async
+    connection, await the call. See docs/outbox.md.
 
     Args:
-        conn: A psycopg Connection or AsyncConnection, an asyncpg Connection, a Django connection, or a SQLAlchemy
-            Connection, Session, AsyncConnection or AsyncSession. It is not committed, rolled back or closed.
-        topic: Where the broker puts the event: a JetStream subject, a routing key, a Kafka topic.
-        payload: Any mapping that JSON can hold.
-        key: Events of one key are published one after the other, in the order of their transactions.
-        headers: Sent as text, in addition to the headers of CloudEvents; at most 64 KiB in all.
-        event_id: The id by which consumers know the event. The database makes one when it is not given.
-        schema: Where the outbox lives; SUPERVISOR_SCHEMA or "supervisor" when not given.
+        conn: Any connection that `enqueue` accepts. This function never commits, rolls back or closes it.
+        topic: The destination: a JetStream subject, a routing key or a Kafka topic.
+        payload: A JSON-serializable mapping.
+        key: Events with the same key are delivered one at a time, in the order of their transactions.
+        headers: Headers to send as strings, in addition to the CloudEvents headers. At most 64 KiB in total.
+        event_id: The UUID that identifies the event to consumers. By default the database generates one.
+        schema: The PostgreSQL schema of the outbox. The default is `SUPERVISOR_SCHEMA`, or else `"supervisor"`.
 
     Raises:
-        InvalidEvent: A value is bad; the error names the field. It is raised before any statement is sent.
-        SchemaMissing: the database is not migrated; its error aborted the transaction.
+        InvalidEvent: An argument is invalid, and the exception's `field` says which. No SQL was sent.
+        SchemaMissing: The database has not been migrated. The transaction is aborted.
     """
     where, adapter = _place(conn, schema)
     [event] = _traced([NewEvent(topic, payload, key=key, headers=headers, event_id=event_id)])
@@ -104,11 +106,12 @@ def publish_many(
 def publish_many(
     conn: UserConn | AsyncUserConn, events: Iterable[NewEvent], *, schema: str | None = None
 ) -> list[Published] | Coroutine[Any, Any, list[Published]]:
-    """Add many events, all or none. The result is the same as if `publish` was called for each, in this order.
+    """Add many events to the outbox atomically. The effect is the same as calling `publish` for each event in order.
 
     Raises:
-        InvalidEvent: A value is bad. It is raised before any statement is sent; a NewEvent is checked when it is made.
-        SchemaMissing: the database is not migrated; its error aborted the transaction.
+        InvalidEvent: An argument is invalid. No SQL was sent. Each `NewEvent` was already validated when it was
+            created.
+        SchemaMissing: The database has not been migrated. The transaction is aborted.
     """
     where, adapter = _place(conn, schema)
     listed = list(events)

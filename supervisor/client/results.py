@@ -65,34 +65,38 @@ def result_of(
     timeout: float | timedelta | None = None,
     schema: str | None = None,
 ) -> Any:
-    """Wait until *job* has ended, and return what its handler returned, as decoded from JSON.
+    """Wait for a job to finish, and return its handler's return value as plain JSON data.
 
-    A result is deleted when its `result_for` is over; the view `jobs` shows that time as `result_until`. The result of
-    a gathered job is kept for at least 30 days, and until the job that gathered it is done or removed. Results are
-    rows of the table `result`. Each is that of the run that ended its job: a run that has lost its lease stores none.
+    The handler must declare `result_for`, which sets how long its results are kept. The `jobs` view shows the expiry
+    time as `result_until`. The result of a child job (`job.gather`) is kept for at least 30 days, and until its
+    workflow is done or deleted.
+
+    Results are stored in the `result` table. Only the run that completes a job stores a result, so a run that has lost
+    its lease never does. See docs/results.md.
 
     Args:
-        source: A connection that `enqueue` takes (but not a session), a psycopg pool, an address or a `Results`. With
-            an async connection or pool, an address or a `Results`, await the answer. A connection must not be in a
-            transaction, and nothing else may use it while this call waits.
-        job: The answer of `enqueue`, or the job's id.
-        timeout: Seconds to wait; None waits for ever.
-        schema: Where the queue lives; SUPERVISOR_SCHEMA or "supervisor" when not given.
+        source: A connection that `enqueue` accepts (but not a SQLAlchemy session), a psycopg pool, a connection string,
+            or a `Results`. Await the call unless this is a synchronous connection or pool. A connection must not be in
+            a transaction, and must not be used for anything else during the wait.
+        job: An `Enqueued` or a job id.
+        timeout: The maximum time to wait, in seconds or as a `timedelta`. `None` waits indefinitely.
+        schema: The PostgreSQL schema of the queue. The default is `SUPERVISOR_SCHEMA`, or else `"supervisor"`.
 
     Returns:
-        What the handler returned. None if the handler keeps no results (it has no `result_for`).
+        The handler's return value, or `None` if the handler has no `result_for`.
 
     Raises:
-        JobFailed: The job is dead. The error has the reason and the job's last error.
+        JobFailed: The job is dead. The exception has the reason and the job's last error.
         JobCancelled: The job was cancelled.
-        JobUnknown: There is no such job. Its transaction has not committed, or its record was deleted.
-        ResultGone: A JobUnknown: the job is done, but its result was kept only for `result_for` and is deleted.
-        TimeoutError: The job did not end in time, or a pool had no free connection. The job goes on.
-        CannotWait: *source* cannot be used to wait, for instance because it is in a transaction: the job may have been
-            enqueued in that transaction, and then it cannot run before the commit.
-        CannotDecrypt: The result is encrypted, and this program lacks its key.
-        DatabaseUnavailable: The database did not answer.
-        SchemaMissing: the database is not migrated.
+        JobUnknown: The job does not exist. Its transaction may not have committed, or it may have been deleted.
+        ResultGone: The job succeeded, but its result has expired. This is a subclass of `JobUnknown`.
+        TimeoutError: The job did not finish in time, or the pool had no free connection. The job itself is not
+            affected.
+        CannotWait: `source` cannot be used for waiting, for example because it is in a transaction. A job that was
+            enqueued in that transaction could not run until the commit.
+        CannotDecrypt: The result is encrypted, and this process does not have the key.
+        DatabaseUnavailable: The database did not respond.
+        SchemaMissing: The database has not been migrated.
     """
     job_id = id_of(job)
     if isinstance(source, Results):
@@ -116,7 +120,7 @@ def _over_connection(conn: object, schema: str, job_id: int, timeout: float | No
     if listener is None:
         raise CannotWait(
             f"a {name} cannot be listened on: it has no connection of psycopg or asyncpg outside of a transaction. "
-            "Give such a connection, a psycopg pool, an address or Results"
+            "Give such a connection, a psycopg pool, a connection string or Results"
         )
     return listener.run(results_sql.result(listener, schema, job_id, timeout))
 
@@ -168,17 +172,22 @@ async def _over_address(address: str, schema: str, job_id: int, timeout: float |
 
 
 class Results:
-    """One listening connection for all waits of a process. Its readers of streams share a second one.
+    """Wait for the results of many jobs over one shared connection.
 
-    With asyncio, use `async with Results(address) as results` and `await results.of(job)`. Any number of tasks of that
-    event loop may wait. With threads, use `with Results(address) as results` and `results.wait(job)`. Any number of
-    threads may wait. If the connection is lost, it is opened again, and all waits go on. A process that forks must make
-    its `Results` after the fork.
+        async with Results(url) as results:
+            total = await results.of(job, timeout=10)
+
+    Any number of tasks in the same event loop can wait at once. In synchronous code, use `with` and
+    `results.wait(job)`, from any number of threads. If you also pass the object to `stream_of`, the stream readers
+    share a second connection.
+
+    If the connection is lost, it is reopened and the waits continue. In a process that forks, create the `Results`
+    after the fork.
 
     Args:
-        address: The address of the server itself, not of a pooler in transaction mode.
-        schema: Where the queue lives; SUPERVISOR_SCHEMA or "supervisor" when not given.
-        connect_timeout_s: How long one try to connect may take.
+        address: The connection string. It should lead directly to PostgreSQL, and not to a pooler in transaction mode.
+        schema: The PostgreSQL schema of the queue. The default is `SUPERVISOR_SCHEMA`, or else `"supervisor"`.
+        connect_timeout_s: The timeout for each connection attempt, in seconds.
     """
 
     def __init__(
@@ -194,12 +203,12 @@ class Results:
         self._guest: asyncio.AbstractEventLoop | None = None  # a caller's loop on which the driver cannot listen
 
     async def of(self, job: Enqueued | int, *, timeout: float | timedelta | None = None) -> Any:
-        """Wait for a job as `result_of` does."""
+        """Wait for a job to finish, and return its result. See `result_of` for details and exceptions."""
         job_id, seconds = id_of(job), seconds_of(timeout)
         return await self._awaited(lambda hub: hub.wait(job_id, seconds))
 
     def wait(self, job: Enqueued | int, *, timeout: float | timedelta | None = None) -> Any:
-        """Wait for a job as `result_of` does, and block the calling thread."""
+        """Block the calling thread until a job finishes, and return its result. See `result_of`."""
         job_id, seconds = id_of(job), seconds_of(timeout)
         return self._blocking(lambda hub: hub.wait(job_id, seconds))
 
@@ -311,7 +320,7 @@ def id_of(job: object) -> int:
     """The id of *job*. Raises CannotWait."""
     job_id = job.id if isinstance(job, Enqueued) else job
     if isinstance(job_id, bool) or not isinstance(job_id, int) or not 0 < job_id < 2**63:
-        raise CannotWait("the job must be the answer of an enqueue, or an id")
+        raise CannotWait("the job must be an Enqueued object or a job id")
     return job_id
 
 

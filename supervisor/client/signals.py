@@ -51,21 +51,28 @@ def signal(
     keep: Seconds = KEPT_S,
     schema: str | None = None,
 ) -> bool | Coroutine[Any, Any, bool]:
-    """Send the signal *name* with *value*, in the transaction that *conn* is in.
+    """Send a signal in the current transaction of `conn`, to wake the workflows that are waiting for it.
+
+        signal(conn, f"approval:{order_id}", {"ok": True})
+
+    The signal takes effect when the transaction commits. Workflows receive it with `job.wait_for(name)`, even if they
+    start waiting later.
 
     Args:
-        conn: Any connection that `enqueue` takes. With an async connection, await the answer.
-        name: Up to 512 bytes. Use a new name for each decision.
-        value: Anything with a JSON form, up to 1 MiB. `Job.wait_for` returns it.
-        keep: For how long jobs that begin to wait later still find it; seconds or a timedelta.
-        schema: Where the queue lives; SUPERVISOR_SCHEMA or "supervisor" when not given.
+        conn: Any connection that `enqueue` accepts. With an async connection, await the call.
+        name: The signal's name, up to 512 bytes. Only the first signal with a given name counts, so use a new name for
+            each decision.
+        value: Any JSON-serializable value, up to 1 MiB. `job.wait_for` returns it.
+        keep: How long the signal is kept for workflows that start waiting later, in seconds or as a `timedelta`. The
+            default is 30 days.
+        schema: The PostgreSQL schema of the queue. The default is `SUPERVISOR_SCHEMA`, or else `"supervisor"`.
 
     Returns:
-        Whether this is the first signal of this name. A later one changes nothing.
+        `True` if this is the first signal with this name. Otherwise `False`, and the call has no effect.
 
     Raises:
-        InvalidJob: A value is bad; the error names the field. It is raised before any statement is sent.
-        SchemaMissing: the database is not migrated.
+        InvalidJob: An argument is invalid, and the exception's `field` says which. No SQL was sent.
+        SchemaMissing: The database has not been migrated.
     """
     where = queue_schema(schema)
     text = _text(name, value)
@@ -84,13 +91,13 @@ def signal_many(
 def signal_many(
     conn: UserConn | AsyncUserConn, signals: Mapping[str, object], *, keep: Seconds = KEPT_S, schema: str | None = None
 ) -> set[str] | Coroutine[Any, Any, set[str]]:
-    """Send many signals in one statement, all or none. The other arguments and the errors are as for `signal`.
+    """Send many signals atomically, in one statement. The other arguments and the exceptions are as for `signal`.
 
     Args:
-        signals: The value for each name, up to 64 MiB together.
+        signals: A mapping from signal names to values, up to 64 MiB in total.
 
     Returns:
-        The names for which this is the first signal.
+        The names that had not been signalled before.
     """
     where = queue_schema(schema)
     if not isinstance(signals, Mapping):
@@ -116,10 +123,13 @@ def remove_signal(conn: AsyncUserConn, name: str, *, schema: str | None = None) 
 def remove_signal(
     conn: UserConn | AsyncUserConn, name: str, *, schema: str | None = None
 ) -> bool | Coroutine[Any, Any, bool]:
-    """Erase the signal *name* with its value, and return whether there was one. The arguments are as for `signal`.
+    """Delete a signal and its value, so that the name can be used again. Return whether the signal existed.
 
-    Jobs that wait for it already still get it, and their copy is erased with them. The name can be sent again.
-    Commit soon: those jobs wait until then, and so do the steps of a worker that has just claimed one of them.
+    Jobs that were already waiting for the signal still receive it, and their copy is deleted together with the job. The
+    arguments are as for `signal`.
+
+    Commit promptly. Until you do, those jobs are blocked, and so are the steps of any worker that has just claimed one
+    of them.
     """
     where = queue_schema(schema)
     check_key("name", name, MAX_STEP_NAME_BYTES)

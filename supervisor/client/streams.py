@@ -83,25 +83,30 @@ def stream_of(
     timeout: float | timedelta | None = None,
     schema: str | None = None,
 ) -> Any:
-    """Yield the events of the stream *name* of *job* as they come, up to the end of the job.
+    """Iterate over the events of a job's stream as they are written, until the job finishes.
 
-    A reader that comes late gets no chunks that were taken back. Chunks of steps that run side by side may alternate.
-    Behind PgBouncer in transaction mode no notification arrives, so the first chunk after a pause is up to 1 s late.
+    The events are `Chunk`, `PartKept`, `TakenBack` and finally `StreamEnd`. A reader that starts late does not receive
+    chunks that have already been retracted. Chunks from concurrent steps may be interleaved. See docs/streams.md.
+
+    PgBouncer in transaction mode does not deliver notifications, so through it the first chunk after a pause can be up
+    to a second late.
 
     Args:
-        source: As for `result_of`. With an async connection or pool, an address, or a `Results` in `async with`, use
-            `async for`. Events that are there already can be read on any connection that `enqueue` takes.
-        job: The answer of `enqueue`, or the job's id.
-        after: The offset of the last event that the caller has got; 0 reads from the start.
-        timeout: Seconds to wait for each next event; None waits for ever.
-        schema: Where the queue lives; SUPERVISOR_SCHEMA or "supervisor" when not given.
+        source: As for `result_of`. Use `async for` with an async connection or pool, a connection string, or a
+            `Results` that was opened with `async with`. Events that have already been written can be read on any
+            connection that `enqueue` accepts.
+        job: An `Enqueued` or a job id.
+        name: The stream's name, as passed to `job.stream`.
+        after: The offset of the last event that you have received, or 0 to read from the start.
+        timeout: The maximum time to wait for each event, in seconds or as a `timedelta`. `None` waits indefinitely.
+        schema: The PostgreSQL schema of the queue. The default is `SUPERVISOR_SCHEMA`, or else `"supervisor"`.
 
     Raises:
-        JobUnknown: There is no such job.
+        JobUnknown: The job does not exist.
         StreamGone: The job was deleted, or has been done for more than 24 hours.
-        TimeoutError: No event came in time, or a pool had no free connection.
-        CannotWait: The next event is not there yet, and *source* cannot be used to wait.
-        InvalidJob: A value is bad; the error names the field.
+        TimeoutError: No event arrived in time, or the pool had no free connection.
+        CannotWait: The next event has not been written yet, and `source` cannot be used for waiting.
+        InvalidJob: An argument is invalid. The exception's `field` says which.
     """
     seconds, reader = seconds_of(timeout), reader_of(job, name, after, schema)
 
@@ -124,19 +129,23 @@ def server_sent_events(
     last_event_id: str | None = None,
     schema: str | None = None,
 ) -> Any:
-    """Yield the body of a `text/event-stream` response, in texts: the events chunk, kept, taken_back and end.
+    """Yield a job's stream as the body of a `text/event-stream` response.
 
-    The data of an event is a JSON object with its fields. A comment every 15 s keeps proxies from closing a quiet
-    response. If there is no such job, or its stream is gone, the event `end` has the status "unknown" or "gone": a
-    browser would connect again for ever after an error. If the stream lacks the event *last_event_id*, as after a
-    failover that has lost commits, the browser also gets `end` with the status "gone", and then InvalidJob is raised.
-    Otherwise this is like `stream_of`.
+    For browsers, prefer `event_response`. This body stays open until the job finishes, which prevents a web server from
+    shutting down, and it cannot tell a browser to stop reconnecting.
 
-    For browsers, prefer `event_response`. This body stays open until the job ends, which keeps a web server from
-    stopping, and it cannot tell a browser to stop asking.
+    The event types are `chunk`, `kept`, `taken_back` and `end`. Each event's data is a JSON object with the fields of
+    the corresponding `stream_of` event. A comment is sent every 15 seconds, so that proxies do not close an idle
+    response.
+
+    An error response would make a browser reconnect forever. So if the job does not exist or its stream has expired,
+    the body has an `end` event with the status `"unknown"` or `"gone"`. If the stream does not contain `last_event_id`,
+    for example after a failover that lost commits, the body has an `end` event with the status `"gone"`, and then
+    `InvalidJob` is raised.
 
     Args:
-        last_event_id: The request's header Last-Event-ID, which a browser sends when it connects again.
+        source, job, name, schema: As for `stream_of`.
+        last_event_id: The value of the request's `Last-Event-ID` header, which a browser sends when it reconnects.
     """
     text = last_event_id or "0"
     if not (text.isascii() and text.isdigit() and len(text) < 19):

@@ -50,7 +50,7 @@ if TYPE_CHECKING:
 _ABORTED: Final = Outcome(
     JobEvent.FAILED,
     "the handler returned and left the transaction aborted: it caught the error of a statement, but did not roll back "
-    "to a savepoint. Its writes in this transaction were undone",
+    "to a savepoint. Its writes in this transaction were rolled back",
     None,
     "error",
 )
@@ -118,40 +118,50 @@ def drain(
     limit: int = 1000,
     schema: str | None = None,
 ) -> list[Ran] | Coroutine[Any, Any, list[Ran]]:
-    """Run the due jobs one after the other, in the transaction of *conn*.
+    """Run all due jobs one at a time, in the current transaction of `conn`, and return their outcomes.
 
-    Jobs of kinds that are not imported are put back. A `rate_key` holds no job back, but the pause and the limits of a
-    queue do. Signals and messages that the test sends arrive in the next drain, and those of handlers in this one.
+        send_welcome.enqueue(conn, user_id=7)
+        [ran] = drain(conn)
+        assert ran.status == "done"
 
-    If a handler leaves the transaction aborted, its run has failed and its writes are undone. Other failures undo
-    nothing that it wrote on *conn*.
+    Jobs that the handlers enqueue on the same connection also run. A job whose handler has not been imported is
+    returned to the queue. `rate_key` limits are ignored, but paused queues and queue limits apply. Signals and messages
+    that handlers send are delivered during this call, and those that the test sends are delivered in the next call. See
+    docs/testing.md.
 
-    `job.transaction()` lends the handler the session of *conn*, with psycopg's own row factory and loaders. That needs
-    psycopg 3. On a sync connection, plain handlers run in the caller's thread and async ones in an event loop of their
-    own. On an async one, plain handlers run in a thread and async ones in the caller's loop.
+    **Failures.** If a handler leaves the transaction aborted, its run fails and its writes are rolled back. Other
+    failures do not roll back what the handler wrote on `conn`.
 
-    The handler gets a sync or an async connection as it needs, whichever *conn* is. Only in a pipeline does it get
-    *conn* itself. COMMIT or ROLLBACK as SQL in the block raises RuntimeError. At the end of the block, its cursors are
-    closed and what it has SET ends. A custom setting such as `app.tenant` ends only if the statement that sets it names
-    it, or the source of a function does.
+    **Threads.** With a synchronous connection, synchronous handlers run in the caller's thread, and async handlers run
+    in a new event loop. With an async connection, synchronous handlers run in another thread, and async handlers run in
+    the caller's event loop.
 
-    With Django, two things differ from a worker while your transaction is open, as it is in a `TestCase`. A handler's
-    `atomic()` is a plain savepoint, unlike `job_atomic`. Its end checks no deferred constraint, such as a foreign key.
-    So an `except IntegrityError` around it catches nothing, and `drain` does not report the violation. `SET LOCAL` and
-    temporary tables last beyond the block. `drain` calls no `on_commit` function, not even one of `job_atomic`.
+    **Transactions.** `job.transaction()` uses the database session of `conn`, which requires psycopg 3. The handler
+    gets a synchronous or async connection object to match its own code, with psycopg's default row factory and loaders.
+    In pipeline mode it gets `conn` itself. Executing `COMMIT` or `ROLLBACK` in the block raises `RuntimeError`. At the
+    end of the block, its cursors are closed and its `SET` commands are reverted. A custom setting such as `app.tenant`
+    is reverted only if its name appears in the statement that sets it, or in the source of a database function.
+
+    **Django.** While your transaction is open, as it is in a `TestCase`, two things differ from a real worker:
+
+    * A handler's `atomic()` block, unlike `job_atomic`, is only a savepoint. Deferred constraints such as foreign keys
+      are not checked when it ends, so `except IntegrityError` catches nothing, and `drain` does not report the
+      violation. `SET LOCAL` and temporary tables outlive the block.
+    * `on_commit` callbacks are not called, even those that are registered in `job_atomic`.
 
     Args:
-        conn: Any connection that `enqueue` takes. With an async connection, await the call.
-        queue: Run only the jobs of this queue.
-        ahead: Seconds or a timedelta. Jobs that will be due within this time run now. Jobs that fail in this drain
-            still wait for their retry.
-        limit: The most runs that the drain makes.
+        conn: Any connection that `enqueue` accepts. With an async connection, await the call.
+        queue: Run only the jobs in this queue.
+        ahead: Also run jobs that become due within this time, in seconds or as a `timedelta`. Jobs that fail during
+            this call still wait for their retry.
+        limit: The maximum number of runs.
 
     Returns:
-        How each run ended, in order.
+        The outcome of each run, in order.
 
     Raises:
-        AssertionError: The drain made *limit* runs and more jobs are due. Perhaps jobs enqueue each other for ever.
+        AssertionError: More jobs are still due after `limit` runs. The jobs may be enqueuing each other in an endless
+            loop.
     """
     where, adapter = queue_schema(schema), adapters.of(conn)
     if queue is not None:

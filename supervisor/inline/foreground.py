@@ -226,7 +226,7 @@ class Foreground(Runs):
                 if of_member.ran.status == "queued":
                     return of_member
                 error = f": {of_member.ran.error.splitlines()[0]}" if of_member.ran.error else ""
-                self._tell(f"the gathered job {member} ({of_member.ran.kind}) is {of_member.ran.status}{error}")
+                self._tell(f"the child job {member} ({of_member.ran.kind}) is {of_member.ran.status}{error}")
             if waits and not members and not (yield from self._end_a_wait(job_id, waits)):
                 return tried
 

@@ -28,7 +28,11 @@ provided: Final[dict[StartHook[Any], Any]] = {}
 
 @contextmanager
 def provide(hook: StartHook[T], value: T) -> Iterator[T]:
-    """In this block, give handlers *value* instead of what the start hook *hook* makes. The hook is not called."""
+    """Replace the value of a start hook for the duration of a `with` block. The hook itself is not called.
+
+    with provide(http, FakeClient()):
+        run(fetch, url="https://example.org")
+    """
     before = provided.copy()
     provided[hook] = value
     try:

@@ -257,9 +257,9 @@ class OnConnection(InTest):
             conn = await own_loop.outside(lambda: self._adapter.driver)
         if psycopg.adapt(conn) is None:
             raise NeedsPsycopg(
-                "a transaction of the job, or a compensation, needs a psycopg connection: there is none below this "
-                f"connection, but {type(conn).__module__.split('.')[0]}. Commit what the test has written, and pass "
-                "`await psycopg.AsyncConnection.connect(supervisor_db, autocommit=True)` to drain or survives. With "
+                "a transaction of the job, or a compensation, needs a psycopg connection, but this connection uses "
+                f"{type(conn).__module__.split('.')[0]}. Commit what the test has written, and pass `await "
+                "psycopg.AsyncConnection.connect(supervisor_db, autocommit=True)` to drain or survives. With "
                 "SQLAlchemy, you can instead create the test's engine with postgresql+psycopg://"
             )
         return conn

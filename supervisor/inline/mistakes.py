@@ -34,7 +34,7 @@ def mistakes_in(handler: Handler[...]) -> list[str]:
     names = {name for source in sources for name in source.step_names(read)}
     keys = [("job.step_key", name) for source in sources for name in source.key_names()]
     found = [
-        f"`{user}` names {name!r}, but no step or step_transaction has that name. They are called: "
+        f"`{user}` names {name!r}, but no step or step_transaction has that name. The steps are: "
         f"{', '.join(sorted(names))}. In a loop, keep the name fixed and pass `item=`"
         for user, name in (*(("compensate", name) for name in handler.compensations), *keys)
         if not any(fnmatchcase(name, pattern) for pattern in names)
@@ -126,7 +126,7 @@ class _Source:
             if call in on_error and function in compensations:
                 yield call.lineno, f"{name} is in `compensate` too, so it could run twice: remove this step"
             for option in sorted({str(one.arg) for one in call.keywords} & {*parameters[len(args) :]}):
-                yield call.lineno, f"`{option}=` is for the step: bind that of {name} with functools.partial"
+                yield call.lineno, f"`{option}=` is for the step: to pass it to {name}, use functools.partial"
             used = {name_of(one) for one in self._nodes if getattr(one, "lineno", 0) > (call.end_lineno or 0)}
             own = {one.id for one in self._nodes if isinstance(one, ast.Name) and isinstance(one.ctx, ast.Store)}
             for arg, parameter in zip(args, parameters, strict=False):

@@ -7,25 +7,25 @@ from dataclasses import dataclass, field
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Ran:
-    """How one run of a handler ended, and what state its job is in now.
+    """The outcome of one run of a handler in a test, and the resulting state of its job.
 
     Attributes:
-        id: The job's id; 0 for a job that is in no database.
-        kind: The handler's name in the job.
-        attempt: Which attempt it was.
-        event: How the run ended: done, failed, snoozed, dead (Cancel, or a payload that does not fit), unknown
-            (no handler of that kind is imported), interrupted,
-            unavailable (it lacks what it needs), waiting (in a step).
-        status: The state of the job after the run: done, queued (it runs again), dead, cancelled.
-        reason: Why the job did not succeed, in one word: error, retry, timeout, cancel, need, no_retry, payload,
-            result, unknown_kind, unknown_arguments, operator (it was cancelled), committed (its transaction ended it
-            before one of its steps), or attempts (it is dead because it has no attempts left).
-            None if nothing went wrong.
+        id: The job's id, or 0 if the job ran without a database.
+        kind: The job's kind.
+        attempt: The attempt number.
+        event: The outcome of the run: `done`, `failed`, `snoozed`, `dead` (for example after `Cancel` or an invalid
+            payload), `unknown` (no handler for the kind is imported), `interrupted`, `unavailable` (a dependency is
+            down), or `waiting` (the workflow is waiting).
+        status: The job's status after the run: `done`, `queued` (it will run again), `dead` or `cancelled`.
+        reason: A code for why the job did not succeed, or `None` if nothing went wrong. Examples are `error`, `retry`,
+            `timeout`, `cancel`, `need`, `no_retry`, `payload`, `result`, `unknown_kind`, `unknown_arguments`,
+            `operator` (the job was cancelled), `committed` (its transaction completed the job before a later step), and
+            `attempts` (no attempts are left).
         error: The text that is stored as the job's error.
-        due_in_s: Seconds until the job runs again; None unless it is queued. Retries wait for a partly random time:
-            `run` gives the middle of the possible times, `drain` the time that was chosen.
-        due_between_s: The shortest and the longest possible wait, in seconds; None unless the job is queued.
-        exception: What the handler raised. Raise it to see the whole traceback.
+        due_in_s: The seconds until the job runs again, or `None` if it is not queued. Retry delays include jitter, so
+            `run` reports the midpoint of the possible delays, and `drain` reports the actual delay.
+        due_between_s: The shortest and longest possible delay in seconds, or `None` if the job is not queued.
+        exception: The exception that the handler raised. Re-raise it to see the full traceback.
     """
 
     id: int

@@ -87,6 +87,6 @@ def _words(wait: LockWait, pid: int) -> str:
         return f"the job waits for a lock of another connection (server process {wait.holder}): {statement}"
     return (
         f"another connection (server process {wait.waiter}) waits for a lock of this job: {statement}. Here the job "
-        "keeps its locks until the command ends. If the handler waits for that connection, it waits for ever: press "
-        "Ctrl-C, and make that write in a job.step_transaction()"
+        "keeps its locks until the command ends, so a handler that waits for that connection will hang. If it does, "
+        "press Ctrl-C, and make that write in a job.step_transaction()"
     )

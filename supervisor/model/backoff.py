@@ -35,13 +35,15 @@ BackoffFunction: TypeAlias = "Callable[[int], float | timedelta]"
 
 @dataclass(frozen=True, slots=True)
 class Backoff:
-    """Wait twice *base* after the first attempt, and twice as long after each further one, up to *cap*.
+    """Exponential backoff with jitter: the delay before a failed job is retried.
 
-    Each wait is multiplied by 0.5 to 1.5. ``Backoff(0)`` retries at once.
+    After attempt `n` fails, the delay is `min(cap, base * 2**n)` seconds, multiplied by a random factor between 0.5 and
+    1.5. For example, `Backoff(5)` waits about 10, 20 and 40 seconds after the first three attempts. `Backoff(0)`
+    retries immediately.
 
     Attributes:
-        base: Half of the first wait, in seconds.
-        cap: The wait doubles up to so many seconds. The random factor is applied afterwards.
+        base: Half of the first delay, in seconds.
+        cap: The longest delay before jitter is applied, in seconds. At most 30 days.
     """
 
     base: float = 1.0

@@ -48,16 +48,23 @@ _BEFORE: Final = '{"item":'
 
 
 class Batch(list[T]):
-    """The jobs of one call: a list of their items.
+    """The list of items that a batch handler receives, one item per job.
 
-    The function may be plain or async. A call counts as one running job towards SUPERVISOR_CONCURRENCY. Its jobs all
-    have the same timeout. A job whose payload does not fit the item's type is dead, and is not in the batch.
+        @handler("index.update", batch=100)
+        async def update(documents: Batch[Document]) -> None:
+            await search.index(documents)
 
-    With `result_for`, the entries of the returned list that are not exceptions are the results of the jobs. If one job
-    is cancelled, its `job.cancelled` becomes true. Its `job.transaction()` ends that job alone.
+    The handler may be synchronous or async. If it returns `None`, all the jobs succeed, and if it raises, the exception
+    applies to all of them. To report separate outcomes, return a list with one entry per item: an exception, or the
+    job's result. Results are stored if the handler has `result_for`.
+
+    One call counts as one running job towards `SUPERVISOR_CONCURRENCY`, and all jobs in a batch have the same timeout.
+    A job whose payload does not match the item type becomes dead, and is left out of the batch. See docs/batches.md.
 
     Attributes:
-        jobs: The `Job` of each item, in the same order. Empty if a test made the batch without them.
+        jobs: The `Job` for each item, in the same order. Use it to check whether one job was cancelled
+            (`job.cancelled`), or to complete just that job (`job.transaction()`). The list is empty if a test created
+            the batch without jobs.
     """
 
     def __init__(self, items: Iterable[T] = (), jobs: Iterable[Job] = ()) -> None:
@@ -65,10 +72,13 @@ class Batch(list[T]):
         self.jobs: list[Job] = list(jobs)
 
     def transaction(self) -> JobTransaction:
-        """Finish all jobs of the call in one transaction with the handler's own writes, as `job.transaction()` does.
+        """Open a transaction that commits your writes and marks every job in the batch as done.
+
+        This is the batch equivalent of `Job.transaction`.
 
         Raises:
-            LeaseLost: at the end of the block, if this call no longer holds one of the jobs; everything is rolled back.
+            LeaseLost: At the end of the block, if this worker no longer owns one of the jobs. The whole transaction is
+                rolled back.
         """
         services = self.jobs[0].services if self.jobs else None
         if services is None:

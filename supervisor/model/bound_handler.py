@@ -77,7 +77,7 @@ def install_enqueuer(enqueuer: Enqueuer) -> None:
 
 
 class BoundHandler(Generic[P]):
-    """A handler with options chosen for the jobs enqueued through it; made by `at`."""
+    """A handler combined with enqueue options. `Handler.at` returns one."""
 
     def __init__(self, owner: Owner, options: EnqueueOptions) -> None:
         self._owner = owner
@@ -86,9 +86,12 @@ class BoundHandler(Generic[P]):
         self._unfilled: Mapping[str, Any] = {}
 
     def at(self, **options: Unpack[EnqueueOptions]) -> BoundHandler[P]:
-        """Return this handler with further *options*, which replace earlier ones.
+        """Set options for the jobs that you enqueue next, such as a delay, a priority or a unique key.
 
-        The result can be kept and used many times. Its options are checked only once.
+            send_welcome.at(in_=3600, unique_key="welcome:7").enqueue(conn, user_id=7)
+
+        This returns a new object and does not change the handler. Its options override those of the handler and of
+        earlier `at` calls. You can keep the object and reuse it, in which case the options are validated only once.
         """
         return BoundHandler(self._owner, cast("EnqueueOptions", {**self._options, **options}))
 
@@ -99,11 +102,19 @@ class BoundHandler(Generic[P]):
     def enqueue(
         self, conn: UserConn | AsyncUserConn, /, *args: P.args, **kwargs: P.kwargs
     ) -> Enqueued | Coroutine[Any, Any, Enqueued]:
-        """Add one job with these arguments, in the transaction *conn* is in; await it on an async connection.
+        """Enqueue one job with these arguments, in the current transaction of `conn`.
+
+            send_welcome.enqueue(conn, user_id=7)
+
+        The job becomes visible to workers when the transaction commits. With an async connection, await the call. To
+        set options such as a delay, use `at`.
+
+        Returns:
+            The job's id, and whether the job was created. No job is created if its unique key is already in use.
 
         Raises:
-            InvalidJob: before any statement; the transaction can go on.
-            UniqueConflict: with on_conflict="raise"; the transaction can go on.
+            InvalidJob: An argument or option is invalid. The transaction is still usable.
+            UniqueConflict: The unique key is in use, and `on_conflict` is `"raise"`. The transaction is still usable.
         """
         signature = self._owner.signature
         payload = signature.encode(signature.given(args, kwargs))
@@ -121,8 +132,12 @@ class BoundHandler(Generic[P]):
     def enqueue_many(
         self, conn: UserConn | AsyncUserConn, payloads: Iterable[Mapping[str, object]], /
     ) -> list[Enqueued] | Coroutine[Any, Any, list[Enqueued]]:
-        """Add one job per mapping of arguments, all or none. The answers have the same order. Raises what `enqueue`
-        does."""
+        """Enqueue one job for each mapping of arguments, atomically.
+
+            send_welcome.enqueue_many(conn, [{"user_id": 7}, {"user_id": 8}])
+
+        Returns one `Enqueued` per mapping, in the same order. Raises the same exceptions as `enqueue`.
+        """
         listed = [payload if type(payload) is dict else _arguments(payload) for payload in payloads]
         texts = self._owner.signature.encode_many(listed) if listed else []
         jobs: Sequence[NewJob] = []
@@ -135,12 +150,16 @@ class BoundHandler(Generic[P]):
         return _sender().many(conn, jobs, self._options.get("on_conflict"), self._options.get("schema"))
 
     def new_job(self, /, *args: P.args, **kwargs: P.kwargs) -> NewJob:
-        """Return the job that `enqueue` would send, for a bulk of several kinds."""
+        """Build a job with these arguments, without enqueuing it.
+
+        Pass the result to `supervisor.enqueue_many`, `enqueue_batch` or `job.gather`. These accept jobs of different
+        kinds in one call.
+        """
         signature = self._owner.signature
         return self._job(signature.encode(signature.given(args, kwargs)))
 
     def from_payload(self, payload: Mapping[str, object]) -> NewJob:
-        """Return the same as `new_job`, from a mapping of arguments."""
+        """Build a job from a mapping of arguments, without enqueuing it. Otherwise the same as `new_job`."""
         return self._job(self._owner.signature.encode(_arguments(payload)))
 
     def _job(self, payload: JsonText) -> NewJob:

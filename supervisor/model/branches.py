@@ -18,27 +18,30 @@ else:
 
 
 class JobBranch(Protocol[Result_co]):
-    """A part of a handler that runs beside the others. `job.spawn` starts one. `await branch` gives its `result`.
+    """A concurrent branch of a workflow, as returned by `job.spawn`.
+
+    To get its result, use `await branch` in an async workflow, or `branch.result()` in a synchronous one.
 
     Attributes:
-        name, item: As they were given to `job.spawn`.
+        name, item: The values that were passed to `job.spawn`.
     """
 
     name: str
     item: Any
 
     def result(self) -> Any:
-        """Wait for its end, and return what its function has returned, or raise what that has raised.
+        """Wait for the branch to finish, and return its function's result or raise its exception.
 
         Raises:
-            BranchCancelled: It was cancelled.
+            BranchCancelled: The branch was cancelled.
         """
         ...
 
     def cancel(self) -> None:
-        """Interrupt it as `job.timeout` does, and the branches that it has started. This does not wait for its end.
+        """Cancel the branch and any branches that it has spawned, without waiting for them to stop.
 
-        It may still make steps in `finally`. A branch that ends without another call of `job` keeps its result.
+        The branch is interrupted in its current or next call to a `job` method, as with `job.timeout`. It can still run
+        steps in a `finally` block. If it returns without calling another `job` method, it keeps its result.
         """
         ...
 
@@ -46,4 +49,4 @@ class JobBranch(Protocol[Result_co]):
 
 
 class TimeLimit(AbstractContextManager[None, None], AbstractAsyncContextManager[None, None], Protocol):
-    """A block with a time limit: `async with` in an async handler, `with` in a plain one."""
+    """The context manager that `job.timeout` returns. Use `async with`, or `with` in a synchronous workflow."""

@@ -27,9 +27,9 @@ from supervisor.model.steps import inside_step
 from supervisor.runtime.suggestions import quoted
 
 _FORM: Final = (
-    "Write `def undo(job: Job, result: ResultType, order_id: int)`. The first parameter after the optional `job` gets "
-    "the step's result. The others, and all after a `*`, get the workflow's arguments of the same name. For database "
-    "writes, open `job.transaction()` in the function"
+    "Write `def undo(job: Job, result: ResultType, order_id: int)`. The first parameter after the optional `job` "
+    "receives the step's result. Later parameters, and all keyword-only ones, receive the workflow's arguments of "
+    "the same name. For database writes, open `job.transaction()` in the function"
 )
 
 
@@ -126,7 +126,8 @@ def _ask(job: Job, ended_id: int, label: str) -> Any:
     if getattr(inside_step.get(), "has_not_happened", False):
         return False
     raise InDoubt(
-        f"step {label!r} of job {ended_id} has not recorded a result, but may have had its effect. The finished steps "
-        f"are compensated. If it had no effect, run: supervisor jobs answer {job.id} {quoted(f'result of {label}')} "
-        "--again. If it had, give its result in JSON with --value instead, and it is compensated too"
+        f"step {label!r} of job {ended_id} has not recorded a result, but may have taken effect. The finished steps "
+        f"have been compensated. If it did not take effect, run: supervisor jobs answer {job.id} "
+        f"{quoted(f'result of {label}')} --again. If it did, pass its result as JSON with --value instead, and it "
+        "will be compensated too"
     )

@@ -89,7 +89,7 @@ class SharedWaits(Protocol):
 
 
 UserConn: TypeAlias = "SyncConn | Psycopg2Connection | DjangoConnection | SqlAlchemyConnection | SqlAlchemySession"
-"""A sync connection of the caller. The async ones of psycopg, SQLAlchemy and asyncpg are accepted too."""
+"""Any supported synchronous connection. Functions also accept async psycopg, SQLAlchemy and asyncpg connections."""
 AsyncUserConn: TypeAlias = "AsyncConn | SqlAlchemyAsyncConnection | SqlAlchemyAsyncSession | AsyncpgConnection"
 SyncSource: TypeAlias = "UserConn | ConnectionPool[Any]"
 AsyncSource: TypeAlias = "AsyncUserConn | AsyncConnectionPool[Any] | str | SharedWaits"

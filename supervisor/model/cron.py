@@ -53,31 +53,44 @@ _NO_ZONE: Final = _Default("UTC")
 
 @dataclass(frozen=True, slots=True)
 class Cron:
-    """One of several cron entries of a handler: `cron=[Cron("0 3 * * *", name="night"), Cron(...)]`.
+    """A schedule on which a handler's jobs are enqueued.
 
-    The entry is called KIND:NAME, and its jobs have that in the header `schedule`. Ticks follow the database's clock,
-    and are never early. A new entry has no missed ticks. A tick that adds no job because of a unique key is logged as
-    `schedule.held`, and counts as skipped. Beyond 10,000 missed ticks, that count is a lower bound.
+    For a single schedule, `@handler(cron="0 3 * * *")` is enough. Use `Cron` to give one handler several named
+    schedules:
 
-    Any supervisor fires any entry, if some supervisor has reported the handler within SUPERVISOR_LEASE_S. So the entry
-    of a removed handler does not fire once more after all supervisors were down. During a deploy the newest definition
-    wins. One that no supervisor has had for 15 minutes counts as the newest when it returns.
+        @handler("report", cron=[Cron("0 3 * * *", name="night"), Cron("0 12 * * *", name="noon")])
+        def report() -> None: ...
+
+    The schedule's full name is `KIND:NAME`, and its jobs carry that name in the `schedule` header. Scheduled times
+    follow the database's clock, and a job is never enqueued early. A new schedule starts with no missed runs. If a run
+    is not enqueued because its unique key is in use, it is logged as `schedule.held` and counted as skipped. Above
+    10,000 missed runs, the count of skipped runs is a lower bound. See docs/cron.md.
+
+    **Deploys.** Any supervisor can enqueue a schedule's jobs, provided that some supervisor has reported having the
+    handler within the last `SUPERVISOR_LEASE_S`. So if you remove a handler while all supervisors are stopped, its
+    schedule does not fire again. When supervisors have different definitions of a schedule, the newest wins. A
+    definition that no supervisor has had for 15 minutes counts as new if it is deployed again.
 
     Args:
-        expression: Five fields, or six with a second before them. A line of a crontab works too. A step beyond its
-            field, as in "*/90", or a year at the end only gets a warning here, so that the service still starts.
-        every: An interval in place of an expression: whole seconds or a timedelta, up to 366 days. Its ticks are its
-            multiples since 1970 in UTC, so a *tz* only causes a warning. Supervisors before 0.4 do not fire them.
-        jitter: Its jobs are due up to so long after their ticks. The entry's name decides how long, so its jobs keep
-            their distance. They are added at their ticks. With a unique key, keep it below the time between two ticks.
-        tz: The name of its time zone.
-        missed: How many ticks are fired later if they were not fired in time: "skip" for none that is over 60 s late,
-            "once" for one, or a number up to 1,000. The newest ones are fired. See docs/cron.md.
-        payload: The arguments of its jobs.
-        name: Its name within the handler. Never change it, because the settings of operators belong to this name.
+        expression: A cron expression with five fields, or six with the second first. Crontab forms such as `@daily`
+            also work. A step that exceeds its field's range (`*/90`) or a trailing year field causes a warning rather
+            than an error, so that the supervisor still starts.
+        every: A fixed interval to use instead of `expression`, as whole seconds or a `timedelta`, up to 366 days. Jobs
+            run at multiples of the interval since 1970 in UTC, so `tz` has no effect and causes a warning. Supervisors
+            older than 0.4 do not run interval schedules.
+        jitter: Delay the jobs by up to this long, to spread out schedules that fire at the same time. The delay is
+            derived from the schedule's name, so its jobs stay evenly spaced. Each job is still enqueued at the
+            scheduled time. If the jobs have a unique key, keep the jitter shorter than the time between two runs.
+        tz: The time zone of `expression`, such as `"Europe/Paris"`.
+        missed: What to do about missed runs, for example after downtime. `"once"` enqueues one job for the latest
+            missed run. `"skip"` drops any run that is more than 60 seconds late. A number, up to 1,000, enqueues at
+            most that many of the latest missed runs.
+        payload: The arguments for the scheduled jobs.
+        name: The schedule's name, unique within the handler. Do not change it, because operators' settings for the
+            schedule are stored under this name.
 
     Raises:
-        InvalidSchedule: with the field that cannot be used.
+        InvalidSchedule: An argument is invalid. The exception's `field` says which.
     """
 
     expression: str = ""

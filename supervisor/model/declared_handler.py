@@ -57,46 +57,48 @@ _MAX_ENTRY_BYTES: Final = 16 * 1024  # of a payload, which is read each time the
 _MAY_LOSE_IT: Final = {
     "unique_key": "another job could hold the key",
     "start_within": "it could expire",
-    "ordering_key": "it could stand behind the job that waits for it",
+    "ordering_key": "it could be blocked by the job that is waiting for it",
 }
 
 
 class Handler(BoundHandler[P]):
-    """A registered function; made by the `handler` decorator.
+    """A function that is registered to run jobs. `@handler` and `@workflow` return one.
+
+    Use its `enqueue` method to enqueue a job. Calling the handler itself runs the function directly, without the queue.
 
     Attributes:
-        kind: Its name in stored jobs. Never change it without leaving the old one in *aliases*.
-        fn: The function.
-        written: The same, or the function of the task that *fn* calls.
-        is_async: Whether it is an `async def`; a plain one runs in a thread.
-        timeout: Seconds until a run is asked to stop; None for no limit.
-        progress_timeout: The same, from its last report of progress.
-        kill_after: Seconds from then until its process is killed. If the handler does not set it, this is the default
-            of the supervisor's setting.
-        own_kill_after: The same, but None if the handler does not set it.
-        backoff: A Backoff, a function of the attempt, or None for the supervisor's own.
-        retry_on: Its waits by exception class; None in it means no further attempt.
-        model: The pydantic model of its payload.
-        module: Where it was declared.
-        cron: Its cron entries as they were declared.
-        entries: The same as they are stored.
-        returns: How its return value is stored; None if it is not.
-        more: The keys and limits that it declares, as they are stored.
-        arguments: The arguments that keys can name.
-        batch: How many jobs one call gets at most; None if each call is for one job.
-        batch_by: The headers that are equal in the jobs of a call; None means the default of `handler`.
-        needs: What its jobs need outside of the database.
-        rehearse: Whether a rehearsal may connect to other systems.
-        when_dead: The handler that follows its dead and cancelled jobs. *follow_up* is the same as it is stored.
-        on_failure: The handler that is told of its dead jobs.
-        alert: The same, as it is stored.
-        expects_steps: Whether its function may make steps, as far as its declaration shows.
-        task_rules: How workers treat it if it runs a Celery task; None for any other handler.
-        is_workflow: Whether `workflow` has declared it.
-        keep_payload: As it was given to `workflow`. None means the supervisor's setting.
-        compensations: The functions of `compensate`, by the names of their steps.
-        aliases, queue, priority, max_attempts, max_crashes, unique_key, replay, version, steps, main_thread: As they
-            were given to `handler`.
+        kind: The name that is stored in each of its jobs. If you change it, add the old name to `aliases`.
+        fn: The decorated function.
+        written: The function that you wrote. This is `fn`, unless `fn` is a wrapper around a framework's task.
+        is_async: Whether the function is `async def`. A synchronous handler runs in a thread.
+        timeout: The seconds after which a run is asked to stop, or `None` for no timeout.
+        progress_timeout: The seconds without a call to `job.progress()` after which a run is asked to stop, or `None`.
+        kill_after: The seconds that a run has to stop before its worker is killed. If the handler does not set this,
+            the attribute shows the default value of the supervisor's setting.
+        own_kill_after: Like `kill_after`, but `None` if the handler does not set it.
+        backoff: A `Backoff`, a function of the attempt number, or `None` to use the supervisor's setting.
+        retry_on: The backoff for each exception class. A value of `None` means that the job is not retried.
+        model: The pydantic model of the payload.
+        module: The name of the module that declares the handler.
+        cron: The handler's schedules.
+        entries: The schedules in their stored form.
+        returns: How the return value is stored, or `None` if it is not stored.
+        more: The declared keys and limits, in their stored form.
+        arguments: The arguments that placeholders in keys can refer to.
+        batch: The maximum number of jobs per call, or `None` if this is not a batch handler.
+        batch_by: The headers that must be equal for jobs to share a batch, or `None` for the default rule.
+        needs: The external dependencies of its jobs.
+        rehearse: Whether the handler may connect to other systems during a dry run.
+        when_dead: The failure handler that runs when a job is dead or cancelled.
+        on_failure: The failure handler that is notified when a job is dead.
+        alert: The stored form of `on_failure`.
+        expects_steps: Whether the declaration indicates that the function may run steps.
+        task_rules: The rules that workers apply to a Celery task, or `None` for other handlers.
+        is_workflow: Whether it was declared with `@workflow`.
+        keep_payload: The value that was passed to `@workflow`, or `None` to use the supervisor's setting.
+        compensations: The functions in `compensate`, by step name.
+        aliases, queue, priority, max_attempts, max_crashes, unique_key, replay, version, steps, main_thread: The values
+            that were passed to the decorator.
     """
 
     kind: str
@@ -177,7 +179,7 @@ class Handler(BoundHandler[P]):
         self.is_async = inspect.iscoroutinefunction(fn)
         functools.update_wrapper(self, fn)
         if isinstance(aliases, str):
-            raise InvalidHandler(kind, "aliases must be several names, as in aliases=('old.name',), not one text")
+            raise InvalidHandler(kind, "aliases must be several names, as in aliases=('old.name',), not one string")
         try:
             self.kind = check_name("kind", kind)
             self.aliases = tuple(dict.fromkeys(check_name("aliases", alias) for alias in aliases if alias != kind))
@@ -220,7 +222,7 @@ class Handler(BoundHandler[P]):
         if not isinstance(steps, bool | None):
             raise InvalidHandler(kind, f"steps must be True or False, not {steps!r}")
         if main_thread and self.is_async:
-            raise InvalidHandler(kind, "main_thread is for a plain def: an async def runs on the event loop")
+            raise InvalidHandler(kind, "main_thread is for synchronous handlers: an async def runs on the event loop")
         self.replay, self.steps, self.main_thread = replay, steps, bool(main_thread)
         self.expects_steps = batch is None and (self.signature.job_parameter is not None if steps is None else steps)
         self.arguments = arguments_of(fn, self.signature.defaults, self.signature.required)
@@ -253,24 +255,22 @@ class Handler(BoundHandler[P]):
     def _entries(self, cron: Sequence[Cron], options: Mapping[str, Any]) -> tuple[CronEntry, ...]:
         """Return *cron* as it is stored. Names and payloads are checked against this handler."""
         if len(cron) > _MAX_ENTRIES:
-            raise InvalidHandler(self.kind, f"cron: has {len(cron)} entries, the limit is {_MAX_ENTRIES}")
+            raise InvalidHandler(self.kind, f"cron: has {len(cron)} schedules, the limit is {_MAX_ENTRIES}")
         made: dict[str, CronEntry] = {}
         for one in cron:
             try:
                 if one.name is None and len(cron) > 1:
-                    raise InvalidSchedule("name", "each of several entries needs one: Cron(..., name=...)")
+                    raise InvalidSchedule("name", "is required if a handler has several schedules: Cron(..., name=...)")
                 name = self.kind if one.name is None else f"{self.kind}:{check_name('name', one.name, 100)}"
                 if name in made:
-                    raise InvalidSchedule("name", f"two entries are called {one.name!r}")
+                    raise InvalidSchedule("name", f"two schedules are named {one.name!r}")
                 payload = self.signature.encode(one.payload or {})
                 check_text("payload", payload, max_bytes=_MAX_ENTRY_BYTES)
                 keys = filled(self._keys, payload, self.arguments)
             except InvalidSchedule as error:
                 raise InvalidHandler(self.kind, f"{error.field}: {error.reason}") from None
             except InvalidJob as error:
-                raise InvalidHandler(
-                    self.kind, f"cron entry {one.expression!r}: {error.field}: {error.reason}"
-                ) from None
+                raise InvalidHandler(self.kind, f"schedule {one.expression!r}: {error.field}: {error.reason}") from None
             unique_key = keys.pop("unique_key", self.unique_key)
             made[name] = CronEntry(
                 name, self.kind, one.expression, one.tz, check_missed(one.missed), payload,
@@ -286,7 +286,7 @@ class Handler(BoundHandler[P]):
 
     @property
     def is_strict(self) -> bool:
-        """Whether its replay is strict, by its own word or by the supervisor's setting."""
+        """Whether it uses strict replay, because of its own `replay` option or the supervisor's setting."""
         return (self.replay or usual()) == "strict"
 
     @property
@@ -316,7 +316,7 @@ class Handler(BoundHandler[P]):
 
     @property
     def place(self) -> str:
-        """Where it was declared, for messages."""
+        """The function's name, file and line, for use in messages."""
         code = getattr(inspect.unwrap(self.fn), "__code__", None)
         where = f" ({code.co_filename}:{code.co_firstlineno})" if code is not None else ""
         return f"{self.module}.{self.fn.__qualname__}{where}"
@@ -334,7 +334,10 @@ class Handler(BoundHandler[P]):
         return self.signature.bind(payload_text, job, made)
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-        """Call the function itself, without the queue. What start hooks make in a worker must be passed too."""
+        """Call the function directly, without enqueuing a job.
+
+        You must pass any arguments that a worker would supply from start hooks.
+        """
         jobs = [one for one in (*args, *kwargs.values()) if isinstance(one, Job)] if self.compensations else []
         if any(job.services is not None and job.kind not in (self.kind, *self.aliases) for job in jobs):
             line = f'job.gather("name", [{self.fn.__name__}.new_job(...)])'
@@ -387,5 +390,7 @@ def _follow_up_of(kind: str, option: str, follows: Handler[...]) -> dict[str, An
         if name in options:
             raise refused(f"has a {name}, so {why}: leave that out")
     if options.pop("arguments", None) and (keys := with_braces({**options, "tags": None})):
-        raise refused(f"names an argument in its {next(iter(keys))}, but gets none: give a fixed key")
+        raise refused(
+            f"names an argument in its {next(iter(keys))}, which a failure handler cannot fill: use a fixed key"
+        )
     return {"parameter": named[0], "job": {**options, "kind": follows.kind, "as_given": True}}

@@ -25,15 +25,16 @@ from supervisor.runtime import encryption
 
 
 class EndedStep(BaseModel):
-    """A step, a `step_transaction` or a `gather` of a job that has ended.
+    """A `step`, `step_transaction` or `gather` of a dead or cancelled job, as listed in `Ended`.
 
     Attributes:
-        name: As the handler has named it.
-        value: What it returned, as plain JSON. None if it is unfinished, and for a gather.
-        number: Which use of its name it is, from 1.
-        item: Its `item`: a whole number, or else a text. None if it has none.
-        interrupted: Whether it is unfinished because of a crash, a cancellation or a timeout, not an error of its own.
-        has_compensation: Whether its workflow declared a compensation for it when it began.
+        name: The step's name.
+        value: The step's result, as plain JSON data. It is `None` for an unfinished step and for a `gather`.
+        number: Which use of this name the step was, starting at 1.
+        item: The step's `item`, as an integer or a string, or `None` if it had none.
+        interrupted: True if the step is unfinished because of a crash, cancellation or timeout, rather than an
+            exception of its own.
+        has_compensation: Whether the workflow declared a compensation for the step when the step started.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -47,7 +48,7 @@ class EndedStep(BaseModel):
 
     @property
     def label(self) -> str:
-        """Its name as operators write it."""
+        """The name by which commands refer to the step, such as `charge` or `charge#2`."""
         return self.name if self.number == 1 else f"{self.name}#{self.number}"
 
     @model_validator(mode="before")
@@ -60,12 +61,13 @@ class EndedStep(BaseModel):
 
 
 class EndedJob(BaseModel):
-    """A job that an ended job has gathered.
+    """A child job (`job.gather`) of a dead or cancelled job, as listed in `Ended.jobs`.
 
     Attributes:
-        id, kind: Those of the job. The kind is None if the history does not have it.
-        status: done, dead or cancelled. One that other jobs need too may still be queued or running.
-        result: What it returned, as plain JSON. Only the first jobs have theirs if all together exceed 8 MiB.
+        id, kind: The child job's id and kind. `kind` is `None` if the job history does not have it.
+        status: `done`, `dead` or `cancelled`. A child job that other jobs also need may still be `queued` or `running`.
+        result: The child job's result, as plain JSON data. If the results exceed 8 MiB in total, only the first jobs
+            include theirs.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -82,22 +84,36 @@ class EndedJob(BaseModel):
 
 
 class Ended(BaseModel):
-    """A job that is dead or cancelled, as it was at that moment.
+    """A snapshot of a dead or cancelled job, which is passed to its failure handler (`when_dead` or `on_failure`).
 
-    The handler of `when_dead` gets it, in a job with the headers and tags of the ended one. That handler needs no
-    other argument, and is no batch handler. It has no `unique_key`, `ordering_key`, `start_within` or key with braces.
-    A job that is retried and ends badly again gets another follow-up, unless its first one is still to come.
+        @handler("import.clean_up")
+        def clean_up(ended: Ended) -> None:
+            delete_upload(ended.payload["path"])
 
-    To test a follow-up alone, give it `Ended(id=7, kind="order.fulfil", steps=[EndedStep(name="charge", value=1)])`.
+        @handler("import.run", when_dead=clean_up)
+        def run_import(path: str) -> None: ...
+
+    The failure handler runs as a separate job, with the headers and tags of the failed job. If the failed job is
+    retried and fails again, another failure handler job is enqueued, unless the first one is still pending.
+
+    A failure handler must have exactly one parameter of type `Ended`, and no other required payload parameters. It
+    cannot be a batch handler, and it cannot have a `unique_key`, an `ordering_key`, `start_within`, or a key with
+    placeholders.
+
+    To test a failure handler on its own, pass it an instance such as `Ended(id=7, kind="order.fulfil",
+    steps=[EndedStep(name="charge", value=1)])`.
 
     Attributes:
-        id, kind, status: Those of the job.
-        reason: Why it has ended, as in the view `jobs`: attempts, crashes, deadline, expired, operator and others.
-        error: Its last error, if it had one.
-        payload: Its arguments by name, as plain JSON. For a task of Django it has `args` and `kwargs`.
-        unfinished: The steps that it is known to have begun and not finished. They may have had effects.
-        gathers: Its gathers. A retry repeats one only if it is undone itself, and then with new jobs.
-        jobs: The jobs that it has gathered, up to 50,000. The follow-up begins when its own ones have stopped.
+        id, kind, status: The failed job's id, kind and status.
+        reason: Why the job is dead or cancelled, as in the `jobs` view. Examples are `attempts`, `crashes`, `deadline`,
+            `expired` and `operator`.
+        error: The job's last error, if any.
+        payload: The job's arguments by name, as plain JSON data. For a Django task, the keys are `args` and `kwargs`.
+        unfinished: The steps that are known to have started but did not finish. They may have had side effects.
+        gathers: The job's `gather` calls. A retry repeats a `gather` only if you pass it to `job.undo`, and then
+            enqueues new child jobs.
+        jobs: The child jobs, up to 50,000. A `when_dead` handler starts after the child jobs that belong only to this
+            job have stopped.
     """
 
     model_config = ConfigDict(frozen=True)
@@ -115,15 +131,15 @@ class Ended(BaseModel):
 
     @property
     def steps(self) -> list[EndedStep]:
-        """The steps that it has finished, in the order in which they ended and under the names that they had then.
+        """The finished steps, in the order in which they finished, under the names that they had at the time.
 
-        Raises:
-            Cancel: They were too large to be handed on. The follow-up is dead then.
+        If the payload and steps exceed 32 MiB in total, the steps are not included. Reading this attribute then raises
+        `Cancel`, which makes the failure handler's job dead.
         """
         if self.kept_steps is None:
             raise Cancel(
                 f"the payload and the steps of job {self.id} had more than {MAX_ENDED_BYTES >> 20} MiB, so its steps "
-                f"were not handed on: read them with get_job(conn, {self.id})"
+                f"were not passed to this job: read them with get_job(conn, {self.id})"
             )
         return self.kept_steps
 

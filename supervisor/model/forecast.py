@@ -30,10 +30,10 @@ _LONG: Final = 2.0  # a few runs do not show the longest one
 
 
 class Range(NamedTuple):
-    """A range of time in which something will happen, or has happened.
+    """A time interval in which something is expected to happen, or has happened.
 
     Attributes:
-        earliest, latest: Its two ends.
+        earliest, latest: The bounds of the interval.
     """
 
     earliest: datetime
@@ -41,12 +41,12 @@ class Range(NamedTuple):
 
 
 class Forecast(NamedTuple):
-    """When a job will run.
+    """An estimate of when a job will start and finish, as returned by `forecast`.
 
     Attributes:
-        start: When it starts. If it has started, both ends are that time.
-        end: When its run ends. If that fails, it may run again.
-        unknown: Why `start` or `end` is None. None if both are known.
+        start: When the job is expected to start. If it has already started, both bounds are the start time.
+        end: When the run is expected to finish. If that run fails, the job may be retried later.
+        unknown: An explanation of why `start` or `end` is `None`, or `None` if both are known.
     """
 
     start: Range | None = None
@@ -116,7 +116,7 @@ def forecast(facts: ForecastFacts) -> Forecast:
     early_s, late_s = _wait(facts)
     start = _range(facts.now + early_s, facts.now + late_s)
     if not facts.runs_s:
-        return Forecast(start, None, f"no job of kind {facts.kind} has ended lately")
+        return Forecast(start, None, f"no job of kind {facts.kind} has finished recently")
     return Forecast(start, _range(facts.now + early_s + facts.runs_s[0], facts.now + late_s + _longest(facts)))
 
 
@@ -127,11 +127,11 @@ def _held(facts: ForecastFacts) -> str | None:
     if facts.held is not None:
         return facts.held
     if not facts.slots:
-        return "no service is running"
+        return "no supervisor is running"
     if facts.uncounted:
-        return f"more than {sum(facts.before.values()):,} jobs are before it"
+        return f"more than {sum(facts.before.values()):,} jobs are ahead of it"
     if facts.before and not facts.load:
-        return "no job has ended lately, so it is not known how long those before it take"
+        return "no job has finished recently, so the run time of the jobs ahead of it is unknown"
     return None
 
 
@@ -187,14 +187,12 @@ def _range(earliest: float, latest: float) -> Range:
 def words(found: Forecast, now: datetime) -> str:
     """A forecast of a job that has not ended, as text."""
     parts = []
-    for word, one in (("starts", found.start), ("ends", found.end)):
+    for word, one in (("starts", found.start), ("finishes", found.end)):
         if one is not None and one.latest > now:
             first, last = (max(0.0, (at - now).total_seconds()) for at in one)
             parts.append(
                 f"{word} within {length(last)}" if first < 1 else f"{word} in {length(first)} to {length(last)}"
             )
     if found.unknown:
-        parts.append(
-            f"{'its end' if found.start else 'unknown'}{' is unknown' if found.start else ''}: {found.unknown}"
-        )
+        parts.append(f"{'no estimate of when it finishes' if found.start else 'no estimate'}: {found.unknown}")
     return "; ".join(parts)

@@ -151,78 +151,101 @@ def handler(
     jitter: timedelta | float | None = None,
     **more: Unpack[DeclaredOptions],
 ) -> HandlerDecorator:
-    """Declare a function, `def` or `async def` with typed parameters, as the handler of *kind*.
+    """Register a function as the handler for jobs of the given kind.
 
-    A parameter annotated `Job` receives the run's context. Put it first: then type checkers know that callers of
-    `.enqueue` do not give it.
+        @handler("email.welcome", queue="email", max_attempts=5, timeout=30)
+        async def send_welcome(user_id: int) -> None: ...
 
-    If one pair of braces in a declared key names an argument, all pairs must. In a `fair_key` they always must.
+        await send_welcome.enqueue(conn, user_id=7)
+
+    The function may be `def` or `async def`. Its parameters are the job's payload, so they need type annotations and
+    must be JSON-serializable. The job succeeds when the function returns. If the function raises, the job is retried
+    with backoff. For a job that consists of several steps, use `workflow`.
+
+    To access the running job, add a parameter annotated `Job`. The worker supplies it. Make it the first parameter, so
+    that type checkers know that `enqueue` does not take it.
+
+    Keys can contain placeholders for the job's arguments, as in `unique_key="sync:{account}"`. If one placeholder in a
+    key matches a parameter, all of them must. In `fair_key`, every placeholder must match a parameter.
+
+    Durations are given in seconds or as a `timedelta`. See docs/handlers.md and docs/retries.md.
 
     Args:
-        kind: A stable name, stored in each job.
-        queue: Where its jobs go unless the enqueue names another queue.
-        priority: -100..100; smaller runs sooner within its queue.
-        max_attempts: After so many failures a job is dead.
-        max_crashes: After so many deaths of its process a job is dead. With 1 it is dead after the first death that it
-            certainly caused; after a death that it shared with other jobs it runs once more, alone. With 0 it never
-            starts again after a death that it may have caused.
-        timeout: How long a run may take, in seconds or as a timedelta.
-        progress_timeout: How long a run may go without a call of `job.progress()`. Then it ends as after its *timeout*,
-            which still limits the whole run. In a batch, the progress of one job counts for all jobs of the call.
-        kill_after: Seconds after a timeout. If the handler has not stopped by then, its process is killed. None means
-            the supervisor's setting.
-        backoff: The wait between attempts: a Backoff, or a function of the attempt (1, 2, ...) that returns seconds or
-            a timedelta. None means the supervisor's setting.
-        aliases: Former kinds. Jobs that are stored under them run here too.
-        unique_key: At most one job with this key is queued or running. Like all keys, it may name arguments in
-            braces, as in "sync:{account}".
-        cron: When jobs are added automatically: an expression of five fields, or six with a second before them; a Cron;
-            or several of these with names. Each tick adds one job, however many supervisors run.
-        tz: The time zone of that expression. The default is UTC.
-        every: An interval in place of *cron*, as for Cron.
-        jitter: The most time by which these jobs are due after their ticks, as for Cron.
-        missed: What happens to ticks that were not fired in time: "skip", "once" (the default), or how many of the
-            newest are fired at most, up to 1,000.
-        payload: The arguments of the jobs that cron adds.
-        result_for: How long the return value is kept, in seconds or as a timedelta. It is stored as JSON by the return
-            annotation, and `await job.result(conn)` returns it. None keeps nothing.
-        max_result_bytes: The most bytes that a result may have as JSON. If it has more, the job is dead.
-        retry_on: Waits by exception class, as in `{Timeout: Backoff(60), ValueError: None}`. None means that the job is
-            dead at once. The most specific class counts. Other errors wait as *backoff* says. The job's own timeout
-            counts as a TimeoutError. If its process had to be killed, the backoff of the settings applies. `Retry`,
-            `Snooze`, `Unavailable` and `Cancel` are not affected. None applies also to an error that shows an outage of
-            a need. In an exception group one None is enough, and otherwise the longest wait counts.
-        batch: How many jobs one call gets at most, up to 1,000. The function takes a `Batch` of their items
-            (docs/batches.md).
-        batch_by: The header that the jobs of one call have in common, such as "tenant"; a name or several. Other
-            headers may differ, such as the id of a request. Jobs that the call adds inherit it, and those inherited
-            headers that are equal in all its jobs. With None, and for a job that lacks one of these headers, all
-            inherited headers must be equal. In a worker with an `on_enqueue` hook so must all others, except those of
-            traces and cron (docs/tenants.md). With an empty list, any jobs share a call.
-        needs: What its jobs need outside of the database, such as "stripe"; a name or several. While that is
-            unavailable, they wait and lose no attempts (docs/outages.md). A name may have arguments: "smtp:{tenant}".
-        rehearse: Let it connect to other systems in a rehearsal too (docs/dead-jobs.md). The function then checks
-            `job.rehearsal`, and must do no harm.
-        when_dead: The handler of a job that is added whenever one of this kind is dead or cancelled, whatever has ended
-            it. It takes an `Ended` (docs/endings.md). This applies from the first start of a supervisor that declares
-            it, also while none runs. It is for compensations: retries and the next job of the same key wait for it.
-        on_failure: The handler of a job that is added whenever one of this kind is dead, but not when it is cancelled.
-            It takes an `Ended` too. Use it for alerts: nothing waits for it (docs/hooks.md).
-        replay: With "strict", its branches and time limits go through `job`, and nothing is guessed or patched for
-            it. With "inferred", it may make steps in any task or thread (docs/durable.md). None means the
+        kind: The name of this type of job, such as `"email.welcome"`. It is stored in each job, so keep it stable.
+        queue: The queue for its jobs, unless you choose another when you enqueue.
+        priority: From -100 to 100. Within a queue, jobs with lower numbers run first.
+        max_attempts: The number of failed attempts after which the job is dead, which means that it is no longer
+            retried.
+        max_crashes: The number of worker crashes after which the job is dead. A crash counts only if this job was the
+            cause: if several jobs were running in the worker, each is run again on its own to find out. With 0, the job
+            is never run again after a crash that it may have caused.
+        timeout: The maximum duration of one run. When it expires, an async handler is cancelled, and a synchronous
+            handler sees `job.cancelled`. The run counts as a failed attempt.
+        progress_timeout: The maximum time between calls to `job.progress()`. Exceeding it has the same effect as
+            exceeding `timeout`, which still limits the whole run. In a batch, progress on one job counts for all of
+            them.
+        kill_after: How long a handler has to stop after a timeout before its worker process is killed. `None` uses the
             supervisor's setting.
-        version: The version of its code, from 1. Raise it when its steps change. `job.version` says which version has
-            begun a job, and a worker with an older one leaves that job to others.
-        steps: False says that it makes no step, although it takes a `Job`: then nothing is patched for it. True says
-            that it does, with a `Job` that it gets in another way than by a parameter.
-        main_thread: Run this plain function in the main thread of a worker, where it can use signals. Meanwhile that
-            worker starts no other job. If a worker imports such a handler, its event loop runs in another thread, and
-            plain start and stop hooks run in the main thread without a loop. Tests call it in their own thread.
-        more: Keys, limits and the other options of an enqueue (JobOptions), but for all its jobs. A limit without its
-            key applies to jobs that get the key by `.at(concurrency_key=...)`.
+        backoff: The delay between attempts. Pass a `Backoff`, or a function that takes the attempt number (starting at
+            1) and returns a duration. `None` uses the supervisor's setting.
+        retry_on: A backoff for each exception class, as in `{RateLimited: Backoff(60), ValueError: None}`. A value of
+            `None` makes the job dead without a retry, even if the exception indicates an outage of a dependency. The
+            most specific class applies, and unlisted exceptions use `backoff`. The job's own timeout counts as
+            `TimeoutError`, but if the worker had to be killed, the supervisor's default backoff applies. For an
+            exception group, the job is dead if any member maps to `None`, and otherwise the longest delay applies. This
+            option does not affect `Retry`, `Snooze`, `Unavailable` or `Cancel`.
+        aliases: The handler's previous kinds. After a rename, jobs that were enqueued under these names still run.
+        unique_key: Prevents duplicates: at most one job with this key is queued or running at a time.
+        cron: Enqueue jobs on a schedule. Pass a cron expression (five fields, or six with the second first), a `Cron`,
+            or a list of named `Cron` objects. One job is enqueued for each scheduled time, however many supervisors are
+            running.
+        tz: The time zone of the `cron` expression. The default is UTC.
+        every: Enqueue jobs at a fixed interval, instead of using `cron`. See `Cron`.
+        jitter: Delay scheduled jobs by up to this long. See `Cron`.
+        missed: What to do about missed runs of the schedule: `"once"` (the default) makes up the latest one, `"skip"`
+            makes up none, and a number up to 1,000 makes up at most that many of the latest ones.
+        payload: The arguments for scheduled jobs.
+        result_for: How long to keep the return value, for `Enqueued.result` and `result_of`. The value is stored as
+            JSON according to the function's return annotation. By default it is not stored.
+        max_result_bytes: The maximum size of the result as JSON. A larger result makes the job dead.
+        batch: Process up to this many jobs in one call (at most 1,000). The function then takes a `Batch`. See
+            docs/batches.md.
+        batch_by: The header, or list of headers, that jobs must have in common to share a batch, such as `"tenant"`.
+            Other headers, such as a request id, may differ. Jobs that the handler enqueues inherit these headers, and
+            any other inherited headers that are equal across the batch. An empty list lets any jobs share a batch. By
+            default, and for a job that lacks one of the listed headers, all inherited headers must be equal. If the
+            worker has an `on_enqueue` hook, that default extends to all headers except those for tracing and schedules.
+            See docs/tenants.md.
+        needs: The name of an external dependency, such as `"stripe"`, or a list of names. This acts as a circuit
+            breaker: while the dependency is unavailable, the jobs wait without using up attempts. A name can contain
+            placeholders, as in `"smtp:{tenant}"`. See docs/outages.md.
+        rehearse: Allow the handler to connect to other systems during a dry run (`--rehearse`). The function must then
+            check `job.rehearsal` and avoid side effects itself. See docs/dead-jobs.md.
+        when_dead: A failure handler for cleanup or compensation. It is enqueued with an `Ended` whenever a job of this
+            kind becomes dead or is cancelled, for any reason. A retry of the failed job, and the next job with the same
+            ordering key or unique key, wait for it to finish. The option takes effect when a supervisor first starts
+            with it, and stays in effect while no supervisor is running. See docs/endings.md.
+        on_failure: A failure handler for alerts. It is enqueued with an `Ended` whenever a job of this kind becomes
+            dead, but not when a job is cancelled. No other job waits for it. See docs/hooks.md.
+        replay: How steps are matched to their records in a replay. `"strict"`, which `@workflow` uses, requires
+            `job.spawn` for concurrency and `job.timeout` for timeouts, and patches nothing. `"inferred"` allows steps
+            in any task or thread. `None` uses the supervisor's setting. See docs/legacy-steps.md.
+        version: The version of the code, starting at 1. Increase it when you change a workflow's steps, and use
+            `job.version` to keep the old path for jobs that have already started. A worker with an older version leaves
+            newer jobs to other workers.
+        steps: Whether the function runs steps. By default this is assumed if it has a `Job` parameter. Pass `False` if
+            it has one but runs no steps, so that nothing is patched for it. Pass `True` if it runs steps on a `Job`
+            that it obtains in another way.
+        main_thread: Run this synchronous handler in the worker's main thread, where it can use Unix signals. The worker
+            starts no other job while it runs. Any worker that imports the handler moves its event loop to another
+            thread, and runs synchronous start and stop hooks in the main thread, without an event loop. In tests, the
+            handler runs in the test's thread.
+        more: Defaults for other job options, such as `ordering_key`, `concurrency_key`, `rate_key` and `tags`. See
+            `DeclaredOptions`. If you declare a limit without its key, the limit applies to jobs that are given the key
+            when they are enqueued, as in `.at(concurrency_key=...)`.
 
     Raises:
-        InvalidHandler: the function or an option cannot be used, or another function has the kind.
+        InvalidHandler: The function or an option is invalid, or another function is already registered for this kind.
     """
     if unknown := [name for name in more if name not in DECLARED]:
         raise TypeError(f"handler() got an unexpected keyword argument {unknown[0]!r}")
@@ -304,7 +327,7 @@ def _register(new: Handler[...]) -> None:
     entries = {entry.name for entry in new.entries}
     for other in {*_registry.values()}:
         if not _same_function(other, new) and (taken := entries & {entry.name for entry in other.entries}):
-            raise InvalidHandler(new.kind, f"cron entry {taken.pop()!r} has the name of one of {other.place}")
+            raise InvalidHandler(new.kind, f"the schedule name {taken.pop()!r} is already used by {other.place}")
     for name in names:
         old = _registry.get(name)
         if old is not None and not _same_function(old, new):

@@ -61,8 +61,8 @@ class Provided:
 
     def __getattr__(self, name: str) -> NoReturn:
         raise AttributeError(
-            f"only a worker fills this parameter, with what the start hook {self.hook.name} has made: "
-            f"pass it yourself in a direct call (there is no {name!r} here)"
+            f"only a worker fills this parameter, with the value of the start hook {self.hook.name}: pass it yourself "
+            f"in a direct call (the placeholder has no attribute {name!r})"
         )
 
     def __repr__(self) -> str:
@@ -116,10 +116,10 @@ class Hook:
 
 
 class StartHook(Hook, Generic[T]):
-    """A function that each worker calls before its first job; made by `on_worker_start`.
+    """A function that each worker calls before its first job. `on_worker_start` returns one.
 
     Attributes:
-        timeout: How many seconds it may take.
+        timeout: The maximum time that the function may take, in seconds.
     """
 
     timeout: float
@@ -135,9 +135,9 @@ class StartHook(Hook, Generic[T]):
 
     @property
     def provided(self) -> T:
-        """What the function has made in this worker. Use it as the default of a parameter, and nowhere else.
+        """A placeholder for the hook's value. Use it only as the default value of a parameter.
 
-        It may be a parameter of a handler, of a middleware, or of another hook.
+        The worker fills in that parameter when it calls a handler, a middleware or another hook.
         """
         return cast(T, Provided(self))
 
@@ -197,21 +197,33 @@ def on_worker_start(*, timeout: timedelta | float) -> StartDecorator: ...
 def on_worker_start(
     fn: Callable[..., Any] | None = None, /, *, timeout: timedelta | float = START_TIMEOUT_S
 ) -> StartHook[Any] | StartDecorator:
-    """Call a function in each worker process before its first job. What it returns is for handlers: `hook.provided`.
+    """Register a function that each worker process calls before its first job.
 
-    The function may be plain or async. If it yields once, what it yields is the value, and the rest runs when the
-    worker stops. Hooks run one after the other, in the order of their declaration. If one raises, the worker does not
-    start; the supervisor logs why and tries again.
+    Use it to create a resource that jobs share, such as an HTTP client. To receive the function's return value, a
+    handler declares a parameter whose default is `hook.provided`. If the function is a generator, it yields the value
+    once, and the code after `yield` runs when the worker stops.
 
-    If several tries fail and no worker has ever started, the supervisor exits. A plain function may block. Context
-    variables that it sets are visible in all jobs of the worker, except Flask's application context.
+        @on_worker_start
+        async def http() -> AsyncIterator[httpx.AsyncClient]:
+            async with httpx.AsyncClient() as client:
+                yield client
+
+        @handler("page.fetch")
+        async def fetch(url: str, client: httpx.AsyncClient = http.provided) -> None: ...
+
+    The function may be synchronous or async, and a synchronous one may block. Context variables that it sets are
+    visible in all of the worker's jobs, except for Flask's application context.
+
+    Hooks run one at a time, in the order in which they were declared. If a hook raises, the worker does not start, and
+    the supervisor logs the error and tries again. If this fails several times and no worker has ever started, the
+    supervisor exits.
 
     Args:
-        timeout: How long it may take, in seconds or as a timedelta. Then the worker is killed, and another one starts.
-            After 15 s the log names the hook, as `worker.slow_start`.
+        timeout: The maximum time for the hook, in seconds or as a `timedelta`. When it expires, the worker is killed
+            and another is started. A hook that takes more than 15 seconds is logged as `worker.slow_start`.
 
     Raises:
-        InvalidHook: It has a parameter that the worker cannot fill.
+        InvalidHook: The function has a parameter that the worker cannot supply.
     """
 
     def declare(fn: Callable[..., Any], /) -> StartHook[Any]:
@@ -223,10 +235,11 @@ def on_worker_start(
 
 
 def on_worker_stop(fn: StopFunction) -> StopFunction:
-    """Call a function, plain or async, in each worker process that stops, when its jobs have ended.
+    """Register a function that each worker process calls when it stops, after its jobs have finished.
 
-    The last hook that was declared runs first. They share the time of the drain with the jobs. A worker that dies calls
-    none of them.
+    The function may be synchronous or async. Stop hooks run in reverse order of declaration. They must finish within
+    the timeout for graceful shutdown (drain), which they share with the running jobs. They do not run if the worker
+    crashes or is killed.
     """
     hook = Hook(fn)
     if hook.yields:
@@ -236,16 +249,25 @@ def on_worker_stop(fn: StopFunction) -> StopFunction:
 
 
 def middleware(fn: Around) -> Around:
-    """Run a generator function around each run of a handler. It gets the Job, and yields once: there the handler runs.
+    """Register a generator function that wraps every run of every handler.
 
-    The generator may be plain or async; both sorts wrap plain and async handlers. What the handler raises is raised at
-    the `yield`. If the middleware raises something else, that decides how the run ends. If it raises nothing, the error
-    of the handler still counts. The first middleware that was declared is the outermost.
+    The function receives the `Job` and must yield exactly once. The handler runs at the `yield`:
 
-    If it raises before the `yield`, the handler is not called. If it raises after a success, the attempt has failed.
-    The handler sees its context variables, and its time counts towards the job's `timeout`.
+        @middleware
+        def in_tenant(job: Job) -> Iterator[None]:
+            with tenant(job.headers["tenant"]):
+                yield
 
-    It wraps each job of a batch. The batch handler sees the context variables that were set for the last job.
+    The generator may be synchronous or async, and either form wraps both forms of handler. The middleware that is
+    declared first is the outermost. The handler sees the context variables that the middleware sets, and time spent in
+    middleware counts towards the job's `timeout`.
+
+    If the handler raises, the exception is raised at the `yield`. A middleware can replace it by raising another
+    exception, but cannot suppress it. If a middleware raises before the `yield`, the handler is not called. If it
+    raises after the handler has succeeded, the attempt fails.
+
+    For a batch handler, the middleware runs once for each job, and the handler sees the context variables that were set
+    for the last job.
     """
     hook = Hook(fn, given=1)
     if not hook.yields:
@@ -255,13 +277,18 @@ def middleware(fn: Around) -> Around:
 
 
 def on_error(fn: ErrorFunction) -> ErrorFunction:
-    """Call a function, plain or async, with the Job and the exception of each attempt that failed.
+    """Register a function that is called with the `Job` and the exception after each failed attempt.
 
-    It is not called for `Retry`, `Snooze`, `Unavailable`, waits in steps, and runs that were cancelled or interrupted.
-    A plain function is called in a thread. The outcome of the job does not depend on it.
+        @on_error
+        def report(job: Job, error: Exception) -> None: ...
 
-    It may run for 5 s. If it fails, the log says `hook.failed`. A timeout of the job reaches it as a TimeoutError. It
-    is not called if the process dies, or if the run has failed only because a need is unavailable.
+    The function may be synchronous or async. A synchronous one runs in a thread. It has 5 seconds to finish, and cannot
+    change the job's outcome. If it fails, the worker logs `hook.failed`. A job's timeout is passed to it as a
+    `TimeoutError`.
+
+    It is not called for `Retry`, `Snooze` or `Unavailable`, for a failure that is only due to an unavailable
+    dependency, when a workflow starts to wait, when a run is cancelled or interrupted, or when the worker crashes. To
+    be notified of every dead job, use the `on_failure` option of `handler`.
     """
     hook = Hook(fn, given=2)
     if hook.yields:
@@ -271,23 +298,29 @@ def on_error(fn: ErrorFunction) -> ErrorFunction:
 
 
 def on_enqueue(fn: EnqueueFunction) -> EnqueueFunction:
-    """Call a plain function whenever this process enqueues jobs. It returns headers for them, such as their tenant.
+    """Register a function that supplies headers, such as the current tenant, for every job that this process enqueues.
 
-    It is called once for each call that enqueues, in the caller's thread or task. A header that the job has itself
-    stays, and one whose value is None is left out. Jobs that these jobs add inherit the headers. If the function
-    raises, nothing is enqueued.
+        @on_enqueue
+        def add_tenant() -> dict[str, str | None]:
+            return {"tenant": current_tenant.get(None)}
 
-    Return each name always, with None if it has no value. In a handler, None stands for the running job's header of
-    that name. If neither a hook nor the running job names any header, all that a job gets by `headers=` are inherited.
+    The function must be synchronous. It is called once per enqueue call, in the caller's thread or task. If it raises,
+    nothing is enqueued. Headers that are set explicitly on a job take precedence. The returned headers are inherited:
+    they are also copied to any jobs that the job enqueues.
 
-    In `drain` it sees only the context variables that the job has set, not those of the test. Unless the value is a
-    text, the job must set another object than the one that the test has left there.
+    Always return the same keys, and use `None` for a missing value. Inside a handler, `None` is replaced by the running
+    job's header of that name. Otherwise the header is omitted. If neither the hooks nor the running job specify any
+    header names, all of the headers in the job's `headers=` are inherited.
+
+    **In tests.** During `drain`, the function sees only the context variables that the job has set, and not those of
+    the test. Except for strings, a variable counts as set only if the job assigns a different object from the one that
+    the test left in it.
     """
     hook = Hook(fn)
     if hook.yields or hook.is_async:
-        raise InvalidHook(hook.name, "must be a plain function, without async and yield: sync code enqueues too")
+        raise InvalidHook(hook.name, "must be a plain function, without async and yield: synchronous code calls it too")
     if hook.takes:
-        raise InvalidHook(hook.name, "cannot take what a start hook has made: it also runs outside of workers")
+        raise InvalidHook(hook.name, "cannot use the value of a start hook, because it also runs outside workers")
     _add(_hooks.enqueues, hook)
     return fn
 

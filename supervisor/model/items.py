@@ -49,5 +49,5 @@ def _plain(item: object) -> int | str:
         return str(item)
     if isinstance(item, tuple | list):  # a tuple comes back from a step as a list
         return json.dumps([None if one is None else str(_plain(one)) for one in item], ensure_ascii=False)
-    allowed = "a text, a whole number, a UUID, a date, a path, an enum or a tuple of these"
+    allowed = "a string, an integer, a UUID, a date, a path, an enum or a tuple of these"
     raise InvalidJob("item", f"must be {allowed}, not {type(item).__name__}: give its id")

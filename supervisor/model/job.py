@@ -49,20 +49,27 @@ _ROUNDING: Final = 1e-6
 
 @dataclass(slots=True, kw_only=True, eq=False)
 class Job:
-    """The job a handler runs for.
+    """The job that a handler is running.
+
+    To receive it, give your handler a parameter annotated `Job`. It describes the current run, lets you report progress
+    and complete the job in a transaction, and provides the methods from which workflows are built.
+
+    In an `async def` workflow, await the methods that run a step or wait. In a `def` workflow, call the same methods
+    without `await`. Annotate the parameter as `AsyncJob` or `SyncJob` to let a type checker verify this. Durations are
+    given in seconds or as a `timedelta`. See docs/durable.md.
 
     Attributes:
         id: The job's id.
-        kind: The name it was enqueued with. It may be an alias of the handler's kind.
-        queue: Where it was queued.
-        attempt: Which attempt this is; 1 is the first.
-        max_attempts: After this many failures it is dead.
-        crashes: How often its process has died so far.
-        created_at: When it was enqueued, by the database's clock.
-        run_at: When it was due, by the database's clock.
-        headers: What the producer put beside the payload.
-        deadline: When its timeout passes, as a value of time.monotonic(); None without a timeout.
-        token: The fencing token of this run. It grows with each run.
+        kind: The kind that the job was enqueued with. This may be one of the handler's aliases.
+        queue: The job's queue.
+        attempt: The number of the current attempt, starting at 1.
+        max_attempts: The number of failed attempts after which the job is dead.
+        crashes: The number of worker crashes that have been counted against the job.
+        created_at: When the job was enqueued, by the database's clock.
+        run_at: When the job was due, by the database's clock.
+        headers: The metadata that the producer stored with the payload.
+        deadline: When this run's timeout expires, as a `time.monotonic()` value, or `None` if there is no timeout.
+        token: A fencing token, which increases with each run of the job.
     """
 
     id: int
@@ -81,66 +88,83 @@ class Job:
 
     @property
     def cancelled(self) -> bool:
-        """Whether this run must stop. A plain `def` handler checks this from time to time."""
+        """Whether this run has been asked to stop.
+
+        This happens when the run times out, the job is cancelled, the lease is lost, or a graceful shutdown runs out of
+        time. A long-running synchronous handler should check it regularly.
+        """
         return self.services is not None and self.services.cancelled()
 
     @property
     def rehearsal(self) -> bool:
-        """Whether this run only shows what a retry would do. What it writes in `job.transaction()` is rolled back.
+        """Whether this is a dry run (`--rehearse`), in which writes in `job.transaction()` are rolled back.
 
-        A handler with `rehearse=True` checks this before it does something outside of the database.
+        A handler with `rehearse=True` must check this before it causes any side effect outside the database.
         """
         return self.services is not None and self.services.rehearsal
 
     def raise_if_cancelled(self) -> None:
-        """Leave the handler if this run must stop.
+        """Raise an exception if this run has been asked to stop (see `cancelled`).
+
+        Call this regularly in a long-running synchronous handler.
 
         Raises:
-            asyncio.CancelledError: a BaseException, so that `except Exception` in a handler lets it pass.
+            asyncio.CancelledError: The run must stop. This is a `BaseException`, so `except Exception` does not catch
+                it.
         """
         if self.cancelled:
             raise CancelledError(f"job {self.id} must stop")
 
     def transaction(self) -> JobTransaction:
-        """Finish the job in one transaction with the handler's own writes: their effect happens exactly once.
+        """Open a transaction that commits your writes and marks the job as done, so that the writes happen exactly
+        once.
 
-        ``async with job.transaction() as conn`` in an async handler, ``with`` in a plain one. A workflow may use it
-        only inside a step.
+            async with job.transaction() as conn:
+                await conn.execute("update account set paid = true where id = %s", [account_id])
 
-        Only the end of the block ends the transaction. A commit or a rollback in it, also as SQL, raises
-        `psycopg.ProgrammingError`, and so does a use of the connection afterwards. After `SET LOCAL ROLE`, reset the
-        role before the block ends: its last statement needs the worker's rights, and READ COMMITTED.
+        Use `with` in a synchronous handler. `conn` is a psycopg connection to the queue's database. The transaction
+        commits at the end of the block, and rolls back if the block raises. Committing or rolling back yourself, even
+        with SQL, raises `psycopg.ProgrammingError`, as does using the connection after the block.
 
-        Each block gets the connection as it was opened, also behind a pooler: settings, temporary tables, cursors,
-        advisory locks, prepared statements and LISTEN end with the block. Without a
-        pooler, `statement_timeout` and `lock_timeout` are 0, because the job's `timeout` limits the block. A custom
-        setting that all blocks need, such as `app.tenant`, belongs in the `options` of the address. Behind a pooler,
-        use `SET LOCAL` for a custom setting whose name is computed in SQL: nothing else can end it.
+        **Inside a step.** A workflow may use this method only inside a step's function, where it does not complete the
+        job. Instead, the writes commit together with the step when the function returns, and are rolled back if it
+        raises. Further blocks in the same step are savepoints. `job_session` and `job_atomic` behave in the same way.
+        One exception is a block in a different thread from the step's function, which commits as soon as the block
+        ends. If the function then fails to return, it is not called again, and the job stops until you supply the
+        step's result with `supervisor jobs answer`.
 
-        **In the function of a step, nothing ends the job.** The writes commit together with that step when its function
-        returns, and are rolled back if it raises. Further blocks are savepoints. The same holds for `job_session` and
-        `job_atomic`. A block in another thread than the function commits at its own end. If the function then does not
-        return, it is not called again: the job stops until `supervisor jobs answer` gives the value.
+        **Roles and isolation.** The statement that completes the job needs the worker's privileges and the READ
+        COMMITTED isolation level. If you use `SET LOCAL ROLE`, reset the role before the block ends.
+
+        **Session state.** Every block starts with a clean session, even behind a connection pooler. Settings, temporary
+        tables, cursors, advisory locks, prepared statements and `LISTEN` do not outlive the block. Put a custom setting
+        that every block needs, such as `app.tenant`, in the `options` of the connection string. Behind a pooler, a
+        custom setting whose name is computed in SQL cannot be reset for you, so set it with `SET LOCAL`. Without a
+        pooler, `statement_timeout` and `lock_timeout` are 0, because the job's `timeout` already limits the block.
 
         Raises:
-            LeaseLost: at the end of the block, if this run no longer holds the job; everything is rolled back.
+            LeaseLost: At the end of the block, if this run no longer owns the job. The whole transaction is rolled
+                back.
         """
         if self.services is None:
             raise RuntimeError(f"job {self.id} runs outside a worker: there is no transaction to finish it in")
         return self.services.transaction()
 
     def progress(self, share: float = _AS_BEFORE, note: str | None = None) -> None:
-        """Report how far this run has come: *share* of it, from 0 to 1, with a *note* for people.
+        """Report the progress of this run.
 
-        This costs next to nothing and never waits. It may be called as often as you like, from threads too, because
-        only the latest report is stored, at most once a second. It is shown while the job runs (`supervisor jobs show`,
-        the dashboard, the view `jobs`). A note is cut at 200 characters.
+        The progress is shown by `supervisor jobs show`, the dashboard and the `jobs` view while the job runs. This
+        method is cheap, never blocks, and can be called from any thread. Only the latest report is stored, at most once
+        a second.
 
-        Each call renews the `progress_timeout`, also with the same *share* as before. Without a *share*, the last one
-        stays, or 0.
+        Every call resets the job's `progress_timeout`, even if the progress has not changed.
+
+        Args:
+            share: The fraction that is complete, from 0 to 1. If you omit it, the previous value is kept (initially 0).
+            note: A description for people to read. It is truncated to 200 characters.
 
         Raises:
-            ValueError: *share* is not a number from 0 to 1.
+            ValueError: `share` is not a number from 0 to 1.
         """
         if share is _AS_BEFORE:
             share, note = self._reported[0], self._reported[1] if note is None else note
@@ -156,32 +180,34 @@ class Job:
             self.services.progress(min(1.0, max(0.0, float(share))), note)
 
     def set_result(self, value: object) -> None:
-        """Make *value* the result of this run, for a handler that finishes in `job.transaction()`.
+        """Set the job's result before `job.transaction()` commits.
 
-        That transaction ends before the handler returns, so a returned value would come too late. In any other handler,
-        *value* is the result if the handler returns None. Call this before the transaction ends. The last call counts.
+        `job.transaction()` completes the job before the handler returns, so the handler's return value comes too late
+        to be stored. Call this method before the end of the block instead. If you call it several times, the last value
+        is used. In a handler that does not use `job.transaction()`, the value is used if the handler returns `None`.
 
-        A value that comes too late is logged as `result.too_late`. Only for a gathered job is it stored afterwards; if
-        the process dies in between, the gather fails.
+        A result that comes too late is logged as `result.too_late` and is not stored, except for a child job of
+        `job.gather`. A child job's late result is stored separately, and the `gather` fails if the worker crashes
+        before that happens.
 
         Raises:
-            InvalidResult: the handler has no `result_for`, or the value cannot be stored.
+            InvalidResult: The handler has no `result_for`, or the value cannot be stored.
         """
         if self.services is not None:
             self.services.set_result(value)
 
     def spent(self, cost: int) -> None:
-        """Report how much of the rate of its `rate_key` this run has really used: tokens, bytes or credits.
+        """Report the actual cost of this run against its rate limit, for example in tokens, bytes or credits.
 
-        The job's `rate_cost` was an estimate. When the run ends, the difference lets the next jobs of the key start
-        later or sooner. Give the cost of the whole run; the last call counts. With `job.transaction()`, call this
-        before the transaction ends. Jobs without a `rate_key` ignore it.
+        The job's `rate_cost` is an estimate. When the run finishes, the next jobs with the same `rate_key` start
+        earlier or later to make up the difference, but they are never delayed by more than ten rate periods.
 
-        It counts even if the run fails. If the worker dies, the `rate_cost` counts. A key never waits longer than ten
-        periods for what earlier runs have cost.
+        Pass the total for the run, because only the last call counts. If you use `job.transaction()`, call this before
+        the end of the block. The cost counts even if the run fails. If the worker crashes, `rate_cost` is used instead.
+        For a job without a `rate_key`, this method does nothing.
 
         Raises:
-            ValueError: *cost* is not a whole number of 0 or more.
+            ValueError: `cost` is not a non-negative integer.
         """
         if isinstance(cost, bool) or not isinstance(cost, int):
             raise ValueError(f"spent must be a whole number, not {type(cost).__name__}")
@@ -211,67 +237,89 @@ class Job:
         timeout: Seconds | None = None,
         formerly: str | Sequence[str] = (),
     ) -> Any:
-        """Call *function* with *args* once in the life of the job, and return what it returns.
+        """Call `function(*args)` as a step: record its result, and return the recorded result in every replay.
 
-        What comes of it is stored before this returns. A later run of the job gets the same value, or the same error if
-        the handler has caught that, and does not call the function. In an `async def` handler, await the answer; the
-        function may be async or plain.
+            payment = await job.step("charge", charge, order_id, attempts=3, timeout=30)
 
-        A value that would be read back as another one stops the job: a subclass of the annotated model, a `SecretStr`,
-        or a field that is excluded. All fields of a model count as set. Where the annotation says `Any`, you get plain
-        JSON; a workflow stops if that is not what the function returned. Of the arguments, only a digest is stored.
-        For keyword arguments, pass `functools.partial(function, key=value)`.
+        The function may be synchronous or async. In an async workflow, await this call in either case. To pass keyword
+        arguments, use `functools.partial(function, key=value)`.
 
-        A stored error keeps its class, message, arguments, attributes and causes. Of an HTTP response it keeps the
-        status, the headers, and the body if that was read. Nothing is pickled.
+        The result is recorded before this method returns, and the function is not called again after that. If the
+        worker crashes before the result is recorded, the function does run again. To make an external call safe to
+        repeat, use `step_key` as its idempotency key, or pass `find`.
 
-        No step begins in a run that has timed out, was cancelled or has lost its lease, whatever the handler catches. A
-        run ends only when none of its steps runs any more. If a step's thread outlasts the job's `timeout`, its worker
-        is killed.
+        **Results.** The result is stored as JSON, and converted back according to the function's return annotation. If
+        the value would not survive this round trip, the job becomes dead. Examples are a subclass of the annotated
+        model, a `SecretStr`, and a model with an excluded field. In a restored pydantic model, every field counts as
+        set. Where the annotation is `Any`, you get plain JSON data, and a `@workflow` becomes dead if that differs from
+        what the function returned.
 
-        In a strict handler, a step without *item* must get the same arguments in each run. In other handlers:
+        **Exceptions.** If the workflow catches the function's exception and continues, a replay raises the same
+        exception without calling the function. The recorded exception keeps its class, message, arguments, attributes
+        and causes. For an HTTP response, it keeps the status, the headers, and the body if that had been read. Nothing
+        is pickled.
 
-        If only one branch uses *name*, the arguments may differ between runs. If several do, give *item*. Without it
-        their arguments tell their steps apart, and the job stops if it cannot match them.
+        **Arguments.** Only a hash of the arguments is stored. In a workflow or a handler with `replay="strict"`, a step
+        without `item` must receive the same arguments in every replay.
 
-        A handler that has had no step when it returns waits only for the branches whose code shows one. If another
-        branch asks for a step later, it is cancelled, and the log says `step.too_late`.
+        **Cancellation.** No step starts after the run has timed out, been cancelled or lost its lease, even if you
+        catch the exception. A run does not finish until all of its running steps have. If a step's thread is still
+        running after the job's `timeout`, the worker is killed.
+
+        **With inferred replay.** The arguments may change between replays if only one task or thread uses the step's
+        name. If several do, pass `item`. Otherwise their steps are matched by arguments, and the job becomes dead if
+        they cannot be matched. If the handler returns before any step has run, the worker waits only for those tasks
+        and threads whose code visibly contains a step. Any other that calls a step later is cancelled, and
+        `step.too_late` is logged. See docs/legacy-steps.md.
 
         Args:
-            name: Names the step. If it is used again, in a loop or by another branch, each use is a step of its own.
-            function: Its return annotation says how the value is stored and read back, as for results.
-            item: What the step is for, in a loop or a pool: a text, a whole number, a UUID, a date, a path, an enum or
-                a tuple of these. Name and item then identify the step and make its key, in any branch and order, and
-                whatever its arguments are. A second use of both is a second step. Waits and transactions take it too.
-            find: If the process dies while the function runs, it is unknown whether it has had its effect. Then *find*
-                is called first, with the same arguments. It returns the value, `Found(value)`, or None if the function
-                has had no effect and must run again. It raises `InDoubt` if it cannot say.
-            attempts: How often the step is tried before its error reaches the handler.
-            backoff: The wait between these tries, as for a handler. If it is over 5 s, the job leaves its worker.
-            find_after: How long a call may still be under way after its process has died or it has timed out. *find*
-                is not asked before that.
-            timeout: How long one try may take. An async function is cancelled then, and a plain one sees
-                `job.cancelled`. If it still runs after the handler's `kill_after`, its worker is killed. With zero or
-                less, the function is not called.
-            formerly: Its earlier name, or several, the oldest first. Jobs that have stored it so do not repeat it.
-                The step keeps the `step_key` of the oldest name. If other steps still have that name, they and this
-                one get the stored steps in the order in which the handler comes to them.
+            name: The step's name. If you use a name more than once, for example in a loop, each use is a separate step.
+            function: The function to call. Its return annotation determines how the result is stored and restored.
+            item: What the step is processing in a loop or in parallel branches, such as an order id. It may be a
+                string, an integer, a UUID, a date, a path, an enum, or a tuple of these. The step and its idempotency
+                key are then identified by name and item, regardless of order, branch and arguments. Using the same name
+                and item again creates another step. Waits and `step_transaction` accept `item` too.
+            find: A function that checks whether an interrupted call took effect, for example after a crash. It is
+                called with the same arguments before `function` is repeated. If the call took effect, `find` returns
+                the step's result, or `Found(result)`. If it did not, `find` returns `None`, and `function` runs again.
+                If `find` cannot tell, it raises `InDoubt`.
+            attempts: How many times to try the function before its exception is raised in the workflow.
+            backoff: The delay between these attempts, as for `handler`. For a delay of more than 5 seconds, the job
+                releases its worker.
+            find_after: How long an interrupted call might still be in progress at the remote system after a crash or
+                timeout. `find` is not called until this time has passed.
+            timeout: The maximum duration of one attempt. When it expires, an async function is cancelled, and a
+                synchronous function sees `job.cancelled`. If the function is still running after the handler's
+                `kill_after`, the worker is killed. If the timeout is zero or negative, the function is not called.
+            formerly: The step's previous name, or a list of previous names with the oldest first. Jobs that recorded
+                the step under a previous name do not repeat it, and its `step_key` is still derived from the oldest
+                name. If other steps still use that name, the records are assigned in the order in which the workflow
+                reaches the steps.
 
         Raises:
-            StepTimeout: The function was stopped by *timeout*. It counts like any other error of the step.
-            InvalidStep: The step cannot be stored or read back. The job is dead, even if the handler catches this.
+            StepTimeout: The function exceeded `timeout`. This is treated like any other exception from the step.
+            InvalidStep: The step cannot be recorded or replayed. The job becomes dead even if you catch this.
         """
         return self._steps(name, formerly).step(
             name, function, args, find, attempts, backoff, find_after, timeout, item
         )
 
     def undo(self, step: EndedStep, function: Callable[..., Any], *args: object, **options: Any) -> Any:
-        """In a handler of `when_dead`: take back *step*, of `ended.steps` or `.unfinished`, by a step with *function*.
+        """Compensate a step of a failed job by running `function(*args)` as a step. Use this in a `when_dead` handler.
 
-        A retry of the ended job repeats that step with a new key. With their old keys it repeats the steps that have
-        followed from it: those that began later in its branch, in a branch that began later, or in the parent once that
-        branch had ended. It repeats no step of another `item`, and a gather only if that is undone itself
-        (`ended.gathers`). The *options* are those of `step`. Await it in an `async def` handler.
+            for step in reversed(ended.steps):
+                await job.undo(step, delete_file, step.value)
+
+        For most workflows, the `compensate` option of `workflow` is simpler. See docs/endings.md.
+
+        If the failed job is later retried, the compensated step runs again with a new idempotency key. The steps that
+        followed it also run again, with their old keys. These are the steps that started later in the same branch, in a
+        branch that started later, or in the parent branch after the step's branch had finished. Steps for a different
+        `item` are not repeated. A `gather` is repeated only if you compensate it too (see `Ended.gathers`).
+
+        Args:
+            step: The step to compensate, from `ended.steps`, `ended.unfinished` or `ended.gathers`.
+            options: The same options as for `step`.
         """
         return self._steps().undo(step, lambda name: self.step(name, function, *args, **options))
 
@@ -294,32 +342,39 @@ class Job:
         timeout: Seconds | None = None,
         formerly: str | Sequence[str] = (),
     ) -> Any:
-        """Call `function(conn, *args)` as a step that commits together with its writes, so these happen exactly once.
+        """Call `function(conn, *args)` as a step whose database writes commit with its result, and so happen exactly
+        once.
 
-        It returns what the function returns, as `step` does. An `async def` function gets an async connection of
-        psycopg, and a plain one a sync connection. If the function raises, its writes are rolled back. For an ORM, use
-        `job_session` or `job_atomic` in the function of a `step`; see `transaction`.
+            async def reserve(conn: AsyncConnection, order_id: int) -> None:
+                await conn.execute("insert into reservation (order_id) values (%s)", [order_id])
 
-        **Without a function it is a block**, which a strict handler cannot use: ``async with
-        job.step_transaction("reserve") as conn``. If an earlier run has committed the step, the block ends at the first
-        use of *conn*. So what the block reads reaches later runs only through the `value` of the object that this
-        returns.
+            await job.step_transaction("reserve", reserve, order_id)
 
-        The job stops if a later run would miss something else that the block did: it has set a variable, changed an
-        object, read from an iterator, or was left by `return` or `break`. A block that has raised is skipped as a
-        whole. If the worker gets no connection for the block, the attempt fails, whatever the handler catches.
+        `conn` is a psycopg connection: async for an `async def` function, and synchronous otherwise. If the function
+        raises, its writes are rolled back. Its result is recorded and returned as with `step`. To use an ORM, call
+        `step` instead, and open `job_session` or `job_atomic` in the step's function (see `transaction`).
 
-        Branches that use the same *name* are told apart by the variables of the `for` loops around the call, by what
-        `queue.get()` or `pop()` has returned, and by the texts and numbers that their functions were called with. If
-        your item is none of these, give it as *item*. The same holds for waits.
+        **As a context manager (inferred replay only).** Without a function, this method returns a context manager:
+        `async with job.step_transaction("reserve") as conn`. Workflows and strict handlers cannot use this form. In a
+        replay, a block that has already committed is skipped from its first use of `conn` onwards. To keep something
+        that the block reads, assign it to the context manager's `value` attribute.
+
+        The job becomes dead if a replay would miss any other effect of the block: assigning a variable, mutating an
+        object, consuming an iterator, or leaving with `return` or `break`. A block that raised is skipped entirely. If
+        the worker cannot get a connection for the block, the attempt fails even if you catch the exception.
+
+        When several tasks or threads use the same name, their blocks and waits are matched by the variables of the
+        enclosing `for` loops, by values returned from `queue.get()` or `pop()`, and by the strings and numbers that
+        their functions were called with. If none of these identifies the work, pass `item`. See docs/legacy-steps.md.
 
         Args:
-            timeout: How long it may take; for a block, without the wait for a connection. Then an async one
-                is cancelled. In a plain one, all statements fail, and it sees `job.cancelled`. If it still runs
-                after the handler's `kill_after`, its worker is killed.
+            item, formerly: As for `step`.
+            timeout: The maximum duration of the transaction. For a block, this excludes the wait for a connection. When
+                it expires, async code is cancelled. Synchronous code sees `job.cancelled`, and its further statements
+                fail. If the code is still running after the handler's `kill_after`, the worker is killed.
 
         Raises:
-            StepTimeout: It has outlasted *timeout*, and was rolled back.
+            StepTimeout: The transaction exceeded `timeout`, and was rolled back.
         """
         steps = self._steps(name, formerly)
         if function is None:
@@ -329,65 +384,84 @@ class Job:
     def sleep(
         self, name: str, duration: Seconds, *, item: Item | None = None, formerly: str | Sequence[str] = ()
     ) -> Any:
-        """Go on after *duration* (seconds or a timedelta). Meanwhile the job takes no slot and no lease.
+        """Pause the workflow for `duration`, without occupying a worker or holding a lease.
 
-        The run ends once its other branches rest too, and a later run comes back to this line. Await it in an
-        `async def` handler, like `sleep_until`, `wait_for`, `wait_for_first`, `receive` and `gather`.
+            await job.sleep("trial period", timedelta(days=14))
 
-        When the job leaves its worker, its tasks are cancelled, and its threads get an exception that passes through
-        `except Exception`. A branch that is busy outside of a step keeps the job in its worker, and after 10 s the log
-        says `job.branch_busy`. The job then leaves without a branch that only sleeps and has never had a step, such as
-        a heartbeat. It leaves without any other after 10 minutes, and then comes back at least once an hour. The job
-        of a strict handler stays until all of its branches rest.
+        Once all of the workflow's branches are waiting, the job releases its worker. When the time is up, a worker
+        replays the workflow and continues from this call. `sleep_until`, `wait_for`, `wait_for_first`, `receive` and
+        `gather` wait in the same way.
 
-        Each wait starts the count of `max_attempts` anew, unless a step pauses between its tries meanwhile.
+        When the job releases its worker, its tasks are cancelled, and its threads receive an exception that
+        `except Exception` does not catch. Each wait resets the attempt count for `max_attempts`, unless another step is
+        waiting to be retried at the time.
 
-        `asyncio.timeout`, `asyncio.wait_for` and `asyncio.wait` with a timeout keep no worker, and end in later runs as
-        they did at first. Other ways to look at the clock, such as `future.result(timeout=...)` or `task.done()` after
-        a sleep, are not stored. For them, a later run lets the branch's steps take as long as before, for a minute in
-        all. None of this holds in a strict handler, which uses `timeout`.
+        **Busy branches.** A branch that is running code outside a step keeps the job in its worker, and
+        `job.branch_busy` is logged after 10 seconds. A workflow or strict handler stays until all its branches are
+        waiting. With inferred replay, the job leaves at that point if the branch only sleeps and has never run a step,
+        as a heartbeat does. For any other branch it leaves after 10 minutes, and is then replayed at least once an
+        hour.
+
+        **Timeouts with inferred replay.** `asyncio.timeout`, `asyncio.wait_for` and `asyncio.wait` with a timeout do
+        not keep the job in its worker, and have the same outcome in a replay as in the original run. Other timing
+        checks, such as `future.result(timeout=...)` or `task.done()` after a sleep, are not recorded. To approximate
+        them, a replay makes the branch's steps take as long as they originally did, up to a minute in total. None of
+        this applies to workflows and strict handlers, which must use `job.timeout`.
+
+        Args:
+            name: The name under which the pause is recorded.
+            duration: Seconds or a `timedelta`.
+            item, formerly: As for `step`.
         """
         return self._steps(name, formerly).sleep(name, duration, item)
 
     def sleep_until(
         self, name: str, when: datetime, *, item: Item | None = None, formerly: str | Sequence[str] = ()
     ) -> Any:
-        """Go on at *when*, a datetime with a time zone. See `sleep`."""
+        """Pause the workflow until `when`, a timezone-aware `datetime`. Otherwise the same as `sleep`."""
         return self._steps(name, formerly).sleep_until(name, when, item)
 
     def wait_for(self, signal: str, timeout: Seconds | None = None, *, item: Item | None = None) -> Any:
-        """Go on when *signal* was sent, and return its value. See `sleep`; `supervisor.signal` sends one.
+        """Wait for the signal with the given name, and return its value.
 
-        A signal that was sent before counts too, even with a *timeout* of zero or less. Only the first one of a name
-        counts.
+            decision = await job.wait_for(f"approval:{order_id}", timeout=timedelta(days=7))
+
+        Send the signal with `supervisor.signal`. The job does not occupy a worker while it waits (see `sleep`).
+
+        If the signal has already been sent, its value is returned immediately, even if `timeout` is zero or negative.
+        Only the first signal with a given name counts. To receive a series of values, use `receive`.
 
         Raises:
-            SignalTimeout: It did not come within *timeout*. If the handler does not catch this, the job is dead.
+            SignalTimeout: The signal did not arrive within `timeout`. If you do not catch this, the job becomes dead.
         """
         return self._steps().wait_for(signal, timeout, item)
 
     def wait_for_first(
         self, signals: Sequence[str], timeout: Seconds | None = None, *, item: Item | None = None
     ) -> Any:
-        """Go on when one of *signals* was sent, and return its `name` and `value`, as a named tuple. See `wait_for`.
+        """Wait for any one of several signals, and return a named tuple of its `name` and `value`.
+
+        Otherwise the same as `wait_for`.
 
         Raises:
-            SignalTimeout: None of them came within *timeout*.
+            SignalTimeout: None of the signals arrived within `timeout`.
         """
         return self._steps().wait_for_first(signals, timeout, item)
 
     def receive(self, topic: str, timeout: Seconds | None = None, *, item: Item | None = None) -> Any:
-        """Take the next message of *topic* that `supervisor.send` has sent to this job, and return its value.
+        """Wait for the next message on `topic`, and return its value.
 
-        If there is none, wait for one; see `sleep`. Each message is taken once, the oldest first. A call that is
-        cancelled takes none. If several branches wait for the topic, the one that has waited longest gets the message.
+        Send messages to this job with `supervisor.send`. The job does not occupy a worker while it waits (see `sleep`).
 
-        `restart` and `on_conflict="replace"` keep the messages that wait. After `jobs retry --from`, the messages of
-        the repeated steps are received again.
+        Each message is received once, oldest first. A call that is cancelled does not consume a message. If several
+        branches are waiting on the same topic, the one that has waited longest receives the message.
+
+        Unread messages survive `restart` and `on_conflict="replace"`. After `supervisor jobs retry --from`, the
+        repeated steps receive their messages again. See docs/messages.md.
 
         Raises:
-            MessageTimeout: None came within *timeout*, which may be zero or less. If the handler does not catch this,
-                the job is dead.
+            MessageTimeout: No message arrived within `timeout`, which may be zero or negative. If you do not catch
+                this, the job becomes dead.
         """
         return self._steps().receive(topic, timeout, item)
 
@@ -399,153 +473,201 @@ class Job:
         *,
         item: Item | None = None,
     ) -> Any:
-        """Take messages of *topic* until *condition* is true for the list of their values, and return that list.
+        """Receive messages on `topic` until `condition(values)` is true, and return the list of values.
 
-        The condition is first asked with an empty list. It must depend only on its list and on what steps have
-        returned. Each message is taken as by `receive`, and stays taken if this call is cancelled.
+            approvals = await job.receive_until("approval", lambda values: len(values) >= 2)
+
+        The condition is first called with an empty list. It must be deterministic, depending only on the list and on
+        step results. Each message is consumed as by `receive`, and stays consumed if this call is cancelled.
 
         Raises:
-            MessageTimeout: *timeout* has passed, which counts for all messages together. Its `received` has those that
-                came. After `jobs retry` it counts anew.
+            MessageTimeout: The condition was not met within `timeout`, which covers the whole call and starts again
+                after `supervisor jobs retry`. The exception's `received` attribute has the values that did arrive.
         """
         return self._steps().receive_until(topic, condition, timeout, item)
 
     def now(self, *, item: Item | None = None) -> Any:
-        """Return the time at which the job first came here, as a datetime in UTC. Await it in an `async def` handler.
+        """Return the current time as a `datetime` in UTC. A replay returns the same time as the original call.
 
-        Right after a step, a transaction or a wait without an item, this is when that ended, and nothing is written.
-        Other readings are stored together, before the next step begins.
-        In a pool, or in a loop whose order may change, give *item*.
-        In a test, a wait moves this clock.
+        Use this instead of `datetime.now()` in a workflow, and await it in an async one. In parallel branches, or in a
+        loop whose order may change, pass `item` as for `step`.
+
+        Immediately after a step, transaction or wait that has no `item`, this returns the time at which that finished,
+        and needs no database write. Other readings are recorded together before the next step starts. In tests, this
+        clock advances when a wait is skipped.
         """
         return self._steps().now(item)
 
     def uuid(self, *, item: Item | None = None) -> UUID:
-        """Return a new UUID, and the same one in each later run. Do not await it.
-        In a pool, or in a loop whose order may change, give *item*.
+        """Return a new UUID. A replay returns the same UUID as the original call.
 
-        It is computed from the job's id and time of creation, so it is no secret. Make a token inside a step.
-        It stays the same after an undo, so it is no idempotency key either: `step_key` is.
+        Use this instead of `uuid.uuid4()` in a workflow. Do not await it. In parallel branches, or in a loop whose
+        order may change, pass `item` as for `step`.
+
+        The UUID is derived from the job's id and creation time, so it is predictable: generate secret tokens inside a
+        step instead. Do not use it as an idempotency key either, because it stays the same after a compensation. Use
+        `step_key` for that.
         """
         return self._steps().uuid(item)
 
     def random(self, *, item: Item | None = None) -> float:
-        """Return a number from 0 up to 1, as `uuid` returns a UUID. For more, use `random.Random(job.random())`."""
+        """Return a pseudo-random number in the range [0, 1). A replay returns the same number as the original call.
+
+        The notes on `uuid` apply here too. For other distributions, seed a generator: `random.Random(job.random())`.
+        """
         return self._steps().random(item)
 
     def gather(
         self, name: str, jobs: Sequence[NewJob], *, item: Item | None = None, formerly: str | Sequence[str] = ()
     ) -> Any:
-        """Enqueue *jobs*, go on when all of them have ended, and return their results in order. See `sleep`.
+        """Enqueue child jobs, wait for all of them to finish, and return their results in order.
 
-        Make the jobs with `handler.new_job(...)`. They get the tags of this job, and are cancelled with it. A later run
-        may give them in another order.
-        They need no `result_for`. If another job holds the unique key of one, this waits for that job instead, which
-        needs a `result_for` if it has begun already. A job that would wait for its own parent, by an ordering key, a
-        unique key or `after`, is refused before any is enqueued.
+            labels = await job.gather("labels", [print_label.new_job(parcel) for parcel in parcels])
+
+        The workflow does not occupy a worker while it waits (see `sleep`). The child jobs inherit its tags, and are
+        cancelled if it is cancelled. Their handlers do not need `result_for`. A replay may pass the same jobs in a
+        different order.
+
+        If a child job's unique key is already in use, the workflow waits for the existing job instead. If that job has
+        already started, its handler does need `result_for`. If a child job would be blocked by the workflow itself,
+        through an ordering key, a unique key or `after`, the call is rejected and no job is enqueued.
+
+        Args:
+            name: The name under which the call is recorded.
+            jobs: The child jobs. Create them with `handler.new_job(...)`.
+            item, formerly: As for `step`.
 
         Raises:
-            JobsFailed: Some are dead or cancelled, or a result is gone. If that is not caught, the job is dead.
+            JobsFailed: A child job is dead or cancelled, or its result no longer exists. If you do not catch this, the
+                workflow becomes dead.
         """
         return self._steps(name, formerly).gather(name, jobs, item)
 
     def spawn(
         self, name: str, function: Callable[..., Any], *args: object, item: Item | None = None, limit: int | None = None
     ) -> JobBranch:
-        """Start `function(*args)` as a branch, and return at once. It is a task, or in a plain handler a thread.
+        """Start `function(*args)` as a concurrent branch of the workflow, and return without waiting for it.
 
-        The function is code like the handler's own: each run calls it, and its effects belong into steps. It may be a
-        call of `job`, as in `job.spawn("approval", job.wait_for, signal)`.
+            branches = [job.spawn("bill", bill, job, order, item=order.id, limit=5) for order in orders]
+            receipts = await job.wait_all(branches)
 
-        When the handler returns, its branches go on until they end or wait, and those that wait are cancelled. If one
-        has raised an error for which nothing has waited, the attempt fails with that.
+        A branch is an asyncio task, or a thread in a synchronous workflow. It is not a step: the function runs again in
+        every replay, so it must be deterministic and put its side effects in steps. The function can also be a method
+        of `job`, as in `job.spawn("approval", job.wait_for, signal)`.
+
+        When the workflow returns, its branches keep running until they finish or start to wait. Waiting branches are
+        then cancelled. If a branch has raised an exception and nothing waited for that branch, the attempt fails with
+        the exception.
 
         Args:
-            name: Names the branch in all runs. If it is used again, each use is a branch of its own.
-            item: What it is for, as in `step`. Then a loop may start its branches in any order.
-            limit: How many branches of this name the caller runs at a time. The others start in turn.
+            name: Identifies the branch in replays. If you use a name more than once, each use is a separate branch.
+            item: What the branch is processing, as for `step`. With an item, a loop may start its branches in any
+                order.
+            limit: The maximum number of branches with this name that the calling branch runs at once. Further branches
+                wait until one finishes.
         """
         return self._steps().spawn(name, function, args, item, limit)
 
     def wait_all(self, branches: Iterable[JobBranch], *, return_exceptions: bool = False) -> Any:
-        """Go on when all *branches* have ended, and return their results in order. Await it in an `async def` handler.
+        """Wait for all the given branches to finish, and return their results in order.
 
-        The first error is raised at once, and the other branches go on. With *return_exceptions*, errors are in the
-        list instead.
+        If a branch raises, its exception is raised immediately, and the other branches keep running. With
+        `return_exceptions=True`, exceptions are returned in the list instead.
         """
         return self._steps().wait_all(branches, return_exceptions=return_exceptions)
 
     def wait_first(self, branches: Iterable[JobBranch]) -> Any:
-        """Go on when one of *branches* has ended, and return it. Await it in an `async def` handler.
+        """Wait for the first of the given branches to finish, and return that branch.
 
-        It is the one that has ended first, and the same in each run. The others go on unless you cancel them.
+        A replay always returns the same branch. The other branches keep running unless you cancel them.
         """
         return self._steps().wait_first(branches)
 
     def timeout(self, duration: Seconds, *, item: Item | None = None) -> TimeLimit:
-        """Limit the time of a block, its waits included: `async with job.timeout(60):`, or `with` in a plain handler.
+        """Limit how long a block of a workflow may take, including the time that it spends waiting.
 
-        When the time has passed, the block is interrupted in the call of `job` that it is in, or else in its next
-        one. So it ends at the same line in each run. Branches that it has spawned are cancelled. In a plain handler, a
-        step that has begun is finished first. Give `step` a `timeout` to limit that. *item* is as in `step`.
+            async with job.timeout(timedelta(days=30)):
+                await job.wait_for(f"signed:{contract}")
+
+        Use `with` in a synchronous workflow. When the timeout expires, the block is interrupted in its current or next
+        call to a `job` method, so that every replay stops at the same line. Branches that the block has spawned are
+        cancelled.
+
+        In a synchronous workflow, a step that is already running finishes first. To limit that step, pass `timeout` to
+        `step`. The `item` argument is as for `step`.
 
         Raises:
-            TimeoutError: At the end of the block, if it was interrupted.
+            TimeoutError: Raised at the end of the block, if the block was interrupted.
         """
         return self._steps().timeout(duration, item)
 
     @property
     def version(self) -> int:
-        """The `version` of the handler that has stored this job's first step; 1 if that had none.
+        """The handler's `version` at the time when this job recorded its first step, or 1 if it had no `version`.
 
-        A job without a stored step has the present one, also after `restart`.
+        Check it to keep the old code path for workflows that started before a change. A job that has no recorded steps,
+        including one that has just called `restart`, has the handler's current version.
         """
         return self._steps().version()
 
     def restart(self, /, **arguments: object) -> NoReturn:
-        """End the handler, and let the job start afresh with *arguments*: it keeps its id, and forgets its steps.
+        """Stop this run, discard the recorded steps, and start the workflow again with new arguments.
 
-        Each run reads all steps of its job. A loop that goes on for long calls this from time to time, with its state.
-        Messages that wait are kept. So is one that `create_task(job.receive(...))` has got, if the handler has not
-        looked at that task since.
+        Every replay loads all of a job's steps, so a long-running loop gets slower over time. Call this periodically,
+        passing the loop's state as arguments. Other workflow engines call this "continue as new". The method does not
+        return.
+
+        The job keeps its id and its unread messages. A message that `create_task(job.receive(...))` has received also
+        counts as unread, unless the handler has since checked that task.
 
         Raises:
-            InvalidStep: The arguments do not fit the handler. The job is dead.
+            InvalidStep: The arguments do not match the workflow's parameters. The job becomes dead.
         """
         self._steps().restart(arguments)
 
     def step_key(self, name: str | None = None, *, item: Item | None = None) -> str:
-        """Return a key that is unique to this job and this step, and the same in every run.
+        """Return an idempotency key that is unique to a step of this job, and the same in every retry and replay.
 
-        Give it to a provider as its idempotency key. In the function of a step it is the key of that step, and *name*
-        may be left out. Elsewhere it is for the next use of *name* for *item*, or else in this branch.
+            async def charge(job: Job, order_id: int) -> str:
+                return await bank.charge(order_id, idempotency_key=job.step_key())
 
-        It is stored with the step. Only an undo and `jobs retry --new-keys` give a repeated step another one. Without
-        `item=`, a key belongs to the first, second or later use of a name, whatever its arguments are.
+        Inside a step's function, omit `name` to get the key of that step. Elsewhere, this returns the key of the next
+        step with the given name: the next one for `item` if you pass it, and otherwise the next one in this branch.
 
-        A call that is lost before its step is stored gets the same key again, even after `--new-keys`. A new `item`
-        makes another key, so add it under a new `version`: a job stores its version before its first step runs.
+        Without `item`, the key depends on the step's name and on how many times that name has been used, but not on the
+        step's arguments. Adding an `item` to an existing step changes its key, so make that change under a new
+        `version`. This is safe because a job records its version before its first step runs.
+
+        The key is recorded with the step. A repeated step gets a new key only after it has been compensated, or with
+        `supervisor jobs retry --new-keys`. A call that was interrupted before its step was recorded gets the same key
+        again, even with `--new-keys`.
         """
         return self._steps().key(name, item)
 
     def stream(self, name: str = MAIN) -> StreamWriter:
-        """Return what writes chunks for clients that read along (`supervisor.stream_of`). Call it in a step's function.
+        """Return a writer that streams a step's output to clients. Call this inside the step's function.
 
-        The chunks stay if this try of the step is stored as done. If it fails or is lost, readers take them back.
-        They also do so if `find` or `jobs answer` then gives the step's value, if `jobs retry --from` repeats the step,
-        and if the job is replaced. A stream goes on through waits and `restart`.
+        Clients read the stream with `supervisor.stream_of`. A stream continues across waits and `restart`. See
+        docs/streams.md.
 
-        If a try is cancelled but its thread returns, its chunks are taken back. If a retry then takes the step's value,
-        they come again as a new part.
+        The chunks become permanent when the attempt that wrote them is recorded as successful. If the attempt fails or
+        is interrupted, its chunks are retracted, and readers receive `TakenBack`. This also applies if `find` or
+        `supervisor jobs answer` then supplies the step's result. Chunks are also retracted when
+        `supervisor jobs retry --from` repeats the step, and when the job is replaced.
+
+        If an attempt is cancelled but its thread still returns a result, its chunks are retracted. If a retry then uses
+        that result, the chunks are sent again as a new part.
 
         Raises:
-            InvalidStep: The caller is not in the function of a `step`. The job is dead.
+            InvalidStep: This was called outside a step's function. The job becomes dead.
         """
         return self._steps().stream(name)
 
     def _steps(self, name: str = "", formerly: str | Sequence[str] = ()) -> Steps:
         if self.services is None:
-            raise RuntimeError(f"job {self.id} runs outside a worker: steps need one, or supervisor.testing")
+            raise RuntimeError(
+                f"job {self.id} runs outside a worker: to run its steps in a test, use supervisor.testing"
+            )
         steps = self.services.steps
         if formerly != ():
             steps.renamed(name, formerly)

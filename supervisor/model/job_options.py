@@ -32,11 +32,11 @@ def install_waiter(waiter: Callable[..., Any]) -> None:
 
 
 class Enqueued(NamedTuple):
-    """The answer to an enqueue.
+    """The result of enqueuing a job.
 
     Attributes:
-        id: The job that the call has added or found.
-        created: False if another job held the unique key already. Then *id* is that job.
+        id: The id of the new job, or of the existing job that holds the same unique key.
+        created: `False` if the unique key was already in use, so that no new job was created.
     """
 
     id: int
@@ -53,18 +53,18 @@ class Enqueued(NamedTuple):
     def result(
         self, source: SyncSource | AsyncSource, *, timeout: float | timedelta | None = None, schema: str | None = None
     ) -> Any:
-        """Wait over *source* for the job, *timeout* seconds at most, and return its result: `supervisor.result_of`."""
+        """Wait for the job to finish, and return its result. This is a shortcut for `supervisor.result_of`."""
         if _waiter is None:
             raise RuntimeError("import supervisor, not only supervisor.model.job_options: the client is not loaded")
         return _waiter(source, self, timeout=timeout, schema=schema)
 
 
 class EnqueuedBatch(NamedTuple):
-    """The answer of `enqueue_batch`.
+    """The result of `enqueue_batch`.
 
     Attributes:
-        jobs: The jobs that it was given, in the same order.
-        then: The job that runs when all of them have ended.
+        jobs: An `Enqueued` for each job, in the order in which the jobs were passed.
+        then: The job that runs after all the others have finished.
     """
 
     jobs: list[Enqueued]

@@ -4,12 +4,19 @@ from supervisor.model.job import Job
 
 
 class AsyncJob(Job):
-    """The `Job` of an `async def` workflow. Type checkers then know the results of its calls, and require `await`."""
+    """The annotation for the `job` parameter of an `async def` workflow.
+
+    It has the same methods as `Job`, with types that let a type checker infer step results and report a missing
+    `await`.
+    """
 
     __slots__ = ()
 
 
 class SyncJob(Job):
-    """The `Job` of a `def` workflow. Type checkers then know the results of its calls."""
+    """The annotation for the `job` parameter of a synchronous workflow.
+
+    It has the same methods as `Job`, with types that let a type checker infer step results.
+    """
 
     __slots__ = ()

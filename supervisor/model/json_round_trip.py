@@ -36,8 +36,8 @@ _LISTS: Final = (list, tuple, set, frozenset, collections.deque)
 _UNTYPED: Final = (Any, object)
 
 _MASKED: Final = (
-    "is a secret, of which only asterisks are stored: pass a reference to the place where it is kept, or its text if "
-    "the database may hold it"
+    "is a secret, so only asterisks would be stored: pass a reference to the secret, or its plain value if that may "
+    "be stored in the database"
 )
 
 
@@ -71,7 +71,7 @@ def _change(sent: object, read: object, untyped: bool) -> tuple[str, str] | None
     if isinstance(sent, _SECRETS):
         return "", _MASKED
     if type(sent) is type(read):
-        return "", "is written in a form from which its own type reads another value"
+        return "", "would change when it is converted to JSON and back"
     return "", f"is a {type(sent).__name__}, and would arrive as {type(read).__name__}: declare one exact type"
 
 

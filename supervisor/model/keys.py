@@ -121,7 +121,7 @@ def named_in(keys: Mapping[str, Any], arguments: Arguments) -> dict[str, Mapping
         for name, more in found:
             if more or name not in arguments:
                 known = "braces must hold the name of an argument, as in 'sync:{account}'"
-                raise InvalidJob(option, f"{key!r}: {known}; {name + more!r} is none")
+                raise InvalidJob(option, f"{key!r}: {known}; {name + more!r} is not an argument")
             named[name] = arguments[name]
     return named
 
@@ -187,7 +187,7 @@ def _filled(option: str, key: str, values: Mapping[str, Any], arguments: Argumen
             return _text(given[0])
         if option != "fair_key":
             raise InvalidJob(option, f"{found[0]} cannot be filled{problem}")
-        said = f"fair_key: {found[0]} cannot be filled{problem}. Until then, such jobs share their turns"
+        said = f"fair_key: {found[0]} cannot be filled{problem}. These jobs share one fair_key"
         warnings.warn(said, RuntimeWarning, stacklevel=1)
         return found[0]
 

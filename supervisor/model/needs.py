@@ -118,7 +118,9 @@ def name_parts(option: str, name: str, fields: Container[str]) -> list[tuple[str
     unknown = next((field for _, field in parts if field is not None and field not in fields), None)
     if unknown is not None or not whole:
         known = "braces must hold the name of an argument, as in 'smtp:{tenant}'"
-        raise InvalidJob(option, f"{name!r}: {known}" + ("" if unknown is None else f"; {unknown!r} is none"))
+        raise InvalidJob(
+            option, f"{name!r}: {known}" + ("" if unknown is None else f"; {unknown!r} is not an argument")
+        )
     return parts
 
 

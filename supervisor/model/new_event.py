@@ -40,11 +40,11 @@ def is_reserved(topic: str) -> bool:
 
 
 class Published(NamedTuple):
-    """The answer to a publish.
+    """The result of publishing an event.
 
     Attributes:
-        id: The id of the row. Events with the same key are sent in the order of these ids.
-        event_id: The id of the event itself, by which consumers recognise a duplicate.
+        id: The id of the outbox row. Events with the same key are sent in the order of these ids.
+        event_id: The event's UUID, which consumers use to detect duplicates.
     """
 
     id: int
@@ -53,21 +53,22 @@ class Published(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class NewEvent:
-    """One event to be published. It is checked when it is made.
-
-    The name of a header has 1 to 100 letters, digits and the signs that HTTP allows there, which every broker accepts.
+    """An event to pass to `publish_many`. Its arguments are validated when you create it.
 
     Args:
-        topic: Where it goes: a JetStream subject, a routing key, a Kafka topic.
-        payload: A mapping, or the JSON text of an object. None is the empty object.
-        key: Events with the same key are sent in the order of their transactions. None means any order.
-        headers: A mapping of names to texts, numbers or booleans, which is sent with the event. `ce-NAME` sets the
-            attribute NAME of the event. NAME should have only letters and digits, since some receivers refuse an event
-            with any other. `supervisor-inherited` may be a list: the headers that a consumer's job hands on.
-        event_id: A UUID, if the caller has one. Otherwise the database makes it.
+        topic: The destination: a JetStream subject, a routing key or a Kafka topic.
+        payload: A mapping, or a JSON object as a string. `None` means an empty object.
+        key: Events with the same key are sent in the order of their transactions. Events without a key may be sent in
+            any order.
+        headers: Headers to send with the event. Values are strings, numbers or booleans. A name has 1 to 100 characters
+            that are valid in an HTTP header name, so that every broker accepts it. A header named `ce-NAME` sets the
+            CloudEvents attribute `NAME`, which should contain only letters and digits, because some receivers reject
+            anything else. `supervisor-inherited` may be a list of the headers that a consumer's job passes on to the
+            jobs that it enqueues.
+        event_id: The event's UUID. By default the database generates one.
 
     Raises:
-        InvalidEvent: with the field that cannot be stored.
+        InvalidEvent: An argument is invalid. The exception's `field` says which.
     """
 
     topic: str

@@ -52,17 +52,21 @@ _LATEST: Final = datetime(9999, 12, 31, tzinfo=UTC)  # every time zone can show 
 
 @dataclass(frozen=True, slots=True)
 class NewJob(JobFields, Generic[Result_co]):
-    """One job to be stored. It is checked when it is made.
+    """A job that has not been enqueued yet, for `enqueue_many`, `enqueue_batch` or `job.gather`.
+
+    Its arguments are validated when you create it. If you can import the handler, prefer `handler.new_job(...)`, which
+    also validates the payload against the handler's parameters.
+
+    The keyword arguments are those of `JobOptions`. If you omit `queue`, `priority`, `max_attempts`, `max_crashes` or a
+    key, the job uses the value that its handler declares, provided that the handler is registered in the database. This
+    happens when the job is enqueued, so the attributes of this object still show the built-in defaults.
 
     Args:
-        kind: The handler's name.
-        payload: A mapping, or the JSON text of an object. None is the empty object.
-
-    The other fields are those of JobOptions. If queue, priority, max_attempts, max_crashes or keys are not set, the job
-    gets what the handler of its kind declares, if the database knows one. The fields still show the defaults.
+        kind: The kind of the handler that runs the job.
+        payload: The handler's arguments, as a mapping or as a JSON object in a string. `None` means no arguments.
 
     Raises:
-        InvalidJob: with the field that cannot be stored.
+        InvalidJob: An argument is invalid. The exception's `field` says which.
     """
 
     #: The stored forms. They are made once, so that later changes to the caller's mapping have no effect.

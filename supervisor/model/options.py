@@ -175,22 +175,22 @@ _TABLE: Final = (
     Option("max_crashes", _whole(0, MAX_TRIES),
            f"The job is dead after this many crashes; with 0, no crash is retried{_OF_HANDLER}"),
     Option("timeout", _length(MAX_TIMEOUT_S), f"How long one run may take{_OF_HANDLER}"),
-    Option("unique_key", _KEY, "At most one job holds this key."),
+    Option("unique_key", _KEY, "Prevent duplicates: at most one job holds this key at a time."),
     Option("on_conflict", _one_of(OnConflict), "What to do if another job holds the key.", Where.JOB, default="'skip'"),
-    Option("headers", OptionType("jsonb"), "A header to store beside the payload; repeatable.",
+    Option("headers", OptionType("jsonb"), "A header to store with the job; repeatable.",
            Where.JOB | Where.SCHEDULE, default="'{}'", flag="header"),
     Option("ordering_key", _KEY, "Jobs with the same key run one at a time, in order."),
-    Option("on_dead", _one_of(OnDead), "If this job is dead, run the next job of its ordering key, or hold them back.",
+    Option("on_dead", _one_of(OnDead), "If this job is dead, run the next job with its ordering key, or block it.",
            key="ordering_key"),
     Option("concurrency_key", _KEY, "Jobs with the same key share a limit on how many run at once."),
     Option("concurrency_limit", _whole(1, 10_000), "How many jobs of the concurrency key may run at once.",
            key="concurrency_key"),
     Option("rate_key", _KEY, "Jobs with the same key share a limit on how many start in a period."),
     Option("rate_limit", _whole(1, 10**9), "How many jobs of the rate key may start in a period.", key="rate_key"),
-    Option("rate_period", _length(366 * 86_400.0, 1), "The length of that period.", key="rate_key"),
+    Option("rate_period", _length(366 * 86_400.0, 1), "The period of the rate limit.", key="rate_key"),
     Option("after", OptionType("bigint[]", lambda _, value: parents(value)),
            "A job that must be done before this one starts; repeatable.", Where.JOB),
-    Option("after_failed", _one_of(AfterFailed), "What to do if a job of --after is dead or cancelled.", Where.JOB,
+    Option("after_failed", _one_of(AfterFailed), "What to do if a job in --after is dead or cancelled.", Where.JOB,
            default="'hold'"),
     Option("unique_for", _length(MAX_DELAY_S), "Hold the key for this long after the enqueue, even if the job is done.",
            key="unique_key"),
@@ -198,11 +198,11 @@ _TABLE: Final = (
            key="unique_key", flag="unique-state"),
     Option("start_within", _length(MAX_DELAY_S), "Cancel the job if it has not started this long after it is due."),
     Option("rate_cost", _whole(1, 10**9), "How much of the rate limit this job uses up (default: 1).", key="rate_key"),
-    Option("fair_key", _KEY, "Jobs with different keys take turns in their queue."),
-    Option("fair_weight", _whole(1, 10), "How many turns the fair key gets while others get one (default: 1).",
+    Option("fair_key", _KEY, "Share the queue fairly between jobs with different keys, such as tenants."),
+    Option("fair_weight", _whole(1, 10), "The fair key's share of the queue, relative to other keys (default: 1).",
            key="fair_key"),
     Option("as_given", OptionType("boolean"), "", Where(0), default="false"),
-    Option("tags", OptionType("text[]", check_tags), "A label by which the job is found; repeatable.", flag="tag"),
+    Option("tags", OptionType("text[]", check_tags), "A label for finding the job later; repeatable.", flag="tag"),
     Option("finish_within", _length(MAX_DELAY_S), "The job is dead if it is not done this long after it is due."),
     Option("progress_timeout", _length(MAX_TIMEOUT_S), f"How long a run may go without progress{_OF_HANDLER}"),
 )  # fmt: skip
@@ -244,7 +244,9 @@ def check_more(given: Mapping[str, Any], unique_key: str | None) -> dict[str, An
             raise InvalidJob(needed, f"must be given with {key}")
     ended = [state for state in made.get("unique_states", ()) if state not in _LIVING]
     if ended and "unique_for" not in made:
-        raise InvalidJob("unique_for", f"must be given with {ended[0]!r} in unique_states: no key is held for ever")
+        raise InvalidJob(
+            "unique_for", f"must be given with {ended[0]!r} in unique_states: a key cannot be held forever"
+        )
     return made
 
 
@@ -284,7 +286,7 @@ def combined(own: Mapping[str, Any], chosen: Mapping[str, Any]) -> dict[str, Any
 
 
 class DeclaredOptions(TypedDict, total=False):
-    """The options of an enqueue that a handler may declare for all its jobs."""
+    """The job options that `@handler` and `@workflow` also accept, as defaults for all of the handler's jobs."""
 
     unique_for: Seconds | None
     unique_states: Iterable[State] | None
@@ -304,7 +306,7 @@ class DeclaredOptions(TypedDict, total=False):
 
 
 class ScheduledOptions(DeclaredOptions, total=False):
-    """The options of the jobs of a schedule. They mean the same as for an enqueue."""
+    """The job options that a schedule can set for its jobs. They have the same meaning as in `JobOptions`."""
 
     queue: str | None
     priority: int | None
@@ -317,59 +319,71 @@ class ScheduledOptions(DeclaredOptions, total=False):
 
 
 class JobOptions(ScheduledOptions, total=False):
-    """The options that can be set for one job. If one is None or missing, the handler's value or the default applies.
+    """The options that you can set on a job when you enqueue it.
 
-    Each key and tag may name arguments of the job in braces, as in "tenant:{tenant_id}". A job that waits for its turn
-    in a key, or for its parents, does not delay other jobs (docs/order.md).
+    An option that is omitted or `None` takes the handler's value, or else the default. Durations are given in seconds
+    or as a `timedelta`. A job that is blocked by a key or by prerequisite jobs does not hold up unrelated jobs. See
+    docs/enqueue.md and docs/order.md.
 
-    An argument that was left out gives its default, and None gives an empty text. A key that would be empty is refused,
-    and one that gets too long is shortened and ends in a digest. No job is refused for its fair_key: braces that cannot
-    be filled stay, with a warning, and such jobs share their turns. With encryption, Python fills the keys of a job
-    that is added by name, after one more statement that reads what its handler declares.
+    **Placeholders.** Keys and tags can contain placeholders for the job's arguments, as in `"tenant:{tenant_id}"`. An
+    omitted argument is replaced by its default value, and `None` by an empty string. Braces that do not match an
+    argument are left as they are. A key that would be empty is rejected, and a key that would be too long is truncated
+    and given a hash suffix.
 
-    No job is refused for the braces of a tag either. If they cannot be filled, or the result would be no valid tag, the
-    tag stays as it is written, with a warning. Braces that name no argument are plain text everywhere.
+    A placeholder in `fair_key` or in a tag never causes a job to be rejected. If it cannot be filled, or would produce
+    an invalid tag, it is stored literally, with a warning. Jobs with the same unfilled `fair_key` share that one key.
 
-    If an enqueue finds that another job holds its unique_key, that job keeps its own start_within. A job that replaces
-    another has its own tags, and a new created_at if the other has run before. In Django, the tags of the backend, of
-    `@task` and of `using` add up.
+    With payload encryption, the database cannot fill placeholders. When you enqueue by kind name, the client fills them
+    instead, which takes one extra query to read the handler's declaration.
 
-    A fair_key whose jobs become due one by one may get more turns than others, because each of them counts as its
-    first. At a shared concurrency_key or rate_key, a job without a fair_key waits until all older jobs have passed.
+    **Unique key conflicts.** If the key is already in use, the existing job keeps its own `start_within`. A job that
+    replaces another has its own tags, and gets a new `created_at` if the replaced job had already run.
+
+    **Limits of fairness.** A `fair_key` whose jobs become due one at a time may get more than its share, because each
+    job counts as the first for that key. When jobs share a `concurrency_key` or `rate_key`, a job without a `fair_key`
+    waits for all older jobs.
 
     Attributes:
-        queue, unique_key: Texts.
-        priority: -100..100; smaller runs sooner.
-        run_at: An aware datetime. A past time means now.
-        in_: Seconds or a timedelta from now, instead of run_at.
-        max_attempts: 1 or more.
-        max_crashes: 0 or more. With 0 the job never starts again after a crash that it may have caused.
-        timeout: Seconds or a timedelta.
-        progress_timeout: The same, but each `job.progress()` begins this time anew. It is stored as the header
-            `supervisor-progress-timeout`. Workers before release 0.4 ignore it.
-        headers: A mapping that is stored beside the payload.
-        tags: Labels by which lists and commands find the job. It has those of its handler too: up to 32 together, each
-            of 1 to 100 characters without a comma, a control character or a space at its ends. Case matters.
-        unique_states: The states in which a job holds its unique_key: of queued, running, done, dead and cancelled. The
-            default is the first two, and with unique_for the first three. The last three need unique_for. A job that
-            has begun its steps counts as running, and one whose row was deleted as done. Without queued or running,
-            the key is in the table `unique_hold`, and not in the view `jobs`.
-        unique_for: Seconds or a timedelta from the enqueue, for which an ended job holds its unique_key.
-        start_within: Seconds or a timedelta from the time when the job is due. If it has not started by then, it is
-            cancelled as expired, and its unique_key is free again. After a reschedule the time counts anew.
-        finish_within: The same for its end, with all waits and retries. If it is not done by then, it is stopped, and
-            is dead with the reason "deadline". A retry counts the time anew, as does a reschedule before its first run.
+        queue: The name of the job's queue.
+        unique_key: Prevents duplicates. By default, at most one job with this key is queued or running at a time.
+        priority: From -100 to 100. Within a queue, jobs with lower numbers run first.
+        run_at: The earliest time at which the job runs, as a timezone-aware `datetime`. A time in the past means now.
+        in_: The delay before the job runs. Use either this or `run_at`.
+        max_attempts: The number of failed attempts after which the job is dead. At least 1.
+        max_crashes: The number of worker crashes after which the job is dead. With 0, the job is never run again after
+            a crash that it may have caused.
+        timeout: The maximum duration of one run.
+        progress_timeout: The maximum time between calls to `job.progress()`. It is stored in the
+            `supervisor-progress-timeout` header. Workers older than 0.4 ignore it.
+        headers: A mapping of metadata to store with the job. The handler reads it as `job.headers`.
+        tags: Labels for finding the job in lists and commands. They are added to the handler's tags, up to 32 in total.
+            In Django, tags from the backend, `@task` and `using` are combined. A tag is case-sensitive and has 1 to 100
+            characters, with no commas, control characters, or leading or trailing spaces.
+        unique_states: The states in which a job holds its `unique_key`: any of `queued`, `running`, `done`, `dead` and
+            `cancelled`. The default is `queued` and `running`, plus `done` if you set `unique_for`. `done`, `dead` and
+            `cancelled` require `unique_for`. A workflow that has started counts as running, and a job whose row was
+            deleted counts as done. If you leave out `queued` or `running`, the key is stored in the `unique_hold`
+            table, and does not appear in the `jobs` view.
+        unique_for: How long a finished job keeps its `unique_key`, measured from when it was enqueued.
+        start_within: How long after its due time the job may still start. After that, it is cancelled with the reason
+            `expired`, and releases its `unique_key`. Rescheduling the job restarts this period.
+        finish_within: The deadline for the whole job, measured from its due time and including all waits and retries. A
+            job that misses it is stopped, and becomes dead with the reason `deadline`. The period restarts if you retry
+            the dead job, or reschedule the job before its first run.
         ordering_key: Jobs with the same key run one at a time, in the order in which they were enqueued.
-        on_dead: What follows a dead job of that key: "next" runs the next one, "hold" holds those behind it.
-        concurrency_key, concurrency_limit: At most so many jobs with the same key run at a time.
-        rate_key, rate_limit, rate_period: At most so many jobs with the same key start in a period (seconds or a
-            timedelta), evenly spread, and at most 5,000 a second.
-        rate_cost: How much of the rate_limit the job uses up, if that counts tokens, bytes or credits and not jobs.
-            `job.spent` corrects it after the run.
-        fair_key, fair_weight: Jobs with different keys take turns in their queue, however many jobs each key has. A key
-            with the weight 3 gets three turns while others get one.
-        after: Up to 1,000 jobs that must be done first: answers of enqueues, or ids.
-        after_failed: What happens if one of them is dead or cancelled: "hold" (wait for its retry), "cancel" or "run".
+        on_dead: What happens to later jobs with the same `ordering_key` if this job becomes dead. With `"next"` (the
+            default) the next job runs, and with `"hold"` they stay blocked.
+        concurrency_key, concurrency_limit: At most `concurrency_limit` jobs with the same key run at once.
+        rate_key, rate_limit, rate_period: At most `rate_limit` jobs with the same key start in each `rate_period`,
+            evenly spaced. The maximum rate is 5,000 jobs a second.
+        rate_cost: How much of `rate_limit` this job uses, for limits that count tokens, bytes or credits instead of
+            jobs. The handler can report the actual cost with `job.spent`.
+        fair_key, fair_weight: Share a queue fairly between keys, such as tenants. Jobs are taken from each key in turn,
+            however many jobs each key has queued. A key with weight 3 starts three jobs for each job of a key with
+            weight 1.
+        after: Up to 1,000 prerequisite jobs that must succeed before this job starts, as `Enqueued` objects or ids.
+        after_failed: What happens if a prerequisite job is dead or cancelled. `"hold"` (the default) waits until that
+            job is retried, `"cancel"` cancels this job, and `"run"` runs it anyway.
     """
 
     run_at: datetime | None
@@ -379,12 +393,13 @@ class JobOptions(ScheduledOptions, total=False):
 
 
 class EnqueueOptions(JobOptions, total=False):
-    """JobOptions, and how the job is sent.
+    """The options of `enqueue` and `Handler.at`: all of `JobOptions`, plus `on_conflict` and `schema`.
 
     Attributes:
-        on_conflict: What happens if another job holds the unique key. "skip" keeps that job. "replace" gives a queued
-            one the new content, but keeps a running or ended one. "raise" raises UniqueConflict.
-        schema: The schema of the queue. The default is SUPERVISOR_SCHEMA or "supervisor".
+        on_conflict: What happens if the unique key is already in use. `"skip"` (the default) keeps the existing job.
+            `"replace"` overwrites the existing job if it is queued, and keeps it if it is running or finished.
+            `"raise"` raises `UniqueConflict`.
+        schema: The PostgreSQL schema of the queue. The default is `SUPERVISOR_SCHEMA`, or else `"supervisor"`.
     """
 
     on_conflict: OnConflict | None

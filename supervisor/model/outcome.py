@@ -71,9 +71,9 @@ MAX_NEED_BYTES: Final = 200
 
 #: The error of a run that outlasted the replacement of its worker. `move_jobs` knows it by the words before the colon.
 RECYCLED: Final = (
-    "interrupted (recycle): its worker had reached a limit and was replaced. From the third time in a row, this uses "
-    "an attempt. Raise SUPERVISOR_DRAIN_TIMEOUT_S or the limit (SUPERVISOR_MAX_RSS_MB, _MAX_JOBS, _MAX_AGE_S), or "
-    "divide the job into steps"
+    "interrupted (recycle): its worker had reached a limit and was recycled. From the third time in a row, this "
+    "counts as an attempt. Raise SUPERVISOR_DRAIN_TIMEOUT_S or the limit (SUPERVISOR_MAX_RSS_MB, _MAX_JOBS, "
+    "_MAX_AGE_S), or split the job into workflow steps"
 )
 
 _MAX_MESSAGE_CHARS: Final = 2000
@@ -122,12 +122,16 @@ def _asked_for(after: timedelta | float | str | None) -> float | None:
 
 
 class Retry(Exception):
-    """Raise it to fail this attempt and choose when the next one is.
+    """Raise this in a handler to fail the current attempt and choose when the job is retried.
+
+        raise Retry(after=response.headers.get("Retry-After"), reason="rate limited")
+
+    The attempt counts towards `max_attempts`. To postpone a job without using an attempt, raise `Snooze`.
 
     Args:
-        after: Seconds or a timedelta from now, or the text of a Retry-After header, which has seconds or a date. None
-            means the handler's backoff. So does a text that cannot be read, or that asks for less than a second.
-        reason: Stored as the attempt's error.
+        after: The delay, as seconds, a `timedelta`, or the value of an HTTP `Retry-After` header (seconds or a date).
+            `None` uses the handler's backoff, as does a header value that is invalid or less than a second.
+        reason: A message to store as the attempt's error.
     """
 
     def __init__(self, after: timedelta | float | str | None = None, reason: str | None = None) -> None:
@@ -140,10 +144,12 @@ class Retry(Exception):
 
 
 class Snooze(Exception):
-    """Raise it to run again *after* seconds (or a timedelta); the attempt is given back.
+    """Raise this in a handler to run the job again after a delay, without using an attempt.
+
+    Pass the delay as seconds or a `timedelta`, as in `raise Snooze(60)`.
 
     Attributes:
-        after: The wait, in seconds.
+        after: The delay, in seconds.
     """
 
     def __init__(self, after: timedelta | float) -> None:
@@ -155,20 +161,22 @@ class Snooze(Exception):
 
 
 class Unavailable(Exception):
-    """Raise it when a provider is unavailable: the job waits until that is back, and loses no attempt.
+    """Raise this in a handler to report that an external dependency is down.
 
-    A job with steps can succeed without calling the provider, because an earlier run has made the call. So only the
-    success of a step that has failed in the outage shows that the provider is back. Steps count as the same if they
-    have the same kind of job, function and name. Words with a digit are ignored, so `charge:17` matches `charge:18`.
+    The job waits until the dependency has recovered, and does not use an attempt. Other jobs that declare the
+    dependency in `needs=` wait too. See docs/outages.md.
 
-    If the handler calls the provider between its steps, each run that ends as done counts. If no job that has failed in
-    the outage is left, any success counts.
+    **Recovery in workflows.** A workflow can succeed without contacting the dependency, because a replay uses recorded
+    results. So the dependency counts as recovered only when a step that failed during the outage succeeds. Steps are
+    compared by job kind, function and name, ignoring words that contain a digit, so that `charge:17` matches
+    `charge:18`. If the handler calls the dependency outside its steps, any successful run counts. If none of the jobs
+    that failed during the outage remain, any success counts.
 
     Args:
-        need: Its name, such as "stripe". All jobs that need it wait together (docs/outages.md).
-        retry_after: The pause that the provider has asked for, if any: seconds, a timedelta, or the text of its
-            Retry-After header. A text that cannot be read, or that asks for less than a second, counts as None.
-        reason: Stored as the error.
+        need: The dependency's name, such as `"stripe"`.
+        retry_after: The delay that the dependency asked for, if any: seconds, a `timedelta`, or the value of an HTTP
+            `Retry-After` header. A header value that is invalid or less than a second is ignored.
+        reason: A message to store as the job's error.
     """
 
     def __init__(
@@ -186,10 +194,12 @@ class Unavailable(Exception):
 
 
 class Cancel(Exception):
-    """Raise it when no further attempt can help: the job is dead at once, with *reason* as its error.
+    """Raise this in a handler to fail the job permanently, without further attempts.
+
+    Despite the name, the job's status becomes `dead` (with the reason `cancel`), and not `cancelled`.
 
     Attributes:
-        reason: Stored as the error.
+        reason: The message that is stored as the job's error.
     """
 
     def __init__(self, reason: str) -> None:
@@ -201,9 +211,9 @@ class Cancel(Exception):
 
 
 class InDoubt(Exception):
-    """Raise it in the `find` function of a step if it cannot say whether the step has happened.
+    """Raise this in a step's `find` function if it cannot determine whether the step took effect.
 
-    The job is then dead with the reason "in_doubt". A person answers for the step (`supervisor jobs answer`).
+    The job becomes dead with the reason `in_doubt`. An operator then records the outcome with `supervisor jobs answer`.
     """
 
 

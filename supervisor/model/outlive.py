@@ -13,22 +13,23 @@ outlived: Final[ContextVar[str | None]] = ContextVar("supervisor_outlived", defa
 
 @contextmanager
 def outlive(what: Literal["run", "worker"]) -> Iterator[None]:
-    """Let the programs that are started in this block live longer than *what*.
+    """Keep subprocesses that are started in this block alive after the run or the worker stops.
 
-    Without it, a program ends when its run is stopped, or with its worker. On Linux, one that leads a new session
-    (`start_new_session=True`) is let go when its handler ends by itself. Programs of a start hook belong to no run. A
-    container or a systemd unit ends all of its processes when it stops, whatever this says.
+    By default, a handler's subprocesses are terminated when its run is stopped or its worker exits. On Linux, a
+    subprocess that leads a new session (`start_new_session=True`) is left running if the handler finishes on its own.
+    Subprocesses of a start hook do not belong to any run. A container or systemd unit always terminates all of its
+    processes when it stops.
 
-    The supervisor recognizes programs by a number in their limit of file locks (`ulimit -x`), which Linux does not
-    enforce. It misses a program that resets its limits, as `sudo` may, and one that it may not signal. If the limit
-    cannot be set, the log says `programs.not_followed`.
+    The supervisor tracks subprocesses by storing a marker in their file lock limit (`ulimit -x`), which Linux does not
+    enforce. It cannot terminate a subprocess that resets its limits, as `sudo` may, or one that it has no permission to
+    signal. If the limit cannot be set, it logs `programs.not_followed`.
 
     Args:
-        what: "run": they stay if this run is stopped, and end with the worker. That suits a helper that later jobs use
-            too. "worker": the supervisor never ends them.
+        what: With `"run"`, the subprocesses survive if this run is stopped, but are terminated with the worker. This
+            suits a helper process that later jobs reuse. With `"worker"`, the supervisor never terminates them.
     """
     if what not in ("run", "worker"):
-        raise ValueError(f'outlive({what!r}): a program can outlive the "run" or the "worker"')
+        raise ValueError(f'outlive({what!r}): a subprocess can outlive the "run" or the "worker"')
     token = outlived.set(what)
     try:
         yield

@@ -29,9 +29,9 @@ if TYPE_CHECKING:
 
 
 class JobTransaction(Protocol):
-    """A database transaction that finishes the job with the handler's own writes.
+    """The context manager that `job.transaction()` returns. It yields a psycopg connection.
 
-    Leaving it normally commits both; an exception rolls back both.
+    When the block exits normally, your writes and the job's completion commit together. An exception rolls back both.
     """
 
     def __enter__(self) -> SyncConn: ...
@@ -45,11 +45,11 @@ class JobTransaction(Protocol):
 
 
 class StepTransaction(JobTransaction, Protocol):
-    """A database transaction that commits the handler's own writes together with a step.
+    """The context manager that `job.step_transaction(name)` returns. Its writes commit together with the step.
 
     Attributes:
-        value: A value with a JSON form, which is stored with the step. Set it in the block. After the block it has the
-            stored value, also in later runs.
+        value: A JSON-serializable value to record with the step. Set it inside the block. After the block it holds the
+            recorded value, including in replays.
     """
 
     value: Any

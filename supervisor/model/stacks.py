@@ -31,11 +31,11 @@ Position = tuple[str, int, str]
 
 @dataclass(frozen=True, slots=True)
 class StackFrame:
-    """One call in a stack.
+    """One frame of a stack trace.
 
     Attributes:
-        file, line, function: Where the call is.
-        code: The text of the line, as its file has it now.
+        file, line, function: The location of the call.
+        code: The source line, as it currently appears in the file.
     """
 
     file: str
@@ -49,12 +49,13 @@ class StackFrame:
 
 @dataclass(frozen=True, slots=True)
 class Stack:
-    """The calls of one task or thread, the innermost last.
+    """The stack trace of one task or thread of a running job.
 
     Attributes:
-        of: handler; task or thread, if it works for the handler; or unknown, if it may be another job's.
-        count: How many tasks or threads are at this same place.
-        frames: The calls.
+        of: The stack's owner: `handler`, `task` or `thread`. It is `unknown` for a task or thread that may belong to
+            another job.
+        count: The number of tasks or threads that have this same stack.
+        frames: The frames, with the innermost last.
     """
 
     of: str
@@ -63,7 +64,7 @@ class Stack:
 
     @property
     def title(self) -> str:
-        """Whose it is, in words."""
+        """A heading that describes the stack's owner."""
         if self.of == "unknown":
             return "A task or thread of this job or of another one in its worker"
         if self.of == "handler":
@@ -72,7 +73,7 @@ class Stack:
 
     @property
     def at(self) -> StackFrame:
-        """The innermost frame of the application's code, or else the innermost one."""
+        """The innermost frame in application code, or the innermost frame if none is in application code."""
         return next((one for one in reversed(self.frames) if not _is_installed(one.file)), self.frames[-1])
 
     def __str__(self) -> str:

@@ -170,7 +170,7 @@ class Series(Protocol):
 
 
 class Signal(NamedTuple):
-    """The signal that came first."""
+    """The name and value of the signal that ended `job.wait_for_first`."""
 
     name: str
     value: Any
@@ -178,10 +178,13 @@ class Signal(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Found(Generic[T]):
-    """What the `find` function of a step returns if the step has happened, and its value is or may be None.
+    """Returned by a step's `find` function to report that the step took effect.
+
+    Use it when the step's result may be `None`, because returning a bare `None` means that the step did not take
+    effect.
 
     Attributes:
-        value: What the step returns.
+        value: The step's result.
     """
 
     value: T

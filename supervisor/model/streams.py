@@ -18,26 +18,27 @@ KEPT_HOURS: Final = 24
 
 
 class StreamWriter(Protocol):
-    """Writes to one stream for one try of a step."""
+    """The writer that `job.stream()` returns. It is valid for one attempt of one step."""
 
     def write(self, chunk: object, /) -> None:
-        """Add *chunk*, which is anything with a JSON form. This never waits, and any thread may call it.
+        """Append a JSON-serializable value to the stream. This never blocks, and can be called from any thread.
 
         Raises:
-            InvalidStep: It has no JSON form, or is past a limit. The job is dead.
-            RuntimeError: The try has ended.
+            InvalidStep: The chunk is not JSON-serializable, or exceeds a size limit. The job becomes dead.
+            RuntimeError: The step's attempt has already finished.
         """
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Chunk:
-    """Something that a step has written.
+    """A stream event that carries a value written by a step.
 
     Attributes:
-        offset: Its place in the stream. To go on reading behind an event, give its offset as `after`.
-        part: The same for all chunks of one try of a step.
-        value: As plain JSON.
+        offset: The event's position in the stream. To resume reading after this event, pass it to `stream_of` as
+            `after`.
+        part: An id that is shared by all chunks from one attempt of a step.
+        value: The value, as plain JSON data.
     """
 
     offset: int
@@ -47,10 +48,10 @@ class Chunk:
 
 @dataclass(frozen=True, slots=True)
 class PartKept:
-    """The step that has written *part* is stored. The part is complete, and no crash or retry repeats it.
+    """A stream event: the step that wrote `part` has been recorded, so a crash or automatic retry cannot repeat it.
 
     Attributes:
-        offset, part: As in a Chunk.
+        offset, part: As in `Chunk`.
     """
 
     offset: int
@@ -59,10 +60,10 @@ class PartKept:
 
 @dataclass(frozen=True, slots=True)
 class TakenBack:
-    """The try that has written *part* does not count. Remove the chunks of this part.
+    """A stream event: the attempt that wrote `part` was retracted. Discard that part's chunks.
 
     Attributes:
-        offset, part: As in a Chunk.
+        offset, part: As in `Chunk`.
     """
 
     offset: int
@@ -71,11 +72,13 @@ class TakenBack:
 
 @dataclass(frozen=True, slots=True)
 class StreamEnd:
-    """The job has ended. If it is dead or cancelled, a retry goes on behind *offset*.
+    """A stream event: the job has finished.
+
+    If a dead or cancelled job is retried, its stream continues after `offset`.
 
     Attributes:
-        offset: As in a Chunk.
-        status: How the job has ended.
+        offset: As in `Chunk`.
+        status: The job's final status.
     """
 
     offset: int

@@ -146,7 +146,7 @@ RUN_ENDS: Final[Mapping[JobEvent, RunEnd]] = {
     JobEvent.EXPIRED: RunEnd(Move(Status.CANCELLED, attempts=-1)),
     JobEvent.UNAVAILABLE: RunEnd(
         Move(Status.QUEUED, attempts=-1, suspect=False, later=True),
-        "a provider that it needs was unavailable: not counted; it waited for that",
+        "a dependency was unavailable: not counted; the job waited for it to recover",
         ("info", "job.unavailable"),
         "attempts",
         on_board=JobEvent.INTERRUPTED,

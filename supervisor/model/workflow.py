@@ -21,22 +21,36 @@ def workflow(
     keep_payload: bool = True,
     **options: Unpack[HandlerOptions],
 ) -> HandlerDecorator:
-    """Declare a function, `def` or `async def`, as a workflow: a job that records its steps, and resumes after them.
+    """Register a function as a workflow: a job that records each step, and resumes after a crash or a wait.
 
-    This is `handler` with `replay="strict"` and two more rules. `job.transaction()`, `job_session` and `job_atomic` are
-    allowed only inside a step. And a step fails if its recorded result would have another type than its function
-    returned, so a lambda cannot be a step. See docs/durable.md.
+        @workflow("order.fulfil", compensate={"charge": refund})
+        async def fulfil(job: AsyncJob, order_id: int) -> None:
+            payment = await job.step("charge", charge, order_id)
+            await job.wait_for(f"approval:{order_id}")
+            await job.step("ship", ship, order_id, payment)
+
+    The function may be `def` or `async def`, and you enqueue it like any other handler. To resume a workflow, a worker
+    replays it: the function runs again from the top, and finished steps return their recorded results. The function
+    must therefore be deterministic. Put all I/O in steps, and get the time and random values from `job`. See
+    docs/durable.md.
+
+    A workflow is a `handler` with `replay="strict"` and two additional rules:
+
+    * `job.transaction()`, `job_session` and `job_atomic` are allowed only inside a step.
+    * A step's result must have the same type after it is recorded and restored. Give the step's function a return
+      annotation. A lambda cannot be a step.
 
     Args:
-        kind: A stable name, stored in each job.
-        compensate: For the name of a step, the function that reverses it. When the workflow is dead or cancelled, a job
-            of the kind "KIND.compensate" calls these functions for the finished steps, the latest first.
-        keep_payload: Whether the history keeps the arguments and step results of a finished workflow. This overrides
-            `SUPERVISOR_KEEP_PAYLOAD`.
-        options: The options of `handler`, except those for batches.
+        kind: The name of this type of job, such as `"order.fulfil"`. It is stored in each job, so keep it stable.
+        compensate: A mapping from step names to the functions that reverse those steps. If the workflow becomes dead or
+            is cancelled, a job of kind `KIND.compensate` calls these functions for the finished steps, in reverse
+            order. You cannot combine this with `when_dead`. See docs/endings.md.
+        keep_payload: Whether the job history keeps the arguments and step results after the workflow has finished. This
+            overrides `SUPERVISOR_KEEP_PAYLOAD`.
+        options: Any option of `handler`, except `batch` and `batch_by`.
 
     Raises:
-        InvalidHandler: The function, a compensation or an option cannot be used.
+        InvalidHandler: The function, a compensation or an option is invalid.
     """
     if callable(kind):
         raise InvalidHandler(getattr(kind, "__name__", "?"), 'give it a name: @workflow("some.kind")')

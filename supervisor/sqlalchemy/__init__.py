@@ -1,4 +1,4 @@
-"""Sessions of SQLAlchemy in handlers: what a session writes commits together with the end of its job.
+"""Use a SQLAlchemy session in a handler, and commit its writes atomically with the completion of the job.
 
     job.transaction() --connection--> dialect.py, which neither commits nor closes it --> binding.py --> session
 
@@ -59,39 +59,45 @@ def job_session(
     job: Job, sessions: Callable[[], A], *, read_committed: bool = False
 ) -> AbstractAsyncContextManager[A]: ...
 def job_session(job: Job, sessions: Any = None, *, read_committed: bool = False) -> Any:
-    """A session whose writes commit together with the end of *job*, or not at all.
+    """Open a SQLAlchemy session whose writes commit atomically with the completion of `job`.
 
-    ``async with job_session(job) as session`` in an async handler, ``with`` in a plain one. It needs no engine.
-    In the function of a step, it commits with that step instead, and the job goes on (`Job.transaction`).
-    Only ``async with`` needs greenlet. `SUPERVISOR_POOL_SIZE` limits how many such sessions a worker has at a time.
+        async with job_session(job) as session:
+            session.add(Invoice(order_id=order_id))
 
-    The job's connection takes the place of each engine that the session chooses, also by `binds` or `get_bind`. A
-    worker connects through the engine once to read its `search_path` and time zone, or for each block if its pool has
-    `checkout` listeners. In `drain`, the session's main engine stands for the connection of the test.
+    Use `with` in a synchronous handler. You do not need an engine, and only `async with` needs greenlet. Inside a
+    step's function, the session commits together with that step instead, and the job continues (see `Job.transaction`).
+    `SUPERVISOR_POOL_SIZE` limits how many of these sessions a worker can have open at once.
 
-    `after_commit` listeners are called once, after the job's commit. Collect their work in `session.info`: what is
-    there at a `commit()` outlasts a later `rollback()`. The statements COMMIT and ROLLBACK are refused.
+    **Commits.** The real commit happens at the end of the block. `session.commit()` and `session.rollback()` act on a
+    savepoint, and the SQL statements `COMMIT` and `ROLLBACK` are rejected. `after_commit` listeners are called once,
+    after the real commit. Collect work for them in `session.info`, whose contents at a `commit()` survive a later
+    `rollback()`.
 
-    Your engine's execution options, listeners, `search_path` and time zone apply. The session has the worker's database
-    login, not your engine's. Nothing applies that `connect_args` or a `connect` listener sets. Set such values in an
-    `after_begin` listener. An engine on another database than the queue's can only be read. A write raises
-    `NotExactlyOnce`. The block needs the isolation level `READ COMMITTED`. If your engine asks for a stricter one, but
-    this code does not need it, pass `read_committed=True`.
+    **Engines.** The job's connection replaces any engine that the session would use, including one from `binds` or
+    `get_bind`. The engine's execution options, listeners, `search_path` and time zone still apply. To read the last
+    two, a worker connects through the engine once, or once per block if its pool has `checkout` listeners. In `drain`,
+    the test's connection replaces the session's main engine.
+
+    The session uses the worker's database login, and not the engine's. Settings from `connect_args` or a `connect`
+    listener do not apply, so set those in an `after_begin` listener instead. An engine for a different database from
+    the queue's is read-only, and writing to it raises `NotExactlyOnce`.
 
     Args:
-        sessions: What makes your sessions: a `sessionmaker`, an `async_sessionmaker`, a scoped session such as Flask's
-            `db.session`, or a class. None: a session of SQLAlchemy, or of SQLModel if the program uses that.
-            Give `sqlmodel.Session` so that type checkers know its `exec`.
-        read_committed: Run at READ COMMITTED, although the engine asks for a stricter level.
+        sessions: Your session factory: a `sessionmaker`, an `async_sessionmaker`, a scoped session such as Flask's
+            `db.session`, or a session class. By default you get a SQLAlchemy session, or a SQLModel session if SQLModel
+            has been imported. Pass `sqlmodel.Session` explicitly so that type checkers know about its `exec` method.
+        read_committed: Run the block at READ COMMITTED even though the engine is configured with a stricter isolation
+            level. Completing a job requires READ COMMITTED, so a stricter engine is rejected without this option.
 
     Raises:
-        NotExactlyOnce: The session would write outside of the job's transaction, or not as its engine says.
+        NotExactlyOnce: The session would write outside the job's transaction, or the engine's configuration cannot be
+            applied to the job's connection.
     """
     return JobSession(job, sessions, read_committed=read_committed)
 
 
 class JobSession:
-    """What `job_session` returns: `with` gives a Session, `async with` an AsyncSession."""
+    """The context manager that `job_session` returns. `with` yields a `Session`, and `async with` an `AsyncSession`."""
 
     def __init__(self, job: Job, sessions: Callable[..., Any] | None, *, read_committed: bool = False) -> None:
         self._job = job

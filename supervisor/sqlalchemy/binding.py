@@ -200,8 +200,8 @@ class Binding(AbstractContextManager["Binding"]):
         ):
             raise NotExactlyOnce(
                 self._job.id,
-                f"the engine asks for the isolation level {level}, and a job can end only at READ COMMITTED",
-                "If the block is right at that level, use job_session(job, sessions, read_committed=True)",
+                f"the engine asks for the isolation level {level}, but completing a job needs READ COMMITTED",
+                "If READ COMMITTED is enough for the block, use job_session(job, sessions, read_committed=True)",
             )
 
     @cached_property
@@ -270,7 +270,7 @@ class Binding(AbstractContextManager["Binding"]):
         return NotExactlyOnce(
             self._job.id,
             "the scoped session has made a new session in the block, whose writes cannot commit together with the job",
-            "Call no remove() and open no application context in job_session, or write through the session it yields",
+            "Write through the session that job_session yields, or avoid remove() and new application contexts in it",
         )
 
 

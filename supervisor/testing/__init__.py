@@ -1,4 +1,4 @@
-"""Functions for the tests of applications: run a handler, check which jobs were enqueued, run due jobs.
+"""Test your jobs without a supervisor: run a handler, check what was enqueued, run due jobs, and simulate crashes.
 
     run(send_welcome, user_id=7)                          without a database; returns what the service would record
     assert_enqueued(conn, "email.welcome", {"user_id": 7})

@@ -26,12 +26,12 @@ _MOST_SHOWN: Final = 10
 
 @dataclass(frozen=True, slots=True)
 class EnqueuedJob:
-    """A job that is queued or running, with its keys.
+    """A queued or running job, as returned by `assert_enqueued`.
 
     Attributes:
-        id, kind, queue, priority, payload, headers: As the job is stored.
-        run_at: When it is due.
-        unique_key, ordering_key, concurrency_key, rate_key: Its keys.
+        id, kind, queue, priority, payload, headers: The job's stored values.
+        run_at: When the job is due.
+        unique_key, ordering_key, concurrency_key, rate_key: The job's keys, with their placeholders filled.
     """
 
     id: int
@@ -46,7 +46,7 @@ class EnqueuedJob:
     concurrency_key: str | None = None
     rate_key: str | None = None
     waits_for: str | None = None
-    """What the job waits for, besides its due time: parents, order, concurrency or rate. None if nothing."""
+    """What blocks the job, apart from its due time: `parents` (`after=`), `order`, `concurrency`, `rate` or `None`."""
 
     def __repr__(self) -> str:
         names = ["id", "kind", "queue", "priority", "payload", "unique_key"]
@@ -86,20 +86,24 @@ def assert_enqueued(
     unique_key: str | None = None,
     schema: str | None = None,
 ) -> list[EnqueuedJob] | Coroutine[Any, Any, list[EnqueuedJob]]:
-    """Fail unless jobs of *kind* are queued or running, as seen by the transaction of *conn*.
+    """Assert that a matching job is queued or running.
+
+        assert_enqueued(conn, "email.welcome", {"user_id": 7}, count=1)
+
+    Jobs that were enqueued in the current transaction of `conn` count, even before it commits.
 
     Args:
-        conn: Any connection that `enqueue` takes. With an async connection, await the call.
-        kind: The handler's name, or the Handler.
-        payload: What the job's payload must contain. The payload may contain more, at any depth.
-        count: How many jobs must match; 0 for none. By default at least one must match.
-        queue, unique_key: The queue and the unique key that the job must have.
+        conn: Any connection that `enqueue` accepts. With an async connection, await the call.
+        kind: The job's kind, or its `Handler`.
+        payload: Values that the job's payload must contain. The payload may have additional keys, at any depth.
+        count: The exact number of jobs that must match, which may be 0. By default, at least one must match.
+        queue, unique_key: The queue and unique key that the job must have.
 
     Returns:
-        The jobs that match, oldest first.
+        The matching jobs, oldest first.
 
     Raises:
-        AssertionError: Too few or too many jobs match. The message lists what was found.
+        AssertionError: Too few or too many jobs match. The message lists the jobs that were found.
     """
     __tracebackhide__ = True
     wanted = _Wanted(
@@ -158,7 +162,7 @@ class _Wanted:
         if others:
             lines.append("  other kinds: " + ", ".join(f"{kind!r} ({n})" for kind, n in sorted(others.items())))
         if not jobs:
-            lines.append("  no job at all waits or runs, as this connection sees it")
+            lines.append("  this connection sees no queued or running jobs")
         return "\n".join(lines)
 
 

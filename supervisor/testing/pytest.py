@@ -1,4 +1,4 @@
-"""Fixtures for applications' tests: `pytest_plugins = ["supervisor.testing.pytest"]` in the top conftest.py.
+"""Database fixtures for pytest. Add `pytest_plugins = ["supervisor.testing.pytest"]` to your root `conftest.py`.
 
     supervisor_server (session)   conninfo of a server: SUPERVISOR_TEST_DATABASE_URL, or an embedded PostgreSQL
     supervisor_db                 conninfo of a fresh database with the queue's tables, dropped after the test
@@ -31,10 +31,10 @@ if TYPE_CHECKING:
 
 @pytest.fixture(scope="session")
 def supervisor_server() -> Iterator[str]:
-    """Conninfo of a PostgreSQL server whose role may create databases.
+    """The connection string of a PostgreSQL server, for a role that can create databases.
 
-    It is SUPERVISOR_TEST_DATABASE_URL, or else an embedded server. That starts once for each test run, in a directory
-    that is deleted afterwards.
+    This is `SUPERVISOR_TEST_DATABASE_URL` if that is set. Otherwise an embedded server is started once per test
+    session, in a temporary directory that is deleted afterwards.
     """
     given = os.environ.get("SUPERVISOR_TEST_DATABASE_URL")
     if given:
@@ -55,7 +55,7 @@ def supervisor_server() -> Iterator[str]:
 
 @pytest.fixture(scope="session")
 def supervisor_scratch(supervisor_server: str) -> Iterator[Scratch]:
-    """The object that creates and drops the databases of this test run."""
+    """The helper that the other fixtures use to create and drop the test session's databases."""
     found = Scratch(supervisor_server, queue_schema(None))
     yield found
     found.close()
@@ -63,7 +63,7 @@ def supervisor_scratch(supervisor_server: str) -> Iterator[Scratch]:
 
 @pytest.fixture
 def supervisor_db(supervisor_scratch: Scratch) -> Iterator[str]:
-    """Conninfo of a fresh, migrated database. It is dropped after the test."""
+    """The connection string of a new, migrated database, which is dropped after the test."""
     address = supervisor_scratch.copy()
     yield address
     supervisor_scratch.drop(address)
@@ -71,13 +71,16 @@ def supervisor_db(supervisor_scratch: Scratch) -> Iterator[str]:
 
 @pytest.fixture(scope="session")
 def supervisor_shared_db(supervisor_scratch: Scratch) -> str:
-    """Conninfo of the database that `supervisor_conn` connects to, for the tables of the application."""
+    """The connection string of the database that `supervisor_conn` uses. Create your application's tables in it."""
     return supervisor_scratch.copy()
 
 
 @pytest.fixture
 def supervisor_conn(supervisor_shared_db: str) -> Iterator[SyncConn]:
-    """A connection in a transaction that is rolled back. The test fails if it commits jobs."""
+    """A psycopg connection whose transaction is rolled back after the test.
+
+    The test fails if it commits any jobs. For a test that needs to commit, use `supervisor_db`.
+    """
     with rolled_back(supervisor_shared_db) as conn:
         yield conn
     left = forget_jobs(supervisor_shared_db, queue_schema(None))

@@ -31,31 +31,40 @@ _UNKNOWN_S: Final = 1.0
 
 
 def run(handler: BoundHandler[P], /, *args: P.args, **kwargs: P.kwargs) -> Ran:
-    """Run the first attempt of a job of *handler* with these arguments. Options of `handler.at(...)` apply.
+    """Run a handler once with these arguments, without a database, and return the outcome.
 
-    The arguments are encoded, checked and decoded as if they went through the database. An `async def` handler runs in
-    an event loop of its own. In an async test, `await run_async(...)` runs it in the test's event loop.
+        ran = run(send_welcome, user_id=7)
+        assert ran.status == "done"
 
-    A handler without a `backoff` gets the built-in one: the settings of a deployment are not read.
+    The run is the job's first attempt, and options from `handler.at(...)` apply. The arguments are validated and
+    converted to JSON and back, as they are for a real job. If the handler raises, the exception is returned in
+    `Ran.exception`.
+
+    An async handler runs in a new event loop. In an async test, use `run_async` to run it in the test's event loop. The
+    supervisor's backoff settings are not read, so a handler without its own `backoff` uses the built-in default. See
+    docs/testing.md.
 
     Raises:
-        InvalidJob: The arguments cannot be enqueued.
+        InvalidJob: The arguments are invalid.
     """
     return run_job(handler.new_job(*args, **kwargs))
 
 
 async def run_async(handler: BoundHandler[P], /, *args: P.args, **kwargs: P.kwargs) -> Ran:
-    """Do what `run` does, in the current event loop."""
+    """Run a handler once in the current event loop. Otherwise the same as `run`."""
     return await run_job_async(handler.new_job(*args, **kwargs))
 
 
 def run_job(job: NewJob, *, attempt: int = 1, cancel: bool = False) -> Ran:
-    """Run *job*, which names its handler by kind. It may be any attempt and have any payload.
+    """Run a `NewJob` once without a database, and return the outcome.
+
+    The handler is looked up by the job's kind. Unlike `run`, this lets you test any payload, a later attempt, or a
+    cancellation.
 
     Args:
-        attempt: Which attempt this is. If it is the job's max_attempts or above, a failure makes the job dead.
-        cancel: Ask the handler to stop when it has begun, as an operator's cancel does. An `async def` handler is
-            cancelled at its first `await` that waits. A plain handler sees `job.cancelled`.
+        attempt: The attempt number. If it is at least the job's `max_attempts`, a failure makes the job dead.
+        cancel: Cancel the job as soon as the handler starts, as an operator would. An async handler is cancelled at the
+            first `await` that suspends it. A synchronous handler sees `job.cancelled`.
     """
     steps = OneRun()
     performance = _performance(job, attempt, cancel, steps)
@@ -64,7 +73,7 @@ def run_job(job: NewJob, *, attempt: int = 1, cancel: bool = False) -> Ran:
 
 
 async def run_job_async(job: NewJob, *, attempt: int = 1, cancel: bool = False) -> Ran:
-    """Do what `run_job` does, in the current event loop."""
+    """Run a `NewJob` once in the current event loop. Otherwise the same as `run_job`."""
     steps = OneRun()
     performance = _performance(job, attempt, cancel, steps)
     await performance.perform_async()

@@ -75,40 +75,45 @@ def survives(
     schema: str | None = None,
     **arguments: object,
 ) -> list[str] | Coroutine[Any, Any, list[str]]:
-    """Fail unless *job* ends the same, wherever its process dies.
+    """Assert that a job has the same outcome wherever its worker crashes.
 
-    The job runs undisturbed first. Then it runs once for each point where a process can die, and goes on after the
-    death until it has ended. Its status, its result, the number of jobs that were enqueued, and *state* must be the
-    same each time. Time passes by itself: sleeps, timeouts and the pauses before retries end at once.
+        survives(conn, fulfil, order_id=7, state=bank.charges, reset=bank.clear, signals={"approval:7": True})
 
-    The job may end dead. Its failure handler (`when_dead`, or its compensations) then runs too, its process dies at
-    each point as well, and its status is compared. Check separately that the job ends as you expect.
+    The job first runs without a crash. Then, for each point at which a worker could crash, it runs from the start with
+    a simulated crash at that point, and resumes until it finishes. Every trial must produce the same status, result,
+    number of enqueued jobs and `state`. Sleeps, timeouts and retry delays are skipped.
 
-    Connections that a handler opens do not see the test's transaction. For such a handler, pass an autocommit
-    connection to the database of `supervisor_db`, and let *reset* clean your tables.
+    The job does not have to succeed, so assert its expected outcome separately. If it becomes dead, its compensations
+    or `when_dead` handler also run. They are crashed at each point too, and their final status is compared.
+
+    A connection that the handler opens itself cannot see the test's transaction. To test such a handler, pass an
+    autocommit connection to the `supervisor_db` database, and clean up your tables in `reset`. See docs/testing.md.
 
     Args:
-        conn: Any connection that `enqueue` takes, in a transaction: what the jobs write there is undone. With an async
-            connection, await the call.
-        job: A handler, whose job gets *arguments*. Or a job of `handler.new_job(...)`, whose arguments may have any
-            name, also one that this function uses.
-        state: Returns what else must be the same, such as rows of your tables or the charges of a fake bank. It must
-            not contain ids of jobs or times.
-        reset: Is called before each run of the job, to undo what is not in the transaction of *conn*.
-        signals: Signals and their values. They are sent when the job waits for the first time.
-        messages: Pairs of a topic and a value. Each time that the job waits, the next one is sent.
+        conn: Any connection that `enqueue` accepts, in a transaction. Writes on it are rolled back after each trial.
+            With an async connection, await the call.
+        job: A handler, which is enqueued with `arguments`, or a job from `handler.new_job(...)`. Use the second form if
+            the handler has a parameter with the same name as one of this function's.
+        state: A function that returns anything else that must be equal in every trial, such as rows of your tables or
+            the charges of a fake bank. Its value must not contain job ids or timestamps.
+        reset: A function that is called before each trial, to reset any state outside the transaction of `conn`.
+        signals: A mapping from signal names to values. The signals are sent when the job first waits.
+        messages: Pairs of topic and value. Each time the job waits, the next message is sent.
 
     Returns:
-        The points at which the process has died.
+        A description of each point at which a crash was simulated.
 
     Raises:
-        AssertionError: The job ends differently after a death. Or, without any death, it fails before its first
-            step or uses a step wrongly.
+        AssertionError: The outcome after a crash is different. This is also raised if, even without a crash, the job
+            fails before its first step, uses a step incorrectly, never finishes, or has different outcomes in two
+            trials.
     """
     if isinstance(job, BoundHandler):
         job = job.from_payload(arguments)
     elif arguments:
-        raise TypeError(f"survives() got {', '.join(arguments)} beside a job that has its arguments: give the handler")
+        raise TypeError(
+            f"survives() got {', '.join(arguments)}, but the job already has its arguments: pass the handler"
+        )
     where, adapter = queue_schema(schema), adapters.of(conn)
     trials = _Trials(conn, adapter, where, job, state or _nothing, reset or _nothing, dict(signals or {}), messages)
     return carry_out(adapter, trials.all())
@@ -132,7 +137,7 @@ class _End:
     def differences(self, other: _End) -> list[str]:
         """A line for each field that differs, except the error."""
         return [
-            f"  {one.name}: {getattr(self, one.name)!r}, without the death: {getattr(other, one.name)!r}"
+            f"  {one.name}: {getattr(self, one.name)!r}, without the crash: {getattr(other, one.name)!r}"
             for one in fields(self)
             if one.name != "error" and getattr(self, one.name) != getattr(other, one.name)
         ]
@@ -153,14 +158,14 @@ class _Trials:
         """Run the job without a death, and then with each death."""
         first = yield from self._trial(plan := DeathPlan())
         if first.status != "done" and (first.reason == "step" or set(plan.points) <= {AT_THE_END}):
-            raise AssertionError(f"{self.job.kind} does not succeed, without any death: {first.status}, {first.error}")
+            raise AssertionError(f"{self.job.kind} fails even without a crash: {first.status}, {first.error}")
         plan = DeathPlan()
         second = yield from self._trial(plan)
         if differences := second.differences(first):
             raise AssertionError(
-                f"two runs of {self.job.kind} without any death end differently, so nothing can be compared: "
+                f"two runs of {self.job.kind} without a crash end differently, so nothing can be compared: "
                 "let `reset` undo what the first one did, and leave ids and times out of `state`\n"
-                + "\n".join(differences).replace("without the death", "the first time")
+                + "\n".join(differences).replace("without the crash", "the first time")
             )
         deaths = []
         for number in range(1, len(plan.points) + 1):
@@ -168,7 +173,7 @@ class _Trials:
             end = yield from self._trial(deadly)
             if deadly.death is None:
                 raise AssertionError(
-                    f"{self.job.kind} takes another way each time: it did not come to the point "
+                    f"{self.job.kind} is not deterministic: it did not reach the point "
                     f"{plan.points[number - 1]!r} again"
                 )
             if differences := end.differences(first):
@@ -184,7 +189,7 @@ class _Trials:
             end = yield from self._run(MortalRuns(self.conn, self.adapter, self.schema, plan))
         except Exception as error:
             if plan.death is not None:
-                error.add_note(f"the process of {self.job.kind} had died {plan.death}")
+                error.add_note(f"this followed a simulated crash of {self.job.kind} {plan.death}")
             if undone:
                 yield testing_sql.undo_trial()
             raise

@@ -85,3 +85,7 @@ def test_plain_text_is_not_taken_for_markup() -> None:
         markdown.inline(text)
         == r"Give `key` as &lt;host>, a\*b\*c or \[x\], not `<a>*`. See [order.md](order.md#keys)."
     )
+
+
+def test_a_bold_lead_in_stays_bold() -> None:
+    assert markdown.inline("**In a step.** Pass **more or *name*.") == r"**In a step.** Pass \*\*more or `name`."
