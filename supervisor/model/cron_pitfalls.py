@@ -47,7 +47,7 @@ def pitfalls(line: str | None, stored: str, zone: str | None) -> Iterator[str]:
     if interval_of(stored) is not None:
         if zone not in (None, "UTC"):
             yield (
-                f"the time zone {zone} has no effect on an interval, whose ticks count from 1970 in UTC. "
+                f"the time zone {zone} has no effect on an interval, which is counted from 1970 in UTC. "
                 "For a local time of day, use a cron expression"
             )
         return

@@ -116,8 +116,7 @@ class Job:
             raise CancelledError(f"job {self.id} must stop")
 
     def transaction(self) -> JobTransaction:
-        """Open a transaction that commits your writes and marks the job as done, so that the writes happen exactly
-        once.
+        """Open a transaction that commits your writes and marks the job as done, so the writes happen exactly once.
 
             async with job.transaction() as conn:
                 await conn.execute("update account set paid = true where id = %s", [account_id])
@@ -244,7 +243,7 @@ class Job:
         The function may be synchronous or async. In an async workflow, await this call in either case. To pass keyword
         arguments, use `functools.partial(function, key=value)`.
 
-        The result is recorded before this method returns, and the function is not called again after that. If the
+        The result is recorded before this method returns, and a replay does not call the function again. If the
         worker crashes before the result is recorded, the function does run again. To make an external call safe to
         repeat, use `step_key` as its idempotency key, or pass `find`.
 
@@ -259,7 +258,7 @@ class Job:
         and causes. For an HTTP response, it keeps the status, the headers, and the body if that had been read. Nothing
         is pickled.
 
-        **Arguments.** Only a hash of the arguments is stored. In a workflow or a handler with `replay="strict"`, a step
+        **Inputs.** Only a hash of the arguments is stored. In a workflow or a handler with `replay="strict"`, a step
         without `item` must receive the same arguments in every replay.
 
         **Cancellation.** No step starts after the run has timed out, been cancelled or lost its lease, even if you
@@ -342,8 +341,7 @@ class Job:
         timeout: Seconds | None = None,
         formerly: str | Sequence[str] = (),
     ) -> Any:
-        """Call `function(conn, *args)` as a step whose database writes commit with its result, and so happen exactly
-        once.
+        """Call `function(conn, *args)` as a step whose database writes commit with its result, exactly once.
 
             async def reserve(conn: AsyncConnection, order_id: int) -> None:
                 await conn.execute("insert into reservation (order_id) values (%s)", [order_id])

@@ -195,7 +195,7 @@ def test_tests_run_jobs_in_its_transaction(shop: Database, connect: Connect, mon
         one.enqueue(conn)
     broken, refused, *_, done = drain(conn, ahead=100)
     assert "division by zero" in broken.error
-    assert "needs a psycopg connection: there is none below this connection, but psycopg2" in refused.error
+    assert "needs a psycopg connection, but this connection uses psycopg2" in refused.error
     assert done.status == "done"
     cursor = conn.cursor()
     cursor.execute("select value from supervisor.result")

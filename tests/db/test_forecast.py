@@ -23,7 +23,7 @@ def test_a_reader_gets_it_and_only_the_end_of_the_history_is_read(db: Database, 
         conn.execute(statement("recent_runs", "supervisor"), {"pages": 10})
         assert 10 <= sum(buffers for _, buffers in read_so_far(conn, before).values()) < 20
     job = enqueue(conn, "k")
-    assert forecast(roles.connect("reader"), job).unknown == "no service is running"
+    assert forecast(roles.connect("reader"), job).unknown == "no supervisor is running"
 
 
 def test_just_after_midnight_the_last_runs_of_the_day_before_count(db):

@@ -88,7 +88,7 @@ def test_the_key_is_made_of_arguments(db: Database, worker: Holder) -> None:
 
     def takes(tenant_id: int) -> None: ...
 
-    with pytest.raises(InvalidHandler, match=r"fair_key.*'tenant' is none"):
+    with pytest.raises(InvalidHandler, match=r"fair_key.*'tenant' is not an argument"):
         handler("t.wrong", fair_key="tenant:{tenant}")(takes)
 
 

@@ -185,7 +185,7 @@ def test_what_needs_the_service_is_refused_in_one_line(python: Python, windows: 
         refused.stdout + refused.stderr == "supervisor: a supervisor does not run on Windows: use WSL or a container\n"
     )
     entered = python("-c", "import supervisor; supervisor.supervisor_service().__enter__()", code=1)
-    assert "PlatformUnsupported: the service does not run on Windows" in entered.stderr
+    assert "PlatformUnsupported: the supervisor does not run on Windows" in entered.stderr
 
     del windows["SUPERVISOR_DATABASE_URL"]
     ended = ends(python, "demo", "drain", "relay", "consume", "status")

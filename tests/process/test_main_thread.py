@@ -69,5 +69,5 @@ def test_a_busy_worker_leaves_jobs_to_others_and_finishes_its_own_after_sigterm(
 def test_an_async_handler_cannot_ask_for_it():
     async def fetch() -> None: ...
 
-    with pytest.raises(InvalidHandler, match="main_thread is for a plain def"):
+    with pytest.raises(InvalidHandler, match="main_thread is for synchronous handlers"):
         handler("m.async", main_thread=True)(fetch)

@@ -415,7 +415,7 @@ async def test_an_async_jobs_own_transaction_below_sqlalchemy(driver: str, open_
         if driver == "psycopg":
             assert ran.status == "done"
         else:
-            assert "there is none below this connection, but asyncpg" in str(ran.error)
+            assert "but this connection uses asyncpg" in str(ran.error)
         await conn.rollback()
     assert nothing_is_left(shop)
 

@@ -65,7 +65,7 @@ def test_what_it_says(conn: psycopg.Connection[Any]) -> None:
         assert_enqueued(conn, "mail", {"user_id": 7})
     assert str(nothing.value).splitlines() == [
         "expected at least 1 job of 'mail', payload {'user_id': 7}; found 0",
-        "  no job at all waits or runs, as this connection sees it",
+        "  this connection sees no queued or running jobs",
     ]
     enqueue(conn, "mail", {"user_id": 8}, queue="email")
     enqueue(conn, "report", {})

@@ -101,10 +101,10 @@ def test_a_correct_handler_survives_each_death(conn: psycopg.Connection[Any], ba
 @pytest.mark.parametrize(
     ("fault", "death", "difference"),
     [
-        ("no find", "after the call of 'charge', before that is stored", "state: 2, without the death: 1"),
-        ("outside", "after the start of 'charge' is stored", "state: 5, without the death: 4"),
-        ("after", "after the end of the handler, before that is stored", "state: 3, without the death: 2"),
-        ("result", "after the start of 'charge' is stored", "result: [0, 1, 4], without the death: [0, 1, 3]"),
+        ("no find", "after the call of 'charge', before that is stored", "state: 2, without the crash: 1"),
+        ("outside", "after the start of 'charge' is stored", "state: 5, without the crash: 4"),
+        ("after", "after the end of the handler, before that is stored", "state: 3, without the crash: 2"),
+        ("result", "after the start of 'charge' is stored", "result: [0, 1, 4], without the crash: [0, 1, 3]"),
     ],
 )
 def test_a_fault_is_named_with_its_death(
@@ -122,9 +122,9 @@ def test_an_object_that_changes_later_is_compared_as_it_was(conn: psycopg.Connec
     def charges(job: Job) -> None:
         job.step("charge", bank.charge, "key")
 
-    with pytest.raises(AssertionError, match=r"state: \['key', 'key'\], without the death: \['key'\]"):
+    with pytest.raises(AssertionError, match=r"state: \['key', 'key'\], without the crash: \['key'\]"):
         survives(conn, charges.new_job(), reset=bank.charges.clear, state=lambda: bank.charges)
-    with pytest.raises(AssertionError, match=r"two runs of v.charges without any death end differently"):
+    with pytest.raises(AssertionError, match=r"two runs of v.charges without a crash end differently"):
         survives(conn, charges.new_job(), state=lambda: bank.charges)
 
 
@@ -148,7 +148,7 @@ def test_jobs_are_counted_and_a_transaction_is_exactly_once(conn: psycopg.Connec
         "after the end of the wait 'cool'",
         "after the end of the handler, before that is stored",
     ]
-    with pytest.raises(AssertionError, match=r"jobs: {'v.mail': 3}, without the death: {'v.mail': 2}"):
+    with pytest.raises(AssertionError, match=r"jobs: {'v.mail': 3}, without the crash: {'v.mail': 2}"):
         survives(conn, enqueues.new_job(outside=True), state=rows)
     assert rows() == []
 
@@ -215,7 +215,7 @@ def test_what_cannot_be_compared_is_said(conn: psycopg.Connection[Any]) -> None:
     def waits(job: Job) -> None:
         job.wait_for("approval")
 
-    with pytest.raises(AssertionError, match=r"v.fails does not succeed, without any death: dead, ValueError: always"):
+    with pytest.raises(AssertionError, match=r"v.fails fails even without a crash: dead, ValueError: always"):
         survives(conn, fails.new_job())
     with pytest.raises(AssertionError, match=r"v.waits never ends: it waits for 'approval'"):
         survives(conn, waits.new_job())
@@ -244,7 +244,7 @@ def test_it_takes_a_handler_and_its_arguments(conn: psycopg.Connection[Any], ban
     with pytest.raises(AssertionError, match="after the call of 'charge'"):
         survives(conn, pay, key="k", reset=bank.charges.clear, state=lambda: bank.count)
     assert bank.charges == ["k", "k"]
-    with pytest.raises(TypeError, match="key beside a job"):
+    with pytest.raises(TypeError, match="key, but the job already has its arguments"):
         survives(conn, pay.new_job("k"), key="k")
 
 
@@ -279,7 +279,7 @@ def test_a_refund_is_compared_when_the_job_ends_dead(conn, where, keyed):
         assert point in survives(conn, saga, reset=refunds.clear, state=lambda: len(refunds))
         assert len(refunds) == 1
     else:
-        with pytest.raises(AssertionError, match=f"dies {point}\n  state: 2, without the death: 1"):
+        with pytest.raises(AssertionError, match=f"dies {point}\n  state: 2, without the crash: 1"):
             survives(conn, saga, reset=refunds.clear, state=lambda: len(refunds))
 
 
@@ -304,7 +304,7 @@ def test_a_step_that_is_used_wrongly_is_no_outcome(conn):
         job.step("fine", int)
         job.step("charge", "not a function")
 
-    with pytest.raises(AssertionError, match="does not succeed, without any death"):
+    with pytest.raises(AssertionError, match="fails even without a crash"):
         survives(conn, wrong)
 
 

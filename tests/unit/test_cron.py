@@ -345,7 +345,7 @@ def test_two_entries_of_one_name_are_refused() -> None:
     @handler("c:a", cron="* * * * *")
     def one() -> None: ...
 
-    with pytest.raises(InvalidHandler, match="has the name of one of"):
+    with pytest.raises(InvalidHandler, match="is already used by"):
 
         @handler("c", cron=Cron("* * * * *", name="a"))
         def two() -> None: ...

@@ -158,11 +158,11 @@ def test_what_cannot_be_known_has_a_reason():
 
     assert why(waits_for="other jobs").unknown == "the job waits for other jobs"
     assert why(held="queue q is paused").unknown == "queue q is paused"
-    assert why(slots=0).unknown == "no service is running"
+    assert why(slots=0).unknown == "no supervisor is running"
     assert why(before={"k": 9}).start is None
     free = why()
     assert (free.start.earliest.timestamp(), free.end) == (100.0, None)
-    assert "no job of kind k has ended lately" in free.unknown
+    assert "no job of kind k has finished recently" in free.unknown
     assert why(run_at=500.0).start.earliest.timestamp() == 500.0
     long = why(status="running", started_at=50.0, runs_s=[1.0, 40.0], runs=9)
     assert long.unknown == "it has already run longer than any recent job of its kind"

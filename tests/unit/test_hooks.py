@@ -72,7 +72,9 @@ def test_a_forgotten_parameter_says_what_fills_it() -> None:
     def helper(http: Client = client.provided) -> str:
         return http.name
 
-    with pytest.raises(AttributeError, match=r"only a worker fills this parameter, with what the start hook .*client"):
+    with pytest.raises(
+        AttributeError, match=r"only a worker fills this parameter, with the value of the start hook .*client"
+    ):
         helper()
 
 
