@@ -165,4 +165,4 @@ class BeatLoop:
 
     def _failed(self, error: BaseException) -> None:
         self._failure = (type(error).__name__, time.monotonic())
-        self._repeats.tell(log.error, "celery.beat_failed", reason=repr(error), did="starts it again", exc_info=error)
+        self._repeats.tell(log.error, "celery.beat_failed", reason=repr(error), did="restarting beat", exc_info=error)

@@ -39,7 +39,7 @@ def obey(method: str, arguments: Mapping[str, Any]) -> list[dict[str, Any]]:
             "`supervisor jobs` and `supervisor queues`"
         )
     elif arguments.get("terminate"):
-        raise NotImplementedError("pg-supervisor finds no running task by its stamps: terminate it by its id")
+        raise NotImplementedError("pg-supervisor cannot find a running task by its stamps: terminate it by its id")
     else:
         for key in _keys_of(arguments["headers"]):
             store.put(key, "", _REVOKED_FOR_S)

@@ -61,9 +61,12 @@ class TaskMessage:
         """Read what kombu publishes. Raises InvalidJob."""
         headers, body = {**_USUAL, **message["headers"]}, message["body"]
         if "task" not in headers:
-            raise InvalidJob("message", "is no task of Celery's protocol 2: set task_protocol = 2")
+            raise InvalidJob("message", "is not a Celery task in protocol 2: set task_protocol = 2")
         if message["content-type"] == PICKLE:
-            raise InvalidJob("serializer", f"of {headers['task']} is pickle, which would let jobs hold code: use json")
+            raise InvalidJob(
+                "serializer",
+                (f"of {headers['task']} is pickle, which would allow a job to execute arbitrary code: use json"),
+            )
         if method := headers.pop("compression", None):  # PostgreSQL compresses large values itself
             body = compression.decompress(body, method)
         return cls(headers, message["properties"], body, message["content-type"], message["content-encoding"])

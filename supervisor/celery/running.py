@@ -78,7 +78,7 @@ class TaskRun:
                     raise Snooze(0)
                 self._fail(raised)
         if isinstance(raised, Retry | Snooze | Unavailable):  # for Celery the task has failed
-            raise Cancel(f"a task of Celery cannot raise {type(raised).__name__}: use self.retry")
+            raise Cancel(f"a Celery task cannot raise {type(raised).__name__}: use self.retry")
         if state == states.FAILURE and (not _is_expected(task, raised) or keeps("expected_error", task.name)):
             raise raised
 
@@ -93,8 +93,8 @@ class TaskRun:
             request["delivery_info"]["redelivered"] = job.token > job.attempt
             if event in _CUT_SHORT and not self._task.acks_late:
                 if _has_succeeded(self._task, request):
-                    raise Cancel(f"its run was cut short just after the task had succeeded: {error}")
-                self._fail(WorkerLostError(f"it has no acks_late, and its last run was cut short: {error}"))
+                    raise Cancel(f"its run was interrupted just after the task had succeeded: {error}")
+                self._fail(WorkerLostError(f"it has no acks_late, and its last run was interrupted: {error}"))
         if not self._by_operator and (self._message.is_expired or control.is_revoked(request, job.created_at)):
             self._cancel()
 

@@ -20,7 +20,10 @@ from supervisor.errors import InvalidJob
 def adapter_of(conn: object) -> SyncAdapter:
     """The adapter of *conn*. Raises InvalidJob if it is async."""
     if not isinstance(adapter := adapters.of(conn), SyncAdapter):
-        raise InvalidJob("conn", "is async, and Celery sends tasks without await: use a sync one, as in run_sync")
+        raise InvalidJob(
+            "conn",
+            ("is async, but Celery sends tasks synchronously: use a sync connection, for example through run_sync"),
+        )
     return adapter
 
 

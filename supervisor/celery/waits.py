@@ -21,8 +21,9 @@ _REMEMBERED: Final = 1000
 _LOOKS_OF_A_LOOP: Final = 5  # a view may well show the state of the task that it has just sent
 _ANY_IS_OPEN: Final = "select bool_or(pg_xact_status(x::xid8) = 'in progress') from unnest(%s::text[]) x"
 _ADVICE: Final = (
-    "this task cannot run before the transaction that has sent it commits: wait for its result afterwards, or send it "
-    "in `supervisor.celery.commit_with(None)`. With ATOMIC_REQUESTS, give the view `transaction.non_atomic_requests`"
+    "this task cannot run until the transaction that sent it commits: wait for its result after the commit, or send "
+    "it inside `supervisor.celery.commit_with(None)`. With ATOMIC_REQUESTS, decorate the view with "
+    "`transaction.non_atomic_requests`"
 )
 
 

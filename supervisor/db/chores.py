@@ -83,7 +83,7 @@ class Chore:
                     chore=self.name,
                     item=item,
                     reason=first_line(error),
-                    did="goes on with the others, and tries this one again after 5 s to 15 min",
+                    did="continuing with the other tasks, and retrying this one after 5 s to 15 min",
                 )
             raise
         finally:

@@ -32,7 +32,7 @@ def database(settings: Settings, *, migrated: bool = True) -> Iterator[str]:
         return
     if settings.database_name is not None:
         raise SettingsInvalid(
-            [f"database {settings.database_name} has no address: set SUPERVISOR_DATABASES or SUPERVISOR_DATABASE_URL"]
+            [f"database {settings.database_name} has no URL: set SUPERVISOR_DATABASES or SUPERVISOR_DATABASE_URL"]
         )
     from supervisor.db.embedded.project_databases import root_of
     from supervisor.db.embedded.server import EmbeddedPostgres

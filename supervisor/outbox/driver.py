@@ -72,7 +72,7 @@ class Address:
             reason = "has a port that is not a number" if "invalid literal" in str(error) else "is not a URL"
             raise BrokerRefused(setting, f"{reason} (reserved characters in the password must be %-encoded)") from None
         if not all(host for host, _ in hosts):
-            raise BrokerRefused(setting, "names no host")
+            raise BrokerRefused(setting, "has no host")
         user, password = _login(authority)
         if password:
             secrets.remember(secrets.CheckedAddress("", secrets=(password,)))

@@ -97,7 +97,9 @@ class Leadership:
                 self._repeats.tell(log.warning, "relay.not_renewed", reason=first_line(error), did="trying again")
             if not self.holds and self._buffer.parts:
                 log.warning(
-                    "relay.lease_passed", parts=len(self._buffer.parts), did="stopped sending until it is renewed"
+                    "relay.lease_passed",
+                    parts=len(self._buffer.parts),
+                    did=("stopped sending until the lease is renewed"),
                 )
                 for part in list(self._buffer.parts):
                     self._buffer.lose(part)

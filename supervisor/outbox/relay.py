@@ -120,7 +120,7 @@ class Relay:
             on_listening=self._listening_again,
             on_lost=self._listen_lost,
             on_deaf=lambda: self._listen_lost(
-                f"the address for LISTEN {self._listener.elsewhere}"
+                f"the URL for LISTEN {self._listener.elsewhere}"
                 if self._listener.elsewhere
                 else "a transaction-mode pooler is in between"
             ),
@@ -223,14 +223,16 @@ class Relay:
             log.warning(
                 "relay.cut",
                 in_flight=self._sender.in_flight,
-                did="the relay that leads these parts next sends them again",
+                did="the next relay that leads these partitions sends the events again",
             )
         try:
             async with asyncio.timeout(max(1.0, deadline - time.monotonic())):
                 await self.lead.leave()
         except (DatabaseUnavailable, DatabaseError, TimeoutError) as error:
             log.warning(
-                "relay.row_left", reason=first_line(error), did="other relays take its parts when the lease has passed"
+                "relay.row_left",
+                reason=first_line(error),
+                did=("other relays take over its partitions when the lease expires"),
             )
         log.info("relay.stopped", **self._counts())
         return whole

@@ -119,7 +119,7 @@ class Writer:
                     "relay.not_stored",
                     reason=first_line(error),
                     waiting=self.waiting,
-                    did="trying again while this relay leads the parts",
+                    did="retrying while this relay leads the partitions",
                 )
                 await asyncio.sleep(_RETRY_S)
                 self._wanted.set()

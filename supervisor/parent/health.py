@@ -54,13 +54,16 @@ NOT_READY: Final = {
 }
 
 LIMITS: Final = {
-    "workers": Limit(10.0, "no worker's loop has turned (they are stopped or starved, or their handlers never await)"),
-    "claims": Limit(10.0, "the database has answered no claim and no result of any worker (see who holds locks)"),
+    "workers": Limit(
+        10.0,
+        ("no worker's event loop has run (the workers are stopped or starved of CPU, or their handlers never await)"),
+    ),
+    "claims": Limit(10.0, "the database has not answered any worker's claims or results (check for blocking locks)"),
     "renew": Limit(15.0, "the leases of running jobs have not been renewed"),
-    "tend": Limit(15.0, "jobs of lost workers and lapsed leases have not been looked for (the log says why)"),
-    "poll": Limit(15.0, "due jobs have not been looked for (the log says why)"),
-    "gates": Limit(15.0, "jobs that wait for other jobs or for their turn have not been admitted (the log says why)"),
-    "cron": Limit(15.0, "due cron entries have not been looked for (the log says why)"),
+    "tend": Limit(15.0, "the check for lost workers and expired leases has not run (the log says why)"),
+    "poll": Limit(15.0, "the check for due jobs has not run (the log says why)"),
+    "gates": Limit(15.0, "blocked jobs have not been checked and unblocked (the log says why)"),
+    "cron": Limit(15.0, "the check for due schedules has not run (the log says why)"),
 }
 """The limits of the parts that jobs need. The keys are the names of these parts in the log and in metrics."""
 BEAT_PART: Final = "celery_beat"
@@ -136,9 +139,9 @@ class HealthState:
         """Return whether jobs can run, and the answer of /readyz."""
         facts = self._facts
         live, _ = self.live()
-        reasons = [] if live else [f"the supervisor's loop has not turned for {self._now() - self._tick:.0f} s"]
+        reasons = [] if live else [f"the supervisor's event loop has not run for {self._now() - self._tick:.0f} s"]
         if facts.state is not ServiceState.READY:
-            reasons.append(f"the service is {facts.state}")
+            reasons.append(f"the supervisor is {facts.state}")
         elif not facts.workers_ready:
             reasons.append(f"no worker is ready (0 of {facts.workers_total})")
         for what, text in NOT_READY.items():

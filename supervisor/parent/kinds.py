@@ -123,7 +123,7 @@ class Kinds:
                 "kinds.foreign",
                 kinds=foreign[:20],
                 count=len(foreign),
-                did="leaves their jobs to the services that have handlers for them",
+                did="leaving these jobs to the supervisors that have handlers for them",
             )
         if changed or first:
             self.on_foreign()
@@ -132,4 +132,4 @@ class Kinds:
         own = self._kinds or {}
         called = await self._link.call(lambda conn: kinds_sql.call_back(conn, self._schema, own))
         if called:
-            log.info("jobs.called_back", jobs=called, reason="no running service had a handler for them until now")
+            log.info("jobs.called_back", jobs=called, reason="no running supervisor had a handler for them until now")

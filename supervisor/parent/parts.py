@@ -66,10 +66,10 @@ class Parts:
                     error=repr(error),
                     exc_info=error,
                     worked_s=round(worked_s, 1),
-                    did=f"starting it again in {pause_s:g} s; all other parts go on",
+                    did=f"restarting it in {pause_s:g} s; all other components keep running",
                 )
                 await asyncio.sleep(pause_s)
                 pause_s = min(longest_pause_s, 2 * pause_s)
             else:
-                log.debug("parent.part_rests", part=name, reason="the settings leave it nothing to do")
+                log.debug("parent.part_rests", part=name, reason="it has nothing to do with these settings")
                 return

@@ -63,7 +63,8 @@ async def schema_ready(
                 if identity.name is None and name != id_ranges.DEFAULT:
                     log.warning(
                         "database.unnamed",
-                        reason="other databases may have the same job ids, so a look-up may find another one's job",
+                        reason="other databases may use the same job ids, so a lookup may find the wrong database's "
+                        "job",
                         remedy=f"run `supervisor migrate --database {name}`",
                     )
             if citus is not None and citus.one_phase:

@@ -188,11 +188,11 @@ class Parent:
         )
         if self._dispatch.heartbeat.written:
             await asyncio.gather(
-                stopping.send("parent.row_left", self._dispatch.heartbeat.gone, "left it: it expires by itself"),
+                stopping.send("parent.row_left", self._dispatch.heartbeat.gone, "left it to expire"),
                 stopping.send(
                     "tally.unwritten",
                     self._reporting.write_last_counts,
-                    "left the last counts out of the table tally",
+                    "did not write the latest counts to the table tally",
                 ),
             )
         await stopping.hang_up([common.lease_link, common.links])
@@ -217,8 +217,8 @@ class Parent:
                 "handlers.failed",
                 reason=str(error),
                 traceback=error.traceback_text,
-                remedy="correct the module, or name yours with --handlers or SUPERVISOR_HANDLERS; "
-                f"modules are found in the current directory and among the packages of {sys.prefix}",
+                remedy="fix the module, or specify yours with --handlers or SUPERVISOR_HANDLERS; modules are "
+                f"searched for in the current directory and in the packages of {sys.prefix}",
             )
             self._fail(exit_codes.CONFIG, error)
 
@@ -227,9 +227,9 @@ class Parent:
             log.error(
                 "workers.none",
                 reason=reason,
-                did=f"ending with exit code {exit_codes.SOFTWARE}",
-                remedy="the lines worker.exited and worker.spawn_failed above name the cause; check whether memory, "
-                "processes (ulimit -u) or file descriptors have run out",
+                did=f"exiting with code {exit_codes.SOFTWARE}",
+                remedy="see the worker.exited and worker.spawn_failed lines above for the cause, and check whether "
+                "memory, processes (ulimit -u) or file descriptors have run out",
             )
             self._fail(exit_codes.SOFTWARE, ServiceNotReady(f"no worker can run: {reason}"))
 

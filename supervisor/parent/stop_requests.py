@@ -78,7 +78,7 @@ class StopRequests:
     def _drain_and_stay(self) -> None:
         if not self.drain.is_set():
             self._begin_drain()
-            log.info("supervisor.draining", signal="SIGUSR1", did="staying until SIGTERM")
+            log.info("supervisor.draining", signal="SIGUSR1", did="the process keeps running until SIGTERM")
 
     def _hangup(self) -> None:
         """Stop if a terminal was closed. A script sends SIGHUP to reload, and that must not end the service."""
@@ -89,7 +89,7 @@ class StopRequests:
                 log.warning,
                 "hangup.ignored",
                 reason="settings and handlers are only read at the start",
-                remedy="restart the service",
+                remedy="restart the supervisor",
             )
 
     def _begin_drain(self) -> None:

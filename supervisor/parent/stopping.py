@@ -72,8 +72,8 @@ class Stopping:
                 "stop.jobs_left",
                 reason=reason,
                 waited_s=stop_budget.SETTLE_S,
-                did="left jobs that this service had claimed: their status may still be running",
-                remedy="none is needed: another supervisor queues them again within one lease "
+                did="did not release the jobs that this supervisor had claimed: their status may still be running",
+                remedy="none needed: another supervisor requeues them within one lease "
                 f"(SUPERVISOR_LEASE_S={self._lease_s:g})",
             )
         return not reason

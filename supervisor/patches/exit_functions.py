@@ -105,9 +105,9 @@ def run(patience_s: float) -> None:
     def interrupt(*_: object) -> None:
         log.error(
             "exit.interrupted",
-            reason=f"the functions of atexit and the handlers of logging have taken more than {patience_s:.1f} s",
+            reason=f"the atexit functions and logging handlers took more than {patience_s:.1f} s",
             did="interrupted the one that was running",
-            remedy="give it a time limit, or raise SUPERVISOR_DRAIN_TIMEOUT_S",
+            remedy="give it a timeout, or raise SUPERVISOR_DRAIN_TIMEOUT_S",
         )
         raise _TooLong
 

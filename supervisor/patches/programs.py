@@ -72,9 +72,9 @@ class Marks:
         except OSError as error:
             logger.warning(
                 "programs.not_followed",
-                reason=f"program {pid} cannot be noted: {error}",
-                did="leaves it running when its run or worker ends",
-                remedy="see that SUPERVISOR_RUN_DIR is writable, and that descriptors are left",
+                reason=f"subprocess {pid} cannot be tracked: {error}",
+                did="it will keep running after its job or worker stops",
+                remedy="check that SUPERVISOR_RUN_DIR is writable, and that file descriptors have not run out",
             )
 
 
@@ -170,7 +170,7 @@ def _wait(wait: Callable[..., int], /, self: Popen[Any], *arguments: Any, **opti
     if code in (-signal.SIGTERM, 128 + signal.SIGTERM):  # the latter from a shell
         _marks.terminated(self.pid)
     if _marks.was_ended(self.pid):
-        raise asyncio.CancelledError(f"the job must stop, and its program {self.pid} was ended")
+        raise asyncio.CancelledError(f"the job must stop, and its subprocess {self.pid} was terminated")
     return code
 
 

@@ -37,5 +37,5 @@ def seconds(text: str) -> float:
         warn(f"duration {text!r}: {advice}")
     found = sum_of(text + "s" if text.rstrip()[-1:].isdecimal() else text)
     if found is None:
-        raise ValueError("is not a length of time: write 90 (seconds), 10s, 5m, 1h30m or 2d")
+        raise ValueError("is not a duration: write 90 (seconds), 10s, 5m, 1h30m or 2d")
     return found

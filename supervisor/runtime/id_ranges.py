@@ -28,7 +28,7 @@ _NAME: Final = re.compile(r"[A-Za-z0-9_-]{1,63}")
 def check_database_name(name: str) -> str:
     """Return *name*. Raises ValueError if a database cannot have it."""
     if not _NAME.fullmatch(name):
-        raise ValueError("the name of a database has 1 to 63 letters, digits, _ or -")
+        raise ValueError("a database name must have 1 to 63 letters, digits, _ or -")
     return name
 
 

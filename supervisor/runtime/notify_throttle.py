@@ -94,7 +94,7 @@ class NotifyThrottle:
             self._log.info,
             "notifications.paused",
             reason=f"more than {MOST_PER_S} notifications in a second: they delay the commits of other transactions",
-            did=f"looking for {self._what} every {self._every_s * 1000:g} ms instead, less often while there are none",
+            did=f"polling for {self._what} every {self._every_s * 1000:g} ms instead, less often while there are none",
             for_s=self._pause_s,
         )
 

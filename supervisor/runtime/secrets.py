@@ -52,7 +52,7 @@ class UnknownOption(ValueError):
 
     def __init__(self, option: str) -> None:
         named = f"the option {option!r}" if option else "a malformed or unknown option"
-        super().__init__(f"has {named} after the '?', which PostgreSQL's client does not take: remove it")
+        super().__init__(f"has {named} after the '?', which PostgreSQL's client does not accept: remove it")
         self.option = option
 
 
@@ -84,7 +84,7 @@ def parse(text: str) -> CheckedAddress:
     if scheme := _SCHEME.match(text):
         return _parse_url(text[scheme.end() :])
     if re.match(r"jdbc:postgresql:", text, re.IGNORECASE):
-        raise ValueError("is an address for Java: write postgresql://user:password@host/database")
+        raise ValueError("is a JDBC URL: write postgresql://user:password@host/database")
     if re.match(r"[A-Za-z][A-Za-z0-9+.-]*://", text):
         raise ValueError("has a scheme other than postgresql://")
     if "=" not in text:

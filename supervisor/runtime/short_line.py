@@ -44,7 +44,7 @@ _ENDS: Final = {
     "job.interrupted": "interrupted",
     "job.snoozed": "snoozed",
     "job.waiting": "waits",
-    "job.unavailable": "waits for what it needs",
+    "job.unavailable": "waits for a dependency",
     "job.unknown_kind": "has no handler here",
     "job.no_key": "cannot be decrypted here",
 }

@@ -45,8 +45,8 @@ def shortage(drain_timeout_s: float, grace_s: float | None) -> str | None:
     room = grace_s - needed_s(0)
     lower = f", or SUPERVISOR_DRAIN_TIMEOUT_S to {room:g}" if room >= 0 else ""
     return (
-        f"the platform kills the service after {grace_s:g} s, but a stop with a drain of {drain_timeout_s:g} s may "
-        f"take {needed_s(drain_timeout_s):g} s. Running jobs may then be killed and run again only after their lease "
-        f"has passed. Set terminationGracePeriodSeconds (or stop_grace_period) and "
+        f"the platform kills the supervisor after {grace_s:g} s, but a shutdown with a drain of {drain_timeout_s:g} s "
+        f"may take {needed_s(drain_timeout_s):g} s. Running jobs may then be killed and run again only after their "
+        "lease has expired. Set terminationGracePeriodSeconds (or stop_grace_period) and "
         f"SUPERVISOR_TERMINATION_GRACE_S to {needed_s(drain_timeout_s):g}{lower}"
     )

@@ -101,7 +101,7 @@ class Systemd:
                 log.warning,
                 "systemd.unreachable",
                 reason=f"NOTIFY_SOCKET={self.address}: {error}",
-                did="trying again; systemd ends a service that stays silent",
+                did="retrying; systemd stops a service that sends no notifications",
             )
         else:
             self._unsent.clear()

@@ -37,7 +37,9 @@ def adopt_logging(settings: Settings) -> None:
 def renew_seeds() -> None:
     """Give this worker its own random numbers."""
     if seeds.renew(even_if_given=_is_0_3()) and _is_unknown():
-        compatibility.warn_of_change(_POINT, None, "an import has seeded numpy or torch, so all workers draw alike")
+        compatibility.warn_of_change(
+            _POINT, None, ("an import has seeded numpy or torch, so all workers generate the same random numbers")
+        )
 
 
 def detaches_sessions(kind: str) -> bool:

@@ -65,7 +65,9 @@ from supervisor.worker.threads import NoThread, Threads
 _LEASE_RECHECK_S = 0.05
 _CUT_FOR_S = 1.5
 _STARVED_FOR_S = 0.5
-_UNKNOWN_END = Outcome(JobEvent.FAILED, "the handler ended, but no memory was left to record how", None, "error")
+_UNKNOWN_END = Outcome(
+    JobEvent.FAILED, ("the handler finished, but there was no memory left to record its outcome"), None, "error"
+)
 
 log = get_logger("worker")
 
@@ -393,7 +395,7 @@ class Executor:
             reason=repr(error),
             kind=run.job.kind,
             running=len(self.running),
-            did="released this job and the waiting ones without a charge; no job starts for a moment",
+            did="released this job and the waiting jobs without using an attempt, and briefly paused starting jobs",
             remedy="the process has reached a limit of memory or threads: raise it, or lower SUPERVISOR_CONCURRENCY",
         )
 
@@ -540,7 +542,7 @@ class Executor:
                 "job.end_not_noted",
                 reason=repr(error),
                 **run.log_fields(),
-                did="stores the result anyway; if this process dies before that, the job may be charged with a crash",
+                did="storing the result anyway; if this process dies first, that may count as a crash of the job",
             )
 
     def _returned(self, run: Run) -> None:

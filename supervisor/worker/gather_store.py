@@ -91,7 +91,7 @@ def _enqueue(
                 run.job.kind,
                 name,
                 f"the unique_key of jobs[{index}] ({job.kind}) is held by job {member}, which is of another kind "
-                f"({kinds[member]}) and so has another result: give each kind its own keys",
+                f"({kinds[member]}) and so returns a different result: give each kind its own keys",
             )
     return True
 
@@ -105,9 +105,9 @@ def _in_circle(run: HostedRun, circle: Circle, *, created: bool) -> str:
     if circle.ordering_key is not None:
         return (
             f"would never start: this job, or one that waits for it, holds the ordering_key {circle.ordering_key!r} "
-            "until it ends. Give it another key"
+            "until it finishes. Give it another key"
         )
-    return "would never start: its `after` names this job, or one that waits for it. Leave that job out"
+    return "would never start: its `after` includes this job, or one that waits for it. Remove that job from `after`"
 
 
 def _or_refused(run: HostedRun, name: str, operation: Operation[T]) -> Operation[T]:
@@ -121,7 +121,7 @@ def _or_refused(run: HostedRun, name: str, operation: Operation[T]) -> Operation
         # Class 42 is a missing right or object. It stays until a person acts: too long to hold a slot.
         if state is None or (of_the_moment(state) and state[:2] not in ("42", "3F")):
             raise
-        reason = f"the database refuses it ({state}: {refusal(error)}). Remove the cause, and retry the job"
+        reason = f"the database rejected it ({state}: {refusal(error)}). Fix the cause, then retry the job"
         raise InvalidStep(run.job.kind, name, reason) from error
 
 
@@ -197,8 +197,8 @@ class WorkerChildren:
                 out_of_time += _ran_out_of_time(error)
                 if out_of_time == _MOST_OUT_OF_TIME:
                     raise DatabaseUnavailable(
-                        f"step {name!r} ran out of time in the database {out_of_time} times ({first_line(error)}): "
-                        "gather fewer jobs at once, or raise SUPERVISOR_STATEMENT_TIMEOUT_S",
+                        f"step {name!r} timed out in the database {out_of_time} times ({first_line(error)}): gather "
+                        "fewer jobs at once, or raise SUPERVISOR_STATEMENT_TIMEOUT_S",
                         unsure=True,
                     ) from error
                 blocked += state == _LOCKED
@@ -208,7 +208,7 @@ class WorkerChildren:
                         "gather.blocked" if state == _LOCKED else "steps.delayed",
                         job_id=run.job.id,
                         reason=first_line(error),
-                        did="tries again until the database answers",
+                        did="retrying until the database answers",
                     )
                 if run.stop_reason is not None:
                     raise DatabaseUnavailable(first_line(error), unsure=True) from error

@@ -128,7 +128,7 @@ class RunningHooks:
             return made
         value = await (anext(made, _NOTHING) if hook.is_async else call(lambda: next(made, _NOTHING)))
         if value is _NOTHING:
-            raise RuntimeError("it has ended without a yield")
+            raise RuntimeError("it returned without yielding")
         self._ends.append((hook, lambda: self._finish(hook, made)))
         return value
 
@@ -228,7 +228,9 @@ def in_thread(work: Coroutine[Any, Any, T]) -> T:
     except StopIteration as end:
         return end.value  # type: ignore[no-any-return]
     work.close()
-    raise RuntimeError("code for the thread of a handler has waited for an event loop")
+    raise RuntimeError(
+        "a hook or middleware that runs in a handler's thread awaited something that needs an event loop"
+    )
 
 
 class Layers:
@@ -371,7 +373,7 @@ def _counts(raised: BaseException, error: BaseException | None) -> BaseException
 
 
 def _unentered(hook: Hook) -> RuntimeError:
-    return RuntimeError(f"the middleware {hook.name} has ended without a yield, so the handler was not called")
+    return RuntimeError(f"the middleware {hook.name} returned without yielding, so the handler was not called")
 
 
 def _yields_again(hook: Hook) -> RuntimeError:

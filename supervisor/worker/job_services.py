@@ -149,5 +149,7 @@ class WorkerRunServices:
     def steps(self) -> WorkerSteps:
         """The steps of this run."""
         if self._run.together is not None:
-            raise RuntimeError("a batch handler has no steps: its jobs run together, and could not wait one by one")
+            raise RuntimeError(
+                "a batch handler cannot use steps: its jobs run together, so they cannot wait individually"
+            )
         return self.root.steps

@@ -490,9 +490,9 @@ class Worker:
                 "drain.cut",
                 slot=self._config.number,
                 job_ids=sorted({job_id for job_id, _ in self._executor.running})[:20],
-                did="interrupted them; they are queued again when their lease has passed"
+                did="interrupted them; they are requeued when their lease expires"
                 if self._orphaned
-                else "interrupted them; they are queued again without a charge",
+                else "interrupted them; they are requeued without using an attempt",
                 remedy="raise SUPERVISOR_DRAIN_TIMEOUT_S, and the platform's grace period above it",
             )
         else:

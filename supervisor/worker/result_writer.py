@@ -146,7 +146,7 @@ class ResultWriter:
                     "result.too_late",
                     job_id=run.job.id,
                     kind=run.job.kind,
-                    reason="job.transaction() ended the job before the handler returned its result",
+                    reason="job.transaction() finished the job before the handler returned its result",
                     remedy="call job.set_result(value) before the transaction ends",
                 )
             if run.finished:
@@ -182,8 +182,8 @@ class ResultWriter:
             "result.set_aside",
             **run.log_fields(),
             reason=reason,
-            did=f"kept the result, and tries again every {_AGAIN_S:g} s; the job is shown as running until then",
-            remedy="look for a trigger or a constraint of your own, or for missing rights",
+            did=f"kept the result, and retrying every {_AGAIN_S:g} s; the job is shown as running until it is stored",
+            remedy="check for a trigger or constraint that you have added, or for missing privileges",
         )
 
     def retry_set_aside(self) -> bool:

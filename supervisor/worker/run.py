@@ -220,7 +220,7 @@ class Run:
         except InvalidHandler as error:
             if self._only_wanted:
                 return None
-            raise InvalidResult(self.job.kind, f"it is gathered, but {error.__cause__}") from error
+            raise InvalidResult(self.job.kind, f"it is a child job, but {error.__cause__}") from error
 
     @property
     def _gathered(self) -> bool:
@@ -236,7 +236,7 @@ class Run:
         """Set *value* as the result of the job. Raises InvalidResult."""
         returns = self.returns
         if returns is None:
-            raise InvalidResult(self.job.kind, "its handler keeps no results: declare that with result_for")
+            raise InvalidResult(self.job.kind, "its handler does not store results: set result_for on the handler")
         self.result = returns.encode(value)
 
     def returned(self, value: object) -> Outcome:
@@ -262,7 +262,12 @@ class Run:
             except InvalidResult as error:
                 if not self._only_wanted:
                     raise
-                log.warning("result.not_kept", **self.log_fields(), reason=error.reason, did="lets the gather fail")
+                log.warning(
+                    "result.not_kept",
+                    **self.log_fields(),
+                    reason=error.reason,
+                    did=("the parent job's gather will fail"),
+                )
                 return Outcome.done()
         return Outcome.kept()
 
@@ -270,7 +275,7 @@ class Run:
         """Raise CancelledError if programs of this run were ended, so that its work may be incomplete."""
         programs = (self if self.together is None else self.together[0]).programs
         if programs is not None and programs.ended and not self.finished:
-            raise asyncio.CancelledError(f"job {self.job.id} must stop, and its programs were ended")
+            raise asyncio.CancelledError(f"job {self.job.id} must stop, and its subprocesses were terminated")
 
     def lost_program(self, error: BaseException | None) -> bool:
         """Whether a SIGTERM to all processes may be the cause of *error*. Then the run counts as stopped by a drain."""

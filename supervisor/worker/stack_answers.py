@@ -39,7 +39,11 @@ def answer_questions(sock: socket.socket, running: Mapping[RunKey, Run]) -> None
     try:
         _thread.start_new_thread(_serve, arguments)  # Thread.start would wait until the thread has had a processor
     except (RuntimeError, MemoryError) as error:
-        log.warning("worker.no_stacks", reason=repr(error), did="runs its jobs, but cannot say where they are")
+        log.warning(
+            "worker.no_stacks",
+            reason=repr(error),
+            did=("the worker runs its jobs, but cannot report their stack traces"),
+        )
 
 
 def _serve(sock: socket.socket, running: Mapping[RunKey, Run], loop: asyncio.AbstractEventLoop, dumps: bool) -> None:

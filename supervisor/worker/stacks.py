@@ -79,7 +79,12 @@ def last_stack(run: SoughtRun) -> str:
         in_handler = loop is None or asyncio.current_task(loop) is not None
         return for_error(stacks_of(run, loop, since=time.monotonic() - (0 if in_handler else _CENSUS_LASTS_S)))
     except Exception as error:
-        logger.warning("job.stack_unread", **run.log_fields(), reason=repr(error), did="stops it without its stack")
+        logger.warning(
+            "job.stack_unread",
+            **run.log_fields(),
+            reason=repr(error),
+            did=("stopping the job without recording its stack trace"),
+        )
         return ""
 
 

@@ -71,10 +71,10 @@ class _Request:
     def refusal(self, error: Exception) -> InvalidStep:
         """What the run gets if the database refuses this for good."""
         if self.sort != "store":
-            return _refusal(self.run, self.parts[0].name if self.parts else "any", "the database refuses it", error)
+            return _refusal(self.run, self.parts[0].name if self.parts else "any", "the database rejected it", error)
         note = self.parts[0]
         ran = "it has run, but " if note.step.state == "done" and note.ran_s is not None else ""
-        return _refusal(self.run, label_of(note.step), f"{ran}the database refuses to store it", error)
+        return _refusal(self.run, label_of(note.step), f"{ran}the database refused to store it", error)
 
 
 class StepStore:
@@ -278,7 +278,7 @@ class StepStore:
                 answer = await self._link.call(partial(_carry_out, operation(session)))
             except (DatabaseUnavailable, DatabaseError) as error:
                 if _is_for_good(error, since):
-                    raise _refusal(run, name, "the database refuses it", error) from error
+                    raise _refusal(run, name, "the database rejected it", error) from error
                 self._delayed(error)
                 if run.stop_reason is not None:
                     raise _unavailable(error) from None
@@ -292,7 +292,10 @@ class StepStore:
 
     def _delayed(self, error: Exception) -> None:
         self._repeats.tell(
-            log.warning, "steps.delayed", reason=first_line(error), did="holds the runs until their steps are stored"
+            log.warning,
+            "steps.delayed",
+            reason=first_line(error),
+            did=("pausing these jobs until their steps are stored"),
         )
 
     async def close(self) -> None:
@@ -317,7 +320,7 @@ def _is_for_good(error: Exception, since: float) -> bool:
 
 def _refusal(run: HostedRun, name: str, what: str, error: Exception) -> InvalidStep:
     cause = f"{getattr(error, 'sqlstate', None)}: {first_line(error)}"
-    return InvalidStep(run.job.kind, name, f"{what} ({cause}). Remove the cause, and retry the job")
+    return InvalidStep(run.job.kind, name, f"{what} ({cause}). Fix the cause, then retry the job")
 
 
 def _unavailable(error: Exception) -> DatabaseUnavailable:

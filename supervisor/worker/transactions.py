@@ -64,7 +64,12 @@ class OfLibrary:
 
     def connection(self) -> NoReturn:
         """Fail: such transactions are sync."""
-        raise RuntimeError("this transaction is sync: use it by `with`, in an async handler through sync_to_async")
+        raise RuntimeError(
+
+                "this transaction is synchronous: enter it with `with`, and in an async handler do so through "
+                "sync_to_async"
+
+        )
 
     @contextmanager
     def sync_connection(self, deadline: float, lent: Callable[[Any], None]) -> Iterator[Any]:
@@ -269,8 +274,9 @@ class FinishingTransaction(HandlerTransaction):
             steps.check_end()
         if ended := next((run for run in self._runs if run.finished), None):
             raise RuntimeError(
-                f"job {ended.job.id} was ended by an earlier transaction of its handler, so the writes of this one are "
-                "rolled back. Put all writes into one job.transaction(), or use job.step_transaction for each part"
+                f"job {ended.job.id} was already finished by an earlier transaction of its handler, so the writes of "
+                "this one are rolled back. Put all writes into one job.transaction(), or use job.step_transaction "
+                "for each part"
             )
         if any(run.lost for run in self._runs):
             raise LeaseLost(self._run.job.id)

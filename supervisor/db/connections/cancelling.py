@@ -28,7 +28,7 @@ def cancelled_when(conn: psycopg.Connection[Any], is_due: Callable[[], bool], *,
 
     def refuse_if_due(statement: object, _: object) -> None:
         if statement is not None and is_due():
-            raise psycopg.errors.QueryCanceled("the statement was not sent, because the time of its step is used up")
+            raise psycopg.errors.QueryCanceled("the statement was not sent, because its step has timed out")
 
     def watch() -> None:
         pause = after_s

@@ -119,7 +119,9 @@ class DashboardPool:
             async with asyncio.timeout(self._statement_timeout_s + _GRACE_S):
                 await self._turn.acquire()
         except TimeoutError:
-            raise DatabaseUnavailable(f"{self._size} other questions were under way and none had an answer") from None
+            raise DatabaseUnavailable(
+                f"all {self._size} connections are busy with queries that have not returned"
+            ) from None
         held: list[Connection] = []
         work = asyncio.get_running_loop().run_in_executor(self._threads, self._answer, read_only, question, held)
         work.add_done_callback(self._answered)  # the turn ends with the thread's work, even if the caller has given up

@@ -41,7 +41,9 @@ _FACTORIES: Final = ("row_factory", "cursor_factory", "server_cursor_factory")
 _HAS_PIPELINE: Final = psycopg.capabilities.has_pipeline()
 _IDLE: Final = pq.TransactionStatus.IDLE
 
-_HOW_IT_ENDS: Final = "the end of its block commits, and an error or psycopg.Rollback() rolls back"
+_HOW_IT_ENDS: Final = (
+    "the transaction commits when its block ends, and rolls back on an exception or psycopg.Rollback()"
+)
 
 _log = logging.getLogger("psycopg")
 
@@ -106,8 +108,8 @@ class _Loans:
             return None
         if ends_transaction(text := text_of(statement, self)) and not self._may_end_early():
             raise psycopg.ProgrammingError(
-                f"a statement with COMMIT or ROLLBACK was not sent. It is forbidden in the transaction of a job: "
-                f"{_HOW_IT_ENDS}. To go on after an error, put the statement that may fail into conn.transaction()"
+                "a statement with COMMIT or ROLLBACK was not sent. It is forbidden in the transaction of a job: "
+                f"{_HOW_IT_ENDS}. To continue after an error, wrap the statement that may fail in conn.transaction()"
             )
         if self._is_pooled:
             return noting(self, custom_settings(text, parameters), self._found)

@@ -185,13 +185,13 @@ def why_not(error: psycopg.Error) -> str:
     files = ", ".join(source.path for source in secrets.sources())
     if files:
         return (
-            f"{LOGIN_REFUSED} ({reason}); the address was read from {files} for this connection: check that the file "
-            "has the current password"
+            f"{LOGIN_REFUSED} ({reason}); the URL was read from {files} for this connection: check that the file has "
+            "the current password"
         )
     return (
-        f"{LOGIN_REFUSED} ({reason}); this process uses the address that it was started with: if the password has "
-        "changed, restart the process. If SUPERVISOR_DATABASE_URL_FILE names a file with the address, the file is read "
-        "again for each connection"
+        f"{LOGIN_REFUSED} ({reason}); this process uses the URL that it was started with: if the password has "
+        "changed, restart the process. To avoid restarts, put the URL in a file and set "
+        "SUPERVISOR_DATABASE_URL_FILE: the file is read again for each connection"
     )
 
 

@@ -105,7 +105,7 @@ class EmbeddedPostgres:
         atexit.register(self.stop)
         self._tell(
             "embedded_postgres.joined" if joined else "embedded_postgres.started",
-            reason="no database address is set (SUPERVISOR_DATABASE_URL)",
+            reason="no database URL is set (SUPERVISOR_DATABASE_URL)",
             data_dir=str(home),
             database=name,
             version=version,
@@ -128,7 +128,9 @@ class EmbeddedPostgres:
                 try:
                     fcntl.lockf(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 except OSError:  # other processes hold the shared lock
-                    self._tell("embedded_postgres.left_running", data_dir=str(home), reason="others use it")
+                    self._tell(
+                        "embedded_postgres.left_running", data_dir=str(home), reason=("other processes are using it")
+                    )
                     return
                 self.cluster.stop()
                 self._tell("embedded_postgres.stopped", data_dir=str(home))
@@ -162,12 +164,13 @@ def _make_home(wanted: Path, account: Account | None) -> Path:
         if stat.S_IMODE(found.st_mode) & 0o077:
             home.chmod(0o700)
     except OSError as exc:
-        raise SettingsInvalid([f"embedded data directory {home} cannot be used: {exc}; name another"]) from exc
+        raise SettingsInvalid([f"embedded data directory {home} cannot be used: {exc}; choose another"]) from exc
     if account and (closed := closed_to(account, home)):
         raise SettingsInvalid(
             [
-                f"embedded data directory {home} is out of reach for system user {account.name}, which runs "
-                f"PostgreSQL for root: {closed} is closed to it; name one like /var/lib/pg-supervisor/pg18"
+                f"embedded data directory {home} is not accessible to system user {account.name}, which runs "
+                f"PostgreSQL for root: that user cannot enter {closed}; choose a directory such as "
+                "/var/lib/pg-supervisor/pg18"
             ]
         )
     return home

@@ -186,8 +186,8 @@ def _with_setting(conninfo: str, setting: str) -> str:
 
 def _claim(conn: Connection) -> None:
     if is_pooled(conn):
-        remedy = "give the server's own address, or name a pooler in session mode in SUPERVISOR_DIRECT_HOSTS"
-        raise SettingsInvalid([f"the address leads through a pooler, which would keep the demo's lock: {remedy}"])
+        remedy = "connect directly to the server, or list a session-mode pooler in SUPERVISOR_DIRECT_HOSTS"
+        raise SettingsInvalid([f"the connection goes through a pooler, which would keep the demo's lock: {remedy}"])
     row = conn.execute("select pg_try_advisory_lock(hashtextextended('pg-supervisor demo', 0))").fetchone()
     if not row or not row[0]:
         raise SchemaTaken("another `supervisor demo` runs in this database: wait for it, or use another database")

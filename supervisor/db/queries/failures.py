@@ -85,7 +85,7 @@ def counted(number: int) -> str:
 def check_failure(name: str, failure: object) -> str:
     """Return *failure*, or raise InvalidJob for the argument *name* if it is not the id of a failure."""
     if not isinstance(failure, str) or not _ID.fullmatch(failure):
-        raise InvalidJob(name, "must be the id of a failure: 12 of 0-9 and a-f")
+        raise InvalidJob(name, "must be the id of a failure: 12 hexadecimal digits (0-9, a-f)")
     return failure
 
 

@@ -74,7 +74,7 @@ def of_job(schema: str, job_id: int) -> Operation[Forecast]:
                 most_running = one.max_running
                 rate = one.rate_limit / one.rate_period_s if one.rate_limit and one.rate_period_s else None
     if suspect:
-        held = "the job runs alone next, when a worker has nothing else to do"
+        held = "the job will run in isolation, when a worker is idle"
     return forecast(
         ForecastFacts(
             now,
@@ -101,13 +101,13 @@ def of_job(schema: str, job_id: int) -> Operation[Forecast]:
 
 _WAITS: Final = {
     "parents": "other jobs",
-    "order": "its turn in its ordering key",
-    "concurrency": "room in its concurrency key",
-    "rate": "its time in its rate key",
-    "need": "a provider that is unavailable",
+    "order": "earlier jobs with its ordering key",
+    "concurrency": "a free slot in its concurrency limit",
+    "rate": "its rate limit",
+    "need": "an unavailable dependency",
     "signal": "a signal",
     "message": "a message",
-    "sleep": "the end of a step that sleeps",
+    "sleep": "a sleep step to finish",
 }
 
 

@@ -74,16 +74,18 @@ class JobGate(NamedTuple):
     @property
     def words(self) -> str | None:
         """What the job waits for, as text without ids. None if it waits at no gate."""
-        before = "none waits before it" if not self.ahead else f"{_count(self.ahead)} wait before it"
+        before = "no job is ahead of it" if not self.ahead else f"{_count(self.ahead)} ahead of it"
         if self.gate == "parents":
-            return "jobs that must end first" + ("" if self.parents else ": all have ended, and it will soon go on")
+            return ("its prerequisite jobs") + (
+                "" if self.parents else (": all have finished, and it will be unblocked soon")
+            )
         if self.gate == "order":
-            return f"its turn in its ordering key: {before}"
+            return f"its ordering key: {before}"
         if self.gate == "concurrency":
             taken = f"{_count(self.taken or 0)} of {self.concurrency_limit} permits are in use"
-            return f"room in its concurrency key: {taken}, {before}"
+            return f"a free slot in its concurrency limit: {taken}, {before}"
         if self.gate == "rate":
-            return f"its time in its rate key, {rate(self.rate_limit, self.rate_period_s)}: {before}"
+            return f"its rate limit, {rate(self.rate_limit, self.rate_period_s)}: {before}"
         return None
 
     @property

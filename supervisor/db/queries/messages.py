@@ -71,7 +71,7 @@ def hand_on(schema: str, ended: int, to: int) -> Operation[int]:
     """Move the messages that the job *ended* has left, and return their number. Raises InvalidJob, MessageRefused."""
     [(moved, refusal)] = yield from ask(schema, "hand_on_messages", ended=ended, to=to)
     if refusal == "living":
-        raise InvalidJob("job", f"{ended} has not ended, and may still receive its messages: cancel it first")
+        raise InvalidJob("job", f"{ended} has not finished, and may still receive its messages: cancel it first")
     if refusal is not None:
         raise MessageRefused(to, refusal, MAX_MESSAGES)
     return int(moved)

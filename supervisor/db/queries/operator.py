@@ -45,12 +45,15 @@ class StatementRefused(SupervisorError):
         code = f" ({self.sqlstate})" if self.sqlstate else ""
         if self.sqlstate == "57014":
             return (
-                f"the statement was stopped at its time limit{code}: narrow the request (--queue, --before, --limit), "
-                "or raise SUPERVISOR_STATEMENT_TIMEOUT_S"
+                f"the statement timed out{code}: narrow the request (--queue, --before, --limit), or raise "
+                "SUPERVISOR_STATEMENT_TIMEOUT_S"
             )
         if self.sqlstate == "42501":
-            return f"the database refused: {self.reason}{code}: grant the right to this role, or use a role that has it"
-        return f"the database refused: {self.reason}{code}"
+            return (
+                f"the database rejected the request: {self.reason}{code}: grant the privilege to this role, or use a "
+                "role that has it"
+            )
+        return f"the database rejected the request: {self.reason}{code}"
 
 
 @contextmanager

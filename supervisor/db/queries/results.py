@@ -314,7 +314,7 @@ class Hub(Listening):
                 await ended
         except TimeoutError:
             why = f"; the database cannot be reached: {self._trouble}" if self._trouble else ""
-            raise TimeoutError(f"job {job_id} had not ended after {timeout:g} s{why}") from None
+            raise TimeoutError(f"job {job_id} had not finished after {timeout:g} s{why}") from None
         finally:
             del self._known[ended]
             others = self._waiting.get(job_id)

@@ -202,7 +202,9 @@ def fill(adapter: Adapter, reader: StreamReader, seconds: float) -> Operation[No
     deaf = "this connection cannot listen" if adapter.listener is None else adapter.deaf
     if deaf is not None or not seconds:
         if not (yield from _read(reader, None)) and seconds:
-            raise CannotWait(f"job {reader.job_id} has not ended, and {deaf}. Give a Results, a pool or an address")
+            raise CannotWait(
+                f"job {reader.job_id} has not finished, and {deaf}. Pass a Results, a pool or a connection string"
+            )
         return
     until = time.monotonic() + seconds
 

@@ -45,7 +45,7 @@ class StuckJob(NamedTuple):
         """Why it seems to be stuck, to follow the job's name in a sentence."""
         usual = "no successful run of its kind is recorded in its queue"
         if self.usual_s is not None:
-            usual = f"its kind usually ends within {length(max(1.0, self.usual_s)).replace('.0 s', ' s')}"
+            usual = f"its kind usually finishes within {length(max(1.0, self.usual_s)).replace('.0 s', ' s')}"
         return f"has shown no progress for {length(self.silent_s)}; {usual}"
 
 

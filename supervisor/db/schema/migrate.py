@@ -197,13 +197,13 @@ def migrate(
                 pause = random.uniform(0.5, 1.0) * _PAUSES_S[min(tries, len(_PAUSES_S)) - 1]
                 if time.monotonic() + pause > until:
                     raise DatabaseUnavailable(
-                        f"migration undone after {lock_timeout_s:g} s: {first_line(error)}. Nothing was changed: wait "
-                        "until long transactions have ended, or end them, and migrate again",
+                        f"migration rolled back after {lock_timeout_s:g} s: {first_line(error)}. Nothing was changed: "
+                        "wait until long transactions have ended, or end them, and migrate again",
                         0.0,
                     ) from error
                 time.sleep(pause)
             except psycopg.OperationalError as error:
-                raise DatabaseUnavailable(f"migration undone: {first_line(error)}", 0.0) from error
+                raise DatabaseUnavailable(f"migration rolled back: {first_line(error)}", 0.0) from error
             except psycopg.Error as error:
                 if error.sqlstate in (naming.REFUSED, ownership.REFUSED):
                     raise SettingsInvalid([first_line(error)]) from error

@@ -25,11 +25,11 @@ REFUSED: Final = "PSN01"
 """The SQLSTATE with which `naming` refuses a name."""
 
 EARLIER_IDS: Final = (
-    "the job ids up to {last} are from before this database had a name, so another database may have the same ones"
+    "the job ids up to {last} were assigned before this database had a name, so another database may use the same ids"
 )
 EARLIER_IDS_REMEDY: Final = (
-    "look such an id up only on the database that gave it out. Any other may answer with another tenant's job, until "
-    "these jobs are deleted"
+    "look up these ids only in the database that assigned them. Until these jobs are deleted, any other database may "
+    "return another tenant's job"
 )
 
 _COMMENT: Final = """(
@@ -42,8 +42,8 @@ _IDENTITY: Final = (
     "current_database()::text, extract(epoch from pg_catalog.pg_postmaster_start_time())::text"
 )
 _OTHER: Final = (
-    "the database at the address of {wanted} is named {stored}, and has the job ids of that name: correct the address "
-    "or the name. If it is a copy that shall be a new database, drop its schema {schema} and migrate it"
+    "the database at the URL of {wanted} is named {stored}, and uses that name's range of job ids: correct the URL "
+    "or the name. If it is a copy that should become a new database, drop its schema {schema} and migrate it"
 )
 _NAMING: Final = """
     -- the name of the database, and its job ids
@@ -96,8 +96,8 @@ class DatabaseIdentity(NamedTuple):
         if self.place == wanted.place:
             return None
         if self.place[0] == wanted.place[0]:
-            return f"leads to the database {self.place[0]} of another server"
-        return f"leads to the database {self.place[0]}, and the queue is in {wanted.place[0]}"
+            return f"points to the database {self.place[0]} on another server"
+        return f"points to the database {self.place[0]}, but the queue is in {wanted.place[0]}"
 
 
 def naming(schema: str, name: str) -> str:

@@ -56,21 +56,22 @@ def keep_in_sight(cur: psycopg.Cursor[tuple[Any, ...]], schema: str, version_bef
             tables=sorted(own),
             reason=f"these tables of yours are in the schema {schema}",
             did=f"gave the role the search path {_OLD_PATH}",
-            remedy="restart programs that are connected already",
+            remedy="restart applications that are already connected",
         )
     elif hidden := sorted(own.difference(split)):
         log.warning(
             "tables.at_risk",
             tables=hidden,
-            reason=f"these are in the schema {schema}, and an empty table of the same name in public hides each",
+            reason=f"these tables are in the schema {schema}, and each is hidden by an empty table of the same name "
+            "in public",
             remedy=f"drop such an empty table, and run: alter table {schema}.NAME set schema public",
         )
     if split:
         log.error(
             "tables.split",
             tables=split,
-            reason=f"each is in both {schema} and public, and your programs see only one of the two",
-            remedy="copy the rows into the one that they see, and drop the other",
+            reason=f"each table exists in both {schema} and public, and your applications see only one of the two",
+            remedy="copy the rows into the table that your applications see, and drop the other",
         )
 
 

@@ -118,19 +118,19 @@ class NatsPublisher:
                 taken = await self._takes(event.topic)
             except NotAllowed as why:
                 raise TopicDown(
-                    f"no stream takes it, or JetStream is unavailable; the driver cannot tell which: {why}"
+                    f"no stream captures its subject, or JetStream is unavailable (the driver cannot tell which): {why}"
                 ) from None
             except NoAnswer as why:
                 raise self._connection.down(str(why)) from why
             if taken:
-                raise self._connection.down("no answer for a subject that a stream takes")
-            raise EventRefused(f"no stream takes the subject {event.topic!r}")
+                raise self._connection.down("no answer, although a stream captures the subject")
+            raise EventRefused(f"no stream captures the subject {event.topic!r}")
         try:
             confirmed = json.loads(reply.data)
             error = confirmed.get("error")
             stream = confirmed.get("stream")
         except (ValueError, AttributeError):
-            raise EventRefused("another service than JetStream answers on its subject") from None
+            raise EventRefused("a service other than JetStream answers on its subject") from None
         if error is None and stream:
             return
         details = error if isinstance(error, dict) else {}

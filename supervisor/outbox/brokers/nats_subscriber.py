@@ -100,7 +100,7 @@ class NatsSubscriber:
             else:
                 self._troubles.pop(topic, None)
                 if not streams:
-                    self._troubles[topic] = f"no stream takes the subject {topic!r}"
+                    self._troubles[topic] = f"no stream captures the subject {topic!r}"
 
     async def _join(self, place: TopicInStream) -> None:
         """Subscribe to the topic's consumer in a stream, and create the consumer if it is missing."""

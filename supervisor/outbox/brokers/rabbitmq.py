@@ -210,7 +210,7 @@ class RabbitPublisher:
             ) from None
         except DeliveryError:
             # A nack never depends on the event itself: a queue is full, or its process has failed.
-            raise TopicDown("RabbitMQ did not take it (nack): is the queue full?") from None
+            raise TopicDown("RabbitMQ rejected it (nack): is the queue full?") from None
         except asyncio.CancelledError:
             task = asyncio.current_task()
             if task is not None and task.cancelling():
@@ -325,7 +325,7 @@ def _check_queue(name: str, exchange: str) -> None:
     """Check that the client can send the name of a queue. Raises BrokerRefused."""
     setting = "SUPERVISOR_CONSUMER" if exchange else "SUPERVISOR_CONSUME"
     if not _NAME.fullmatch(name) or len(name) > _SHORT_BYTES:
-        remedy = "" if exchange else "; to use patterns, name an exchange in the address: ?exchange=NAME"
+        remedy = "" if exchange else "; to use patterns, add an exchange to the URL: ?exchange=NAME"
         raise BrokerRefused(setting, f"{name!r} is not a valid queue name: up to {_SHORT_BYTES} {_NAME_RULE}{remedy}")
 
 

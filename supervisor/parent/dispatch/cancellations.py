@@ -150,8 +150,9 @@ class Cancellations:
             slot=worker.number,
             pid=worker.pid,
             ran_s=round(time.monotonic() - entry.started_ns / 1e9, 1),
-            reason="it was cancelled by force and had not stopped in time",
-            did="killed its worker; the job is cancelled, and those that ran beside it are queued again, uncharged",
+            reason="the job was force-cancelled and did not stop in time",
+            did="killed its worker; the job is cancelled, and the worker's other jobs are requeued without using an "
+            "attempt",
         )
         worker.kill("cancel")
 

@@ -78,7 +78,7 @@ class ListenStatus:
     def _lost(self, reason: str) -> None:
         self._set(False)
         self._on_lost()
-        self._repeats.tell(log.warning, "listener.lost", reason=reason, did="polling until it is back")
+        self._repeats.tell(log.warning, "listener.lost", reason=reason, did="polling until notifications work again")
 
     def _deaf(self) -> None:
         self._set(False)
@@ -87,7 +87,7 @@ class ListenStatus:
         least, most = _DEAF_AGAIN_S
         self._deaf_again_s = min(most, max(least, 2 * self._deaf_again_s))
         self._deaf_silent_until = self._now() + self._deaf_again_s
-        cause = self._listener.elsewhere or "leads through a transaction-mode pooler"
+        cause = self._listener.elsewhere or "goes through a transaction-mode pooler"
         log.warning(
             "listener.deaf",
             reason=f"a test notification did not arrive: the connection {cause}",

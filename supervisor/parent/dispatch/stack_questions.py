@@ -28,10 +28,12 @@ from supervisor.wire.scoreboard import ScoreboardEntry
 _PATIENCE_S: Final = 1.0
 _PAUSE_S: Final = 0.05
 _MOST: Final = 100
-_HELD: Final = "C code holds the interpreter of its worker, so only threads can be read, and no task that waits."
+_HELD: Final = (
+    "C code is holding the worker's GIL, so only the stacks of threads can be read, not those of waiting asyncio tasks."
+)
 _SILENT: Final = (
-    "Its worker does not answer: the process is stopped or gets no processor time, or C code holds its interpreter and "
-    "the application has a handler for signal 59, or the system is not Linux. Or the patch `stacks` is off."
+    "Its worker does not answer. Possible causes: the process is stopped or gets no CPU time; the patch `stacks` is "
+    "off; or C code is holding the GIL, and either the application handles signal 59 or the system is not Linux."
 )
 
 

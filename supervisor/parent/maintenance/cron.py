@@ -161,9 +161,9 @@ class CronRunner:
                 reason = first_line(error).removeprefix("job 1: ")
             except (InvalidJob, CannotDecrypt) as cause:
                 reason = str(cause)
-            broken = NextDue(entry, None, f"its job is refused: {reason}")
+            broken = NextDue(entry, None, f"its job is rejected: {reason}")
             self._say_broken(
-                entry, broken.problem or "", "add it again with a payload and options that fit its handler"
+                entry, broken.problem or "", "add the schedule again with a payload and options that match its handler"
             )
             await self._link.call(lambda conn: schedules_sql.plan(conn, self._schema, [broken]))
 
@@ -218,8 +218,9 @@ class CronRunner:
                     name=entry.name,
                     ticks=fired.held,
                     job_id=fired.job,
-                    reason="this job has the entry's unique key: it has not ended, or keeps the key for some time",
-                    did="added no job",
+                    reason="this job holds the schedule's unique key: it has not finished, or it keeps the key for a "
+                    "while after finishing",
+                    did="enqueued no job",
                 )
         if due.skipped:
             numbers.schedule_skipped.labels(kind).inc(due.skipped)
@@ -229,8 +230,8 @@ class CronRunner:
                 ticks=due.skipped if due.exact else f"{due.skipped} or more",
                 first=None if entry.next_at is None else entry.next_at.isoformat(),
                 fired=len(due.fire),
-                reason="they were not fired in time: no supervisor ran, or the database was unavailable",
-                remedy="to fire more of them later, raise missed",
+                reason="these runs were missed: no supervisor was running, or the database was unavailable",
+                remedy="to catch up on more missed runs, raise the schedule's option `missed`",
             )
 
     def _say_broken(self, entry: Open, problem: str, remedy: str = _CORRECT_IT) -> None:
@@ -239,7 +240,7 @@ class CronRunner:
                 "schedule.broken",
                 name=entry.name,
                 reason=problem,
-                did="does not fire it",
+                did="not running this schedule",
                 remedy=remedy,
             )
 

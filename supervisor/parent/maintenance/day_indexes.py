@@ -44,6 +44,8 @@ async def index_days(link: Caller, own: Callable[[], Link], schema: str) -> None
     except DatabaseError as error:
         if error.sqlstate != "55P03":
             raise
-        log.info("history.busy", did="indexes a day later, because a session changes it")
+        log.info(
+            "history.busy", did=("postponed indexing this day of the history, because another session is changing it")
+        )
     finally:
         await builder.close()

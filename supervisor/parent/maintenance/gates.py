@@ -117,7 +117,7 @@ class Gatekeeper:
                 job_id=job_id,
                 messages=count,
                 topics=topics,
-                reason="the job has ended" + (f", and no other could be added: {error}" if error else ""),
+                reason="the job has finished" + (f", and no new job could be enqueued: {error}" if error else ""),
                 remedy=f"supervisor jobs hand-on {job_id} OTHER-ID; or send with send_or_start",
             )
         if passed.looked < 0 or passed.read_ms is None:

@@ -51,10 +51,12 @@ _SHARE: Final = 0.5
 _REFUSED_S: Final = 3600.0
 _LOG_AGAIN_S: Final = 24 * 3600.0
 _LOG_WAIT_S: Final = 3600.0
-_BY_HAND: Final = "to stop these tries, set SUPERVISOR_REBUILD_INDEXES_MB=0"
+_BY_HAND: Final = "to turn off index rebuilds, set SUPERVISOR_REBUILD_INDEXES_MB=0"
 _REMEDIES: Final = {
     "55P03": "see which transactions stay open (supervisor doctor)",
-    "57014": "if it takes longer than the limit, rebuild it by hand; otherwise find out who cancelled it",
+    "57014": (
+        "if the rebuild needs longer than its timeout, rebuild the index manually; otherwise find out who cancelled it"
+    ),
     "53100": "the disk is full: a rebuild needs room for a second index",
 }
 
@@ -137,12 +139,13 @@ class Reindexer:
                     return
                 wanted = await self._link.call(lambda shared: identity_async(shared, self._schema))
                 if elsewhere := (await identity_async(conn, self._schema)).instead_of(wanted):
-                    self._refuse(f"the address for LISTEN and rebuilds {elsewhere}", CORRECT_THE_ADDRESS, None)
+                    self._refuse(f"the URL for LISTEN and index rebuilds {elsewhere}", CORRECT_THE_ADDRESS, None)
                 else:
                     await self._lead(ReindexRound(conn, self._link, self._schema, limits))
         except reindex_sql.Pooled:
             self._refuse(
-                "the database's address leads through a transaction pooler, where a rebuild's limits would be lost",
+                "the connection goes through a transaction-mode pooler, where the timeouts of a rebuild would not "
+                "apply",
                 "set SUPERVISOR_LISTEN_DATABASE_URL to a direct address; if it is one, or leads through a pooler in "
                 "session mode, name its host in SUPERVISOR_DIRECT_HOSTS",
                 None,
@@ -153,15 +156,15 @@ class Reindexer:
             self._log_wait(hindered)
         except GaveWay as way:
             metrics().rebuilds.labels("gave_way").inc()
-            log.info("rebuild.gave_way", reason=str(way), did="ended the rebuild; it is tried again later")
+            log.info("rebuild.gave_way", reason=str(way), did="cancelled the rebuild; it will be retried later")
         except (DatabaseUnavailable, DatabaseError) as error:
             metrics().rebuilds.labels("failed").inc()
             code = error.sqlstate if isinstance(error, DatabaseError) else None
             log.warning(
                 "rebuild.failed",
                 reason=first_line(error),
-                did="tries again later, after dropping what this rebuild left behind",
-                remedy=_REMEDIES.get(code or "", "none, if a later try succeeds"),
+                did="will drop what this rebuild left behind, and retry later",
+                remedy=_REMEDIES.get(code or "", "none needed, if a later attempt succeeds"),
             )
 
     async def _wanted(
@@ -198,7 +201,7 @@ class Reindexer:
             log.warning(
                 "rebuild.refused",
                 reason=reason,
-                did="does not rebuild bloated indexes",
+                did="not rebuilding bloated indexes",
                 remedy=f"{remedy}; {_BY_HAND}",
             )
 
@@ -217,5 +220,5 @@ class Reindexer:
             pid=obstacle.pid,
             age_s=None if obstacle.age_s is None else round(obstacle.age_s),
             reason="a rebuild would wait for it",
-            remedy="none, if it ends by itself; `supervisor doctor` shows what stays",
+            remedy="none needed, if the transaction finishes; `supervisor doctor` shows long transactions",
         )

@@ -94,7 +94,9 @@ class Retention:
         except DatabaseError as error:
             if error.sqlstate != "55P03":
                 raise
-            log.info("history.busy", did="keeps old partitions for now, because a session reads the history")
+            log.info(
+                "history.busy", did=("keeping old partitions for now, because another session is reading the history")
+            )
         else:
             self._partitions.did(0, more=False)
             self._next_partitions = time.monotonic() + _PARTITIONS_EVERY_S

@@ -159,9 +159,9 @@ class Sweeper:
                 jobs_charged=report.crashed,
                 jobs_suspect=report.suspects,
                 jobs_dead=report.buried,
-                reason="a supervisor of this machine is gone with all of its workers"
+                reason="a supervisor on this machine has died, along with all of its workers"
                 if report.gone
-                else "they were not renewed in time: a supervisor or its machine was lost",
+                else "the leases were not renewed in time: a supervisor or its machine was lost",
             )
         if report.moved or report.released:
             log.info("sweep.repaired", moved=report.moved, released=report.released)

@@ -127,7 +127,7 @@ class Vacuum:
                 dead_rows=found.dead,
                 left=left,
                 took_s=took_s,
-                reason="an old transaction, a replication slot or a standby keeps the dead rows",
+                reason="an old transaction, a replication slot or a standby prevents the removal of dead rows",
                 remedy="see which one in `supervisor doctor` (check horizon)",
             )
         return helped

@@ -187,7 +187,7 @@ class MetricsRefresh:
                 user=oldest.user,
                 state=oldest.state,
                 reason="while it exists, dead rows cannot be removed from any table of this database",
-                remedy="see what it does; end it with pg_terminate_backend or ROLLBACK PREPARED",
+                remedy="check what it is doing, then end it with pg_terminate_backend or ROLLBACK PREPARED",
             )
 
     def _put(self, figures: str, values: Values, every_s: float, age_s: float) -> None:

@@ -83,7 +83,7 @@ class CompanionProcess:
         until = time.monotonic() + GOODBYE_S - _KILL_S
         await self.drained(lambda: until)
         if self._spawned is not None:
-            self._kill(self._spawned, "it had not ended when the time for the stop was over")
+            self._kill(self._spawned, "it was still running at the shutdown deadline")
             await self.drained(lambda: until + _KILL_S)
         if self._task is not None:
             self._task.cancel()

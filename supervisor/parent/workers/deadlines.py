@@ -86,8 +86,8 @@ class Deadlines:
                 slot=worker.number,
                 pid=worker.pid,
                 ran_s=round(time.monotonic() - entry.started_ns / 1e9, 1),
-                reason="it still ran after its timeout and kill_after had passed",
-                did="killed its worker; only this job is charged a failed attempt",
+                reason="the job was still running after its timeout and kill_after had passed",
+                did="killed its worker; this counts as a failed attempt for this job only",
             )
         worker.kill("deadline")
 
@@ -114,8 +114,9 @@ class Deadlines:
                 pid=worker.pid,
                 for_s=round(stale, 1),
                 **running,
-                reason="its event loop does not turn: a handler computes without awaiting, or the process is stopped",
-                remedy="make the handler a plain def, which runs in a thread, or await in between",
+                reason="the worker's event loop is blocked: a handler is running without awaiting, or the process is "
+                "stopped",
+                remedy="make the handler synchronous (def), so that it runs in a thread, or await regularly",
             )
 
     def _starved(self, worker: WorkerProcess, glance: Glance) -> None:
@@ -140,6 +141,8 @@ class Deadlines:
             pid=worker.pid,
             for_s=round((now - newest) / 1e9, 1),
             **running,
-            reason=f"all {self._slots.count} slots are taken by jobs that do not end, while others waited for a slot",
-            remedy="give long kinds a queue and workers of their own, a timeout, or raise SUPERVISOR_CONCURRENCY",
+            reason=f"all {self._slots.count} slots are taken by long-running jobs, while other jobs are waiting for a "
+            "slot",
+            remedy="give long-running kinds their own queue and workers, give them a timeout, or raise "
+            "SUPERVISOR_CONCURRENCY",
         )

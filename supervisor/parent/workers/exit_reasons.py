@@ -10,8 +10,8 @@ OUT_OF_MEMORY: Final = "memory"
 
 _CODES = {
     exit_codes.OK: "it exited with code 0: something in it called os._exit(0)",
-    exit_codes.SOFTWARE: f"it failed by itself (exit code {exit_codes.SOFTWARE})",
-    exit_codes.CUT: f"it left with jobs still running (exit code {exit_codes.CUT})",
+    exit_codes.SOFTWARE: f"it failed with an internal error (exit code {exit_codes.SOFTWARE})",
+    exit_codes.CUT: f"it exited with jobs still running (exit code {exit_codes.CUT})",
     exit_codes.CONFIG: f"it could not start (exit code {exit_codes.CONFIG})",
     None: "its exit code is unknown: the fork server was gone",
 }

@@ -374,7 +374,7 @@ class Fleet:
                         "worker.killed",
                         slot=worker.number,
                         pid=worker.pid,
-                        reason="it had not left at the drain deadline",
+                        reason="it was still running at the drain deadline",
                     )
                     self.cut += 1
                     worker.kill(reason)

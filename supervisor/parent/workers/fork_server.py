@@ -119,7 +119,7 @@ def _log_open(found: dict[str, Any]) -> None:
         log.warning(
             "handlers.not_shared",
             open=found["open"],
-            reason="the import of the handlers left open what processes cannot share after a fork",
+            reason="importing the handlers opened resources that processes cannot share after a fork",
             did="each worker imports the handlers itself",
             costs=f"each worker takes about {found['grown_mb']:.0f} MiB more, and {found['took_s']:.1f} s to start",
             remedy="open it in a function with @on_worker_start, which each worker calls after the fork",
@@ -128,15 +128,15 @@ def _log_open(found: dict[str, Any]) -> None:
         (log.warning if found["has_clients"] else log.info)(
             "handlers.left_open",
             open=found["open"],
-            reason="the Celery application has left this open before the fork",
-            did="forks the workers as Celery does: they share its connections, and do not have its threads",
-            remedy="if tasks use it and it does not notice a fork, open it in a receiver of worker_process_init",
+            reason="the Celery application opened these resources before the fork",
+            did="forking the workers anyway, as Celery does: they share these connections, and do not inherit threads",
+            remedy="if tasks use a resource that is not fork-safe, open it in a receiver of worker_process_init",
         )
     else:
         log.warning(
             "handlers.server_at_import",
             open=found["open"],
-            reason="the import of the handlers started a server, and only one process can use its address",
+            reason="importing the handlers started a server, and only one process can use its address",
             did="left it in the fork server; workers do not have its threads",
-            remedy="start it as a program of its own",
+            remedy="run the server as a separate process",
         )

@@ -194,8 +194,8 @@ class Leases:
             "lease.fencing",
             seconds_without_renewal=round(time.monotonic() - self.renewed_at, 1),
             lease_s=self._settings.lease_s,
-            did="interrupting running jobs before other workers can take them; they are queued again, uncharged. "
-            "Celery tasks without acks_late keep running",
+            did="interrupting running jobs before other workers can claim them; they are requeued without using an "
+            "attempt. Celery tasks without acks_late keep running",
             remedy="see why the database does not answer; raise SUPERVISOR_LEASE_S to survive longer outages",
         )
         for holder in self._holders():

@@ -27,13 +27,13 @@ def senseless(settings: Settings, *, birth_rss: int, memory: int) -> list[str]:
             )
     if settings.max_jobs is not None and settings.max_jobs < settings.concurrency:
         found.append(
-            f"SUPERVISOR_MAX_JOBS={settings.max_jobs} is below SUPERVISOR_CONCURRENCY={settings.concurrency}: "
-            "each worker is replaced before it has filled its slots once"
+            f"SUPERVISOR_MAX_JOBS={settings.max_jobs} is below SUPERVISOR_CONCURRENCY={settings.concurrency}: each "
+            "worker is recycled before it has filled its slots once"
         )
     if settings.max_age_s is not None and settings.max_age_s < _SHORTEST_AGE_S:
         found.append(
-            f"SUPERVISOR_MAX_AGE_S={settings.max_age_s:g} is shorter than {_SHORTEST_AGE_S:g} s: "
-            "almost always some worker is being replaced"
+            f"SUPERVISOR_MAX_AGE_S={settings.max_age_s:g} is shorter than {_SHORTEST_AGE_S:g} s: workers will be "
+            "recycled almost constantly"
         )
     return found
 

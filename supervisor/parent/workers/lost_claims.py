@@ -85,4 +85,8 @@ class LostClaims:
             await asyncio.sleep(_PAUSE_S)
         self._unsure_until = 0.0
         if total:
-            log.info("leftovers.released", jobs=total, reason="claims of this service whose answers were lost")
+            log.info(
+                "leftovers.released",
+                jobs=total,
+                reason=("this supervisor claimed these jobs, but the database's response was lost"),
+            )

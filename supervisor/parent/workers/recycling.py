@@ -120,9 +120,9 @@ class Recycling:
             slot=worker.number,
             pid=worker.pid,
             **running,
-            reason=f"it had to be replaced and had not left {self._settings.drain_timeout_s:g} s later",
-            did="killed it; the jobs it ran are queued again, uncharged",
-            remedy="give these kinds a timeout, or run code that never returns to Python in a process of its own",
+            reason=f"it was due to be recycled, and was still running {self._settings.drain_timeout_s:g} s later",
+            did="killed it; its jobs are requeued without using an attempt",
+            remedy="give these kinds a timeout, or run code that never returns to Python in a subprocess",
         )
         worker.kill("recycle")
 

@@ -90,7 +90,7 @@ class SideProcess:
             async with asyncio.timeout(self._stop_s):
                 await process.wait()
         except TimeoutError:
-            reason = f"it still ran {self._stop_s:g} s after SIGTERM"
+            reason = f"it was still running {self._stop_s:g} s after SIGTERM"
             log.warning(f"{self.what}.killed", pid=process.pid, reason=reason)
             with contextlib.suppress(ProcessLookupError):
                 process.kill()
@@ -115,8 +115,8 @@ class SideProcess:
                 log.error(
                     f"{self.what}.given_up",
                     code=code,
-                    reason="its settings do not let it start; its own log line above says why",
-                    did="does not start it again; the workers go on",
+                    reason="it cannot start with these settings; its own log line above says why",
+                    did="not restarting it; the workers keep running",
                 )
                 return
             delay = self._budget.delay() if what is Restart.WITHIN_BUDGET else _SPAWN_RETRY_S
@@ -140,7 +140,7 @@ class SideProcess:
                 f"{self.what}.overdue",
                 pid=process.pid,
                 limit_s=START_S,
-                reason="it has not started to work: the process is stopped, or waits for a file or a module",
+                reason="it has not finished starting: the process is stopped, or is waiting for a file or an import",
                 did="killed it; another one is started",
                 remedy="see its own log lines above, and whether the machine has CPU time and memory left",
             )

@@ -98,7 +98,7 @@ class StuckWorkers:
                         for_s=round(for_s, 1),
                         limit_s=limit_s,
                         reason=where,
-                        did="waiting; at the limit it is killed and another one is started",
+                        did="waiting; if it times out, it is killed and another one is started",
                     )
             case ProcessState.READY:
                 board = worker.board.read_header()
@@ -109,7 +109,8 @@ class StuckWorkers:
                         "stuck",
                         silent_s,
                         STUCK_S,
-                        "its loop does not turn although it runs no job: the process is stopped or gets no CPU time",
+                        "its event loop is not running, although it has no job: the process is stopped or gets no "
+                        "CPU time",
                         "see what sends it signals (SIGSTOP), and whether the machine has CPU time left",
                     )
             case ProcessState.DRAINING if worker.runs_task:
@@ -120,8 +121,8 @@ class StuckWorkers:
                     "drain",
                     for_s,
                     self._leave_s,
-                    "it had to leave and has not",
-                    "give kinds that run for long a timeout, or raise SUPERVISOR_DRAIN_TIMEOUT_S",
+                    "it was asked to exit and is still running",
+                    "give long-running kinds a timeout, or raise SUPERVISOR_DRAIN_TIMEOUT_S",
                 )
             case ProcessState.KILLED if for_s > DIE_S:
                 stay.since = time.monotonic()
@@ -162,7 +163,7 @@ class StuckWorkers:
                 "fork_server.slow",
                 for_s=round(now - since, 1),
                 reason="it cannot fork yet: a module of SUPERVISOR_HANDLERS takes long to import, or hangs",
-                did="waiting; at its limit it is killed and started again",
+                did="waiting; if it times out, it is killed and started again",
                 remedy="do not wait for a network, a lock or an answer at the top level of these modules",
             )
 

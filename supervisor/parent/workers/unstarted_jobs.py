@@ -118,5 +118,5 @@ class UnstartedJobs:
             pid=worker.pid,
             jobs=len(released),
             job_ids=released[:20],
-            reason="their worker's event loop does not turn, and they had not started",
+            reason="their worker's event loop is blocked, and they had not started",
         )

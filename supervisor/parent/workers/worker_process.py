@@ -138,7 +138,7 @@ class WorkerProcess:
                 pid=self.pid,
                 job_ids=sorted(job_id for job_id, _ in self._overdue)[:20],
                 reason="these jobs do not stop, but the worker also runs other Celery tasks",
-                did="stopped its claims; it is killed when those tasks have ended",
+                did="stopped it from claiming jobs; it is killed when those tasks have finished",
             )
             self.drain(time.monotonic(), reason)
         return False

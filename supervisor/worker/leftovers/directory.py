@@ -74,10 +74,10 @@ class Directory:
             "job.changed_directory",
             **(runs[0].log_fields() if len(runs) == 1 else {"job_ids": [run.job.id for run in runs]}),
             directory=directory,
-            reason="all jobs of a worker have one working directory, so this moves the others too",
-            did="changes it back when the named jobs have ended",
+            reason="all jobs of a worker share one working directory, so this change affects the other jobs too",
+            did="the directory is restored when the listed jobs have finished",
             costs="this worker now has an audit hook, with which code such as copy.deepcopy takes up to twice as long",
-            remedy="use absolute paths, and start programs with cwd=",
+            remedy="use absolute paths, and start subprocesses with cwd=",
         )
 
 

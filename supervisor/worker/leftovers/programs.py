@@ -159,8 +159,8 @@ def follow(marks: range) -> None:
         logger.warning(
             "programs.not_followed",
             reason=f"the limit of file locks cannot be set: {error}",
-            did="leaves the programs that handlers start running when their run or worker ends",
-            remedy="start the service with `ulimit -x unlimited`",
+            did="subprocesses that handlers start will keep running after their job or worker stops",
+            remedy="start the supervisor with `ulimit -x unlimited`",
         )
     else:
         _marks = found
@@ -206,7 +206,7 @@ def end_all(grace_s: float) -> None:
     if _marks is None or not (pids := program_marks.marked(_marks.all)):
         return
     program_marks.send(pids, signal.SIGTERM)
-    logger.info("programs.ended", pids=pids[:20], reason="their worker ends")
+    logger.info("programs.ended", pids=pids[:20], reason="their worker is exiting")
     for _ in _waits(_marks.all, grace_s):
         time.sleep(_LOOK_EVERY_S)
 

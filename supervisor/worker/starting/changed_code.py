@@ -31,10 +31,10 @@ def watching(service_dir: str) -> Iterator[None]:
         if changed := sorted(file for file, stamp in known.items() if _stamp(file) != stamp):
             logger.warning(
                 "worker.code_changed",
-                reason=f"{len(changed)} of the handlers' {len(known)} files changed after the service had started",
+                reason=f"{len(changed)} of the handlers' {len(known)} files changed after the supervisor had started",
                 files=changed[:_NAMED],
-                did="imports them as they are now; older workers keep the old code",
-                remedy="mend the files if the import fails, and restart the service",
+                did="importing the changed files; older workers keep the old code",
+                remedy="fix the files if the import fails, and restart the supervisor",
             )
     yield
     with _optional():
@@ -74,5 +74,5 @@ def _optional() -> Iterator[None]:
         logger.warning(
             "worker.code_not_compared",
             reason=f"the record of the handlers' files cannot be used: {error}",
-            remedy="see that SUPERVISOR_RUN_DIR is writable",
+            remedy="check that SUPERVISOR_RUN_DIR is writable",
         )

@@ -14,7 +14,7 @@ def problem() -> str | None:
         return None
     return (
         "gevent has patched threading, but a worker needs real threads: call monkey.patch_all() only where your web "
-        "server starts, or give it thread=False"
+        "server starts, or pass thread=False"
     )
 
 

@@ -40,7 +40,9 @@ def _report(patch: patches.Patch, failure: Exception | None = None) -> None:
     log.error(
         "patch.broken",
         patch=patch.name,
-        reason=repr(failure) if failure else "another library has replaced or changed what it needs",
+        reason=repr(failure)
+        if failure
+        else ("another library has replaced or changed something that this patch relies on"),
         remedy=f"see docs/patches.md for what is lost; {patches.VARIABLE}={patch.name} switches it off",
         exc_info=failure,
     )
