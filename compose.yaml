@@ -1,4 +1,4 @@
-# PostgreSQL and the service:
+# Runs PostgreSQL, supervisors and the dashboard:
 #
 #   docker compose up --build --wait
 #   docker compose exec supervisor supervisor enqueue email '{"n": 1}'
@@ -6,15 +6,15 @@
 #   docker compose exec dashboard cat /run/secrets/dashboard_token        then open http://127.0.0.1:9180
 #   docker compose --profile monitoring up --build --wait                 Prometheus and Grafana too
 #   docker compose --profile broker up --build --wait                     NATS JetStream, and a relay to it
-#   docker compose stop                                                   drains, exits by itself
+#   docker compose stop                                                   graceful shutdown (drain)
 #
-# .env.example lists the settings. Put your jobs into handlers/, which is built into the image. With PROJECT=../shop,
+# .env.example lists the settings. Put your handlers in handlers/, which is built into the image. With PROJECT=../shop,
 # the image gets the handlers/ of that project, and its requirements.txt is installed.
-# From this machine, PostgreSQL and /metrics are reached with deploy/compose/ports.yaml.
-# Passwords are made at the first start and live in the volume `secrets`: deploy/compose/make-secrets.sh.
+# To reach PostgreSQL and /metrics from the host, add deploy/compose/ports.yaml.
+# On the first start, deploy/compose/make-secrets.sh generates the passwords and stores them in the volume `secrets`.
 #
-# Always true: a stop is given more time than a drain may take (tests/deploy computes both), and ports are published
-# only on loopback.
+# Always true: the stop grace period is longer than a drain can take (tests/deploy checks this), and ports are
+# published only on loopback.
 
 name: pg-supervisor
 
@@ -61,9 +61,9 @@ services:
 
   db:
     image: postgres:18
-    # The queue's tables need frequent vacuums: docs/postgresql.md. The service's role and schema have the same name. So
-    # "$$user" comes second, and your own tables are created in `public`, not in the service's schema. If tables of
-    # yours are in that schema already, `migrate` keeps it first: CHANGELOG.md.
+    # The queue's tables need frequent vacuums: docs/postgresql.md. The supervisor's role and schema share a name, so
+    # the search path puts "$$user" second. Your own tables are then created in `public`, not in the queue's schema. If
+    # you already have tables in that schema, `migrate` keeps it first in the search path: see CHANGELOG.md.
     command:
       - postgres
       - -cmax_connections=${MAX_CONNECTIONS:-100}
@@ -83,7 +83,7 @@ services:
       - db:/var/lib/postgresql
       - ${SECRETS_DIR:-secrets}:/run/secrets:ro
     healthcheck:
-      # Over TCP: while it creates the database at its first start, the server answers on its socket only.
+      # Check over TCP: while it initializes the database, the server accepts only Unix socket connections.
       test: [CMD, pg_isready, --quiet, --host=127.0.0.1, --username=supervisor, --dbname=supervisor]
       interval: 10s
       timeout: 5s
@@ -110,11 +110,11 @@ services:
       resources:
         limits:
           memory: ${MEMORY:-1g}
-    # How long Docker waits before it kills the service. SUPERVISOR_TERMINATION_GRACE_S must be the same.
+    # How long Docker waits before it kills the container. SUPERVISOR_TERMINATION_GRACE_S must be the same.
     stop_grace_period: ${SUPERVISOR_TERMINATION_GRACE_S:-45}s
     environment:
       <<: *settings
-      # Not one worker per processor: each needs several connections, and there are several replicas.
+      # A fixed number instead of one worker per CPU, because every worker of every replica needs several connections.
       SUPERVISOR_PROCESSES: ${SUPERVISOR_PROCESSES:-2}
       SUPERVISOR_TERMINATION_GRACE_S: ${SUPERVISOR_TERMINATION_GRACE_S:-45}
       SUPERVISOR_DRAIN_TIMEOUT_S: ${SUPERVISOR_DRAIN_TIMEOUT_S:-25}
@@ -123,8 +123,8 @@ services:
         required: false
     volumes: ["${SECRETS_DIR:-secrets}:/run/secrets:ro"]
     depends_on:
-      # restart: if `up` replaces the database too, services are stopped first. A drain needs the database, and the
-      # new one is only started when the old services have gone.
+      # restart: if `up` also recreates the database container, the supervisors are stopped first, because they need
+      # the database to drain.
       db: {condition: service_healthy, restart: true}
       migrate: {condition: service_completed_successfully}
 
@@ -137,7 +137,7 @@ services:
       SUPERVISOR_DASHBOARD_HOST: 0.0.0.0
       SUPERVISOR_DASHBOARD_PORT: "9180"
       SUPERVISOR_DASHBOARD_TOKEN_FILE: /run/secrets/dashboard_token
-      # It gets no other line of .env, which may hold keys and the secrets of handlers.
+      # The rest of .env is not passed to the dashboard, because it may contain keys and your handlers' secrets.
       SUPERVISOR_DASHBOARD_READ_ONLY: ${SUPERVISOR_DASHBOARD_READ_ONLY:-false}
     healthcheck:
       test: [CMD, python, -IS, /opt/supervisor/livez.py, "9180", /login]
@@ -163,7 +163,7 @@ services:
     volumes: ["nats:/data"]
 
   # Create the streams yourself: nats stream add ORDERS --subjects 'orders.>' (docs/outbox.md). To turn events into
-  # jobs, set SUPERVISOR_CONSUME_URL and SUPERVISOR_CONSUME in .env, for the service.
+  # jobs, set SUPERVISOR_CONSUME_URL and SUPERVISOR_CONSUME in .env. The supervisors consume the events.
   relay:
     <<: *service
     profiles: [broker]

@@ -1,10 +1,10 @@
-"""Decides which addresses a job may connect to when its URL comes from outside.
+"""Protects against server-side request forgery (SSRF) when a job connects to an untrusted URL.
 
-Such a URL must not give access to our own network. So every address of its host has to be public, or in a
-network named in WEBHOOK_ALLOW_NETWORKS.
+An untrusted URL must not give access to your internal network, so every IP address of its host must be public, or in a
+network listed in WEBHOOK_ALLOW_NETWORKS.
 
-Always true: the caller connects to an address that `resolve` returned, never to the name. A name may resolve to
-something else a moment later. An IPv6 address that carries an IPv4 address is judged by both.
+Always true: the caller connects to an IP address that `resolve` returned, never to the host name, which could resolve
+differently a moment later (DNS rebinding). If an IPv6 address embeds an IPv4 address, both are checked.
 """
 
 import asyncio
@@ -21,7 +21,7 @@ _NAT64: Final = ipaddress.IPv6Network("64:ff9b::/96")
 
 
 class Refused(Exception):
-    """A host has an address that may not be reached."""
+    """A host resolves to an IP address that is not allowed."""
 
     def __init__(self, host: str) -> None:
         super().__init__(
@@ -31,7 +31,7 @@ class Refused(Exception):
 
 
 async def resolve(host: str, port: int) -> list[Address]:
-    """The first addresses of *host*, each of which may be reached.
+    """Resolve *host*, check that all of its addresses are allowed, and return the first few.
 
     Raises:
         Refused: One of the addresses is not allowed.
@@ -49,7 +49,7 @@ async def resolve(host: str, port: int) -> list[Address]:
 
 
 def may_reach(address: Address, allowed: list[Network]) -> bool:
-    """Whether *address* is in an allowed network, or is public together with any IPv4 address that it carries."""
+    """Whether *address* is in an allowed network, or is public together with any IPv4 address that it embeds."""
     judged = [one for one in (address, _carried(address)) if one is not None]
     if any(one in network for one in judged for network in allowed):
         return True
@@ -57,7 +57,7 @@ def may_reach(address: Address, allowed: list[Network]) -> bool:
 
 
 def allowed_networks() -> list[Network]:
-    """The networks that WEBHOOK_ALLOW_NETWORKS names."""
+    """The networks listed in WEBHOOK_ALLOW_NETWORKS."""
     words = os.environ.get("WEBHOOK_ALLOW_NETWORKS", "").replace(",", " ").split()
     try:
         return [ipaddress.ip_network(word) for word in words]

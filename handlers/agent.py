@@ -4,29 +4,29 @@
 
     model --wants tools--> tools --> model --> ... --> its answer is the job's result
 
-Each call of the model, and each of a tool, is a step: what it returned is stored before the next call begins. If the
-worker dies or is replaced, the next run repeats one call at most, the one that was under way.
+Every model call and every tool call is a step, whose result is recorded before the next call begins. If the worker dies
+or is recycled, the replay repeats at most one call: the one that was in progress.
 
-`ask_person` waits for a person, for days if it must, and takes no worker meanwhile. `supervisor jobs show ID` shows the
+`ask_person` waits for a person, for days if necessary, without occupying a worker. `supervisor jobs show ID` shows the
 question and the signal that the job waits for. Answer with: supervisor signal agent:ID:1 '"yes"'
 
 To give the agent a tool, add a function to TOOLS. The model sees its name, its docstring and its arguments. A tool that
-changes something needs an idempotency key or a `find` function, as any such step (docs/durable.md).
+has side effects needs an idempotency key or a `find` function, like any other step (docs/durable.md).
 
-    no answer, 408 409 425 429, 5xx    another attempt, when Retry-After says so or after the backoff
-    an answer that cannot be read      another attempt
-    any other status                   dead at once; `supervisor jobs retry ID` goes on after the last finished step
+    no response, 408 409 425 429, 5xx  retried after Retry-After, or else after the backoff
+    an invalid response                retried
+    any other status                   dead at once; `supervisor jobs retry ID` resumes after the last finished step
     no answer after MOST_TURNS calls   dead; `supervisor jobs retry ID --from model` starts over
-    a tool that does not exist, or does not take these arguments: the model gets the error, and can correct itself
+    an unknown tool, or bad arguments  the model receives the error, and can correct itself
 
 Settings, from the environment:
     AGENT_URL      an OpenAI-compatible API for chat completions, as most providers have: http://127.0.0.1:11434/v1
     AGENT_MODEL    the name of the model there
-    AGENT_KEY      the key of the API, if it needs one. AGENT_KEY_FILE names a file that holds it
+    AGENT_KEY      the API key, if one is needed. Or set AGENT_KEY_FILE to a file that contains it
 
 The page for users: docs/agents.md, with a model to try it.
 
-Always true: the key is in no payload, step, error or log, and goes to no other address than AGENT_URL.
+Always true: the API key never appears in a payload, step, error or log, and is sent only to AGENT_URL.
 """
 
 import contextlib
@@ -146,13 +146,13 @@ class Choice(BaseModel):
 
 
 class Completion(BaseModel, hide_input_in_errors=True):
-    """An answer of the API."""
+    """A response from the API."""
 
     choices: Annotated[list[Choice], Field(min_length=1)]
 
 
 class Refusal(BaseModel):
-    """An answer of the API that is an error."""
+    """An error response from the API."""
 
     class Error(BaseModel):
         """The details of the error."""
@@ -217,7 +217,7 @@ def _setting(name: str) -> str:
 
 
 def _key() -> str:
-    """The key of the API; empty if there is none. Each call reads it again, so its file can be replaced."""
+    """Return the API key, or an empty string. It is read on every call, so you can rotate the file."""
     file = os.environ.get("AGENT_KEY_FILE")
     key = (Path(file).read_text(encoding="utf-8") if file else os.environ.get("AGENT_KEY", "")).strip()
     if not (key.isascii() and key.isprintable()):

@@ -1,7 +1,7 @@
-"""The kinds of `supervisor demo`: one that works, one that fails once, one that always fails, one that is slow.
+"""The job kinds of `supervisor demo`: one succeeds, one fails once, one always fails, and one is slow.
 
-With SUPERVISOR_LAB_DATABASE_URL set, each call writes a row to the table `lab_call` there, on a connection
-of its own that commits at once. So the count of calls is right, whatever happens to the job.
+With SUPERVISOR_LAB_DATABASE_URL set, each call writes a row to the table `lab_call` there, on a separate
+autocommit connection. Every call is therefore counted, whatever happens to the job.
 
     create table lab_call (kind text, job_id bigint, attempt int, pid int, at timestamptz default clock_timestamp())
 

@@ -1,4 +1,4 @@
-"""Build a small report from rows, exactly once: the report and the job's end are one commit.
+"""Build a small report exactly once, by storing the report and finishing the job in one transaction.
 
     await build.enqueue(conn, day=date(2026, 11, 28))
 
@@ -7,9 +7,9 @@ The example uses these tables of a shop:
     create table sale (at timestamptz not null, product text not null, quantity int not null, price numeric not null);
     create table sales_report (day date not null, job_id bigint not null, lines jsonb not null, total numeric not null);
 
-Always true: a job that is done has left one report. A run that died, failed or lost its lease at any point has left
-nothing. That holds for what is written on the connection of `job.transaction()`, the jobs enqueued on it included. What
-leaves the database (a mail, a webhook) goes into a job of its own.
+Always true: a job that is done has stored exactly one report. A run that crashed, failed or lost its lease has stored
+nothing. This guarantee covers everything written on the connection of `job.transaction()`, including the jobs enqueued
+on it. Put side effects outside the database, such as an email or a webhook, into a separate job.
 """
 
 from datetime import UTC, date, datetime, time, timedelta
@@ -44,8 +44,8 @@ async def build(job: Job, day: date, notify: HookUrl | None = None) -> None:
         )
         row = await cursor.fetchone()
         if notify is not None and row is not None:
-            # In the same transaction: the webhook is sent if, and only if, the report is there.
+            # In the same transaction: the webhook is sent if, and only if, the report is committed.
             await deliver.enqueue(
                 conn, url=notify, event="report.ready", data={"day": day.isoformat(), "total": str(row[0])}
             )
-    # The job is finished here: nothing may follow that could still fail.
+    # The job is already done at this point, so do not add code here that could fail.

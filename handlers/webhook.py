@@ -1,35 +1,34 @@
-"""Deliver an event to a URL, signed, so that the receiver can trust it and detect duplicates.
+"""Deliver an event as a signed webhook, so that the receiver can verify it and detect duplicates.
 
     await deliver.enqueue(conn, url="https://example.com/hook", event="order.paid", data={"order": 7})
 
-Headers and signature are those of Standard Webhooks (standardwebhooks.com), for which receivers find ready
-libraries: webhook-id, webhook-timestamp, webhook-signature = "v1," + base64(HMAC-SHA256(secret,
-"{id}.{timestamp}.{body}")). The id, sent as idempotency-key too, is made of the job's id: every attempt of a job has
-the same one, and the same body.
+The headers and signature follow Standard Webhooks (standardwebhooks.com), so receivers can use an existing library:
+webhook-id, webhook-timestamp, and webhook-signature = "v1," + base64(HMAC-SHA256(secret, "{id}.{timestamp}.{body}")).
+The id is derived from the job's id and is also sent as idempotency-key. Every attempt sends the same id and body.
 
     2xx                           done
-    4xx, 5xx, 302 303 307         another attempt, when Retry-After says so or after the backoff: for three days
-    no answer                     another attempt
-    410, other 3xx                dead at once: no attempt can help
+    4xx, 5xx, 302 303 307         retried for three days, after Retry-After or else after the backoff
+    no response                   retried
+    410, other 3xx                dead immediately, because a retry cannot help
 
 Settings, from the environment:
-    WEBHOOK_SECRET    the key: "whsec_" and base64. Any other text gives two signatures, because receivers'
-                      libraries differ: one uses the text itself as the key, the other decodes it as base64.
-                      WEBHOOK_SECRET_FILE names a file that holds it
+    WEBHOOK_SECRET    the signing key: "whsec_" followed by base64. Any other text can give two signatures, because
+                      some receivers' libraries use the text itself as the key and others decode it as base64.
+                      Or set WEBHOOK_SECRET_FILE to a file that contains the key
     WEBHOOK_ALLOW_NETWORKS=10.0.0.0/8,127.0.0.0/8
-                      networks that may be reached though they are not public; none by default
+                      private networks that webhooks may be sent to; none by default
     WEBHOOK_QUOTE_ANSWERS=1
-                      put the start of a refusal's text into the job's error. Off by default: a receiver
-                      may echo the event, and errors should hold no payload
+                      include the start of an error response in the job's error. Off by default, because a receiver
+                      may echo the event, and errors should not contain payloads
 
-Always true: the secret is in no payload, error or log. A URL with a user or password is refused when it is
-enqueued. The address that was checked is the one that is connected to: a name that resolves to something else
-a moment later changes nothing. No redirect is followed, no more than ANSWER_BYTES are read, and an attempt ends within
-TOTAL_S.
+Always true: the secret never appears in a payload, error or log. A URL that contains a user name or password is
+rejected at enqueue time. The handler connects to the IP address that it checked, so DNS rebinding has no effect. It
+does not follow redirects, reads at most ANSWER_BYTES of the response, and finishes an attempt within TOTAL_S.
 
-Needs httpx, which the extra `webhook` installs. Without it only this kind fails, and says so.
+Requires httpx, which the extra `webhook` installs. Without httpx, only jobs of this kind fail, with an error that says
+what to install.
 
-Elsewhere: which addresses may be reached (_addresses.py).
+Elsewhere: which IP addresses are allowed (_addresses.py).
 """
 
 import asyncio
@@ -66,14 +65,14 @@ TOTAL_S: Final = 20.0
 ANSWER_BYTES: Final = 16_384
 QUOTED_CHARS: Final = 200
 RETRY_AFTER_S: Final = (1.0, 86_400.0)
-"""Retry-After is followed within these bounds: not at once, and not in a year."""
+"""Retry-After is clamped to this range: one second to one day."""
 
 TRY_AGAIN: Final = frozenset({302, 303, 307, *range(400, 500)} - {410})
 """A receiver that answers 404 may be in the middle of a deploy, and one that answers 400 may get fixed."""
 
 
 def check_url(url: str) -> str:
-    """Return *url* if it may be stored and called. An error's type names the fault; no error quotes the URL."""
+    """Validate *url* and return it. The error's type identifies the problem, and errors never include the URL."""
     try:
         parts = urlsplit(url)
         host = parts.hostname
@@ -119,7 +118,7 @@ async def _deliver(job: Job, url: str, event: str, data: dict[str, Any]) -> None
         "host": target.netloc.decode("ascii"),
         "content-type": "application/json",
         "user-agent": "pg-supervisor-webhook/1",
-        "accept-encoding": "identity",  # no compression: a small answer could unpack to a huge one
+        "accept-encoding": "identity",  # no compression: a small response could be a decompression bomb
         **signed(f"job_{job.id}", int(time.time()), body, keys()),
     }
     try:
@@ -153,12 +152,12 @@ async def _post(
 ) -> "AsyncGenerator[httpx.Response]":
     """Post to *address*. The Host header and the check of the TLS certificate use the host of *target*."""
     httpx = _httpx()
-    # One connection per delivery. A shared pool would be keyed by address, and so lend a connection whose certificate
-    # was checked for one host to another host at the same address. The costly part, the TLS context, is shared.
+    # One connection per delivery. A shared pool would be keyed by address, and so reuse a connection whose certificate
+    # was checked for one host for another host at the same address. The costly part, the TLS context, is shared.
     async with (
         httpx.AsyncClient(
             verify=_tls(),
-            trust_env=False,  # a proxy would look the name up again, past our check
+            trust_env=False,  # a proxy would resolve the name again, bypassing our check
             follow_redirects=False,
             timeout=httpx.Timeout(READ_S, connect=CONNECT_S),
         ) as client,
@@ -174,7 +173,7 @@ async def _post(
 
 
 async def _judge(response: "httpx.Response", host: str) -> None:
-    """Return if the answer means delivered; else raise what it means for the job."""
+    """Return if the response means that the event was delivered. Otherwise raise Retry or Cancel."""
     status = response.status_code
     if 200 <= status < 300:
         return
@@ -187,7 +186,7 @@ async def _judge(response: "httpx.Response", host: str) -> None:
 
 
 async def _quote(response: "httpx.Response") -> str:
-    """The start of the answer's text, if errors may hold it."""
+    """The start of the response body, if WEBHOOK_QUOTE_ANSWERS allows it in errors."""
     if os.environ.get("WEBHOOK_QUOTE_ANSWERS") != "1":
         return ""
     read = bytearray()
@@ -205,7 +204,7 @@ async def _quote(response: "httpx.Response") -> str:
 
 
 def signed(message_id: str, timestamp: int, body: bytes, keys: Sequence[bytes]) -> dict[str, str]:
-    """The headers that name a message and sign it with each of *keys*; a receiver needs one that fits."""
+    """The headers that identify a message and sign it with each of *keys*. One matching signature is enough."""
     content = b".".join((message_id.encode(), str(timestamp).encode(), body))
     signatures = (base64.b64encode(hmac.digest(key, content, hashlib.sha256)).decode() for key in keys)
     return {
@@ -217,7 +216,7 @@ def signed(message_id: str, timestamp: int, body: bytes, keys: Sequence[bytes]) 
 
 
 def keys() -> tuple[bytes, ...]:
-    """The signing keys. Each delivery reads them again, so their file can be replaced."""
+    """The signing keys. They are read for every delivery, so you can rotate the file."""
     file = os.environ.get("WEBHOOK_SECRET_FILE")
     try:
         text = Path(file).read_text(encoding="utf-8").strip() if file else os.environ.get("WEBHOOK_SECRET", "").strip()

@@ -1,4 +1,4 @@
-# The secrets that the pods mount. Not part of any overlay: make them by hand, or let your secret store make them.
+# The Secrets that the pods mount. No overlay includes them: create them manually, or with your secret store.
 #
 #   kubectl -n supervisor create secret generic supervisor-database --from-literal=url='postgresql://...'
 #   kubectl -n supervisor create secret generic supervisor-dashboard --from-literal=token="$(openssl rand -hex 24)"

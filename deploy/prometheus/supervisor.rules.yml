@@ -87,7 +87,7 @@ groups:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}{{ $labels.instance }} receives no notifications and polls for jobs.'
-          description: 'Jobs start up to one poll interval late. Either LISTEN connects through a pooler in transaction mode, or its connection is failing.'
+          description: 'Jobs start up to one poll interval late. LISTEN connects through a pooler in transaction mode, its connection is failing, or notifications are turned off with SUPERVISOR_WAKE=false.'
           runbook: docs/operations.md#supervisorpolling
       - alert: SupervisorLoopLate
         expr: histogram_quantile(0.99, sum by (job, database, instance, le) (rate(supervisor_loop_lag_seconds_bucket[5m]))) > 1

@@ -70,8 +70,8 @@ def document() -> str:
         ),
         _section(
             "Queue options",
-            "These are the keywords of `kombu.Queue`. If `broker_url` names a broker other than RabbitMQ, the warnings "
-            "of this table and the next are only notes, because that broker has ignored the option too.",
+            "These are the keywords of `kombu.Queue`. If `broker_url` is not a RabbitMQ URL, the warnings "
+            "in this table and the next are only notes, because your old broker ignored these options too.",
             queues.QUEUE_OPTIONS,
         ),
         _section(

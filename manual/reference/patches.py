@@ -12,15 +12,15 @@ _HEAD: Final = """\
 
 <!-- `make docs` writes this page from the docstrings of the patches. Do not edit it. -->
 
-A patch replaces or inspects a part of Python or of a library, because no public interface serves. This page lists all
-of them. Beyond these, [running a Celery application](from-celery.md) calls private functions of Celery,
-and replaces none.
+Where no public API does what it needs, pg-supervisor monkey-patches or inspects a part of Python or of a library. This
+page lists every such patch. In addition, [running a Celery application](from-celery.md) calls some private functions of
+Celery, but does not replace any.
 
-`SUPERVISOR_PATCHES_OFF` switches patches off: name them, separated by commas, or say `all`. Jobs still run, time out
-and survive crashes. `supervisor doctor` shows which patches are on.
+To turn patches off, set `SUPERVISOR_PATCHES_OFF` to a comma-separated list of their names, or to `all`. Jobs still run,
+time out and survive crashes. `supervisor doctor` shows which patches are on.
 
-Another library may change the same function. So each worker tries its patches after the start hooks, before it takes a
-job. If one does not work, the worker logs the error `patch.broken` with its name, and goes on.
+Another library may patch the same function, so each worker tests its patches after the start hooks have run and before
+it claims a job. If a patch does not work, the worker logs the error `patch.broken` with its name, and continues.
 """
 
 

@@ -26,11 +26,13 @@ _DOUBT_AFTER_S: Final = 1.0
 
 
 class Backend(KeyValueStoreBackend):
-    """Celery's `result_backend`. States are kept for `result_expires`, and unfinished chords for at least 90 days.
+    """A Celery `result_backend` that stores task states and results in PostgreSQL.
 
-    `get` asks the database, at first often and then every `interval`. It raises RuntimeError if the caller has not
-    committed the task yet, and a loop over `ready` or `state` gets a RuntimeWarning. Callbacks of `then` are called
-    only by `get` or `ready`.
+    States are kept for `result_expires`, and unfinished chords for at least 90 days.
+
+    `get` polls the database, frequently at first and then every `interval`. If the caller has not yet committed the
+    transaction that sent the task, `get` raises RuntimeError, and polling `ready` or `state` in a loop emits a
+    RuntimeWarning. Callbacks registered with `then` run only when you call `get` or `ready`.
     """
 
     supports_autoexpire = True

@@ -56,17 +56,19 @@ def setting(variable: ContextVar[T], value: T) -> Iterator[None]:
 
 @contextmanager
 def commit_with(conn: UserConn | None) -> Iterator[None]:
-    """Add the tasks that are sent in this block in the transaction of *conn*. Django's `atomic` needs no such block.
+    """Enqueue the Celery tasks that are sent inside this block in the transaction of *conn*.
 
-    You must commit that transaction, even if it has nothing but tasks. A task commits at once if the transaction has
-    failed or is ending, as in a listener of `after_commit`. It also does after SQLAlchemy has committed in this block,
-    until you change data again or call the session's `begin`. The commit of a plain driver is not noticed: a task that
-    follows it needs another one.
+    You do not need this inside Django's `atomic`, where tasks join the transaction automatically.
+
+    You must commit the transaction, even if it contains nothing but tasks. A task is committed immediately instead if
+    the transaction has failed or is ending, for example in an `after_commit` listener. The same applies after
+    SQLAlchemy has committed inside this block, until you change data again or call the session's `begin`. A commit on a
+    plain driver connection is not detected, so a task that you send after it needs another commit.
 
     Args:
-        conn: A SQLAlchemy Session or Connection, or any other sync connection that `enqueue` takes. With an
-            AsyncSession, send the tasks in a function that you give to its `run_sync`. With None, tasks commit at
-            once, also in `atomic`, and so survive a rollback.
+        conn: A SQLAlchemy Session or Connection, or any other sync connection that `enqueue` accepts. With an
+            AsyncSession, send the tasks from a function that you pass to its `run_sync`. With None, tasks are
+            committed immediately, even inside `atomic`, and so survive a rollback.
     """
     if conn is not None:
         adapter_of(conn)

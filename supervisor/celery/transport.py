@@ -134,19 +134,20 @@ class JobChannel(virtual.Channel):
 
 
 class Transport(virtual.Transport):
-    """Celery's `broker_transport`. Jobs go to SUPERVISOR_DATABASE_URL, or to Django's database.
+    """A Celery `broker_transport` that enqueues tasks as jobs, in SUPERVISOR_DATABASE_URL or Django's database.
 
-    `broker_transport_options` may have `queues`, the names of the only queues that have moved. Tasks of the others go
-    to `broker_url`, at once and outside of any transaction. `beat` says whether supervisors fire the schedules. By
-    default they do unless `queues` is given.
+    To migrate gradually, list the queues that have moved under `queues` in `broker_transport_options`. Tasks for other
+    queues are sent to `broker_url` immediately, outside any transaction. The option `beat` controls whether supervisors
+    run the beat schedules. By default they do, unless `queues` is set.
 
-    Priorities keep the order of the old broker. A larger number runs first if `broker_url` is one of RabbitMQ, or if
-    it is none of Redis and the queue has a maximum priority. Otherwise a smaller one does.
+    Priorities are ordered as on the old broker. A larger number runs first if `broker_url` is a RabbitMQ URL, or if the
+    queue has a maximum priority and `broker_url` is not a Redis URL. Otherwise a smaller number runs first.
 
-    A task's job has the unique key `celery:` and the task's id. `revoke` cancels it. With `terminate`, a running task
-    gets the signal, and its worker is killed if the task still runs 30 seconds later. A task that is sent with a
-    revoked id or stamp is cancelled if it is to start within three hours. A retry with another queue, priority or time
-    limit is a new job. `inspect` is answered from the database, and `purge` cancels the queued tasks.
+    A task's job has the unique key `celery:` followed by the task's id. `revoke` cancels the job. With `terminate`, a
+    running task receives the signal, and its worker is killed if the task is still running 30 seconds later. A task
+    that is sent with a revoked id or stamp is cancelled if it is due to start within three hours. A retry with a
+    different queue, priority or time limit becomes a new job. `inspect` reads from the database, and `purge` cancels
+    the queued tasks.
     """
 
     Channel = JobChannel

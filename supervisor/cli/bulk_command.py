@@ -119,7 +119,7 @@ def _give(form: CommandForm, jobs: Selection | list[int], how: How) -> None:
     else:
         form.tell(output.console(), answer)
         if answer.left:
-            say(f"left alone: {_some(answer.left)}: {given.why_left}")
+            say(f"skipped: {_some(answer.left)}: {given.why_left}")
         if unfit := sorted(set(missing).difference(form.refused)):
             say(f"{given.unfit}{', or not in the plan' if unplanned else ''}: {_some(unfit)}")
     if answer.added:

@@ -63,7 +63,7 @@ def list_(
     table.title = None
     for row in rows:
         when = row.finished_at or (row.started_at if row.status == "running" else row.run_at)
-        word = "due " if row.status == "queued" else "since " if row.status == "running" else ""
+        word = "due " if row.status == "queued" else "started " if row.status == "running" else ""
         why = output.first_line(row.last_error, 120)
         if row.reason and row.status == "dead":
             why = f"{row.reason}: {why}" if why else row.reason

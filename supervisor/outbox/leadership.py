@@ -99,7 +99,7 @@ class Leadership:
                 log.warning(
                     "relay.lease_passed",
                     parts=len(self._buffer.parts),
-                    did=("stopped sending until the lease is renewed"),
+                    did="stopped sending until the lease is renewed",
                 )
                 for part in list(self._buffer.parts):
                     self._buffer.lose(part)

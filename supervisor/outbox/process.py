@@ -144,7 +144,7 @@ async def schema_ready(settings: Settings, database_url: str, stop: asyncio.Even
                 if getattr(error, "sqlstate", None) in _MISSING:
                     raise SchemaMissing(settings.schema_) from error
                 repeats.tell(
-                    log.warning, "relay.database_away", reason=first_line(error), did=("waiting for the database")
+                    log.warning, "relay.database_away", reason=first_line(error), did="waiting for the database"
                 )
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(pause):

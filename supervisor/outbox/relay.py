@@ -232,7 +232,7 @@ class Relay:
             log.warning(
                 "relay.row_left",
                 reason=first_line(error),
-                did=("other relays take over its partitions when the lease expires"),
+                did="other relays take over its partitions when the lease expires",
             )
         log.info("relay.stopped", **self._counts())
         return whole

@@ -1,12 +1,13 @@
-"""Lets a [rehearsal](dead-jobs.md) see the errors that a handler catches.
+"""Lets a [dry run](dead-jobs.md) see the errors that a handler catches.
 
-Changes: It uses `sys.monitoring`, or `sys.settrace` on Python 3.11, and reads the stack to recognize imports.
+Changes: Uses `sys.monitoring` (`sys.settrace` on Python 3.11), and reads the stack to recognize imports.
 
-For: The process of a rehearsal.
+For: The process that performs a dry run.
 
-Why: If the kernel refuses a connection or a file to a library in C, an error is the only sign of it.
+Why: When the kernel denies a C library access to a connection or a file, the resulting exception is the only evidence.
 
-Without it: All is still refused, but a job that catches such an error counts as one that would succeed.
+Without it: The access is still denied, but if the handler catches the error, the dry run reports that the job would
+succeed.
 """
 
 import inspect

@@ -1,14 +1,15 @@
-"""Gives each handler an object of its own for the connection that it borrows.
+"""Gives each handler its own connection object for the pooled connection that it checks out.
 
-Changes: Makes a second object that shares the attributes of a psycopg connection. Sets its private adapters and lists
-of handlers back, and reads its count of open savepoints.
+Changes: Creates a second object that shares the attributes of a psycopg connection. Resets the connection's private
+adapters and its lists of notice and notification handlers, and reads its count of open savepoints.
 
 For: `job.transaction()`, `job.step_transaction` and `job_session`.
 
-Why: psycopg can neither unregister an adapter, nor make a second object for a session with its prepared statements.
+Why: psycopg cannot unregister an adapter, or create a second connection object that shares a session and its prepared
+statements.
 
-Without it: A connection that is used after its block can write into the transaction of another job. Adapters and
-handlers of notices reach later jobs.
+Without it: Code that uses a connection after its `with` block can write into another job's transaction. Adapters and
+notice handlers leak into later jobs.
 """
 
 from typing import Any

@@ -1,12 +1,12 @@
-"""Lets `quit` at a breakpoint end `supervisor try`, as Ctrl-C does.
+"""Makes `quit` at a breakpoint stop `supervisor try`, as Ctrl-C does.
 
-Changes: It replaces `bdb.BdbQuit` while the handler runs.
+Changes: Replaces `bdb.BdbQuit` while the handler runs.
 
 For: `supervisor try`.
 
-Why: The debugger quits by an ordinary exception, which `except Exception` catches.
+Why: The debugger quits by raising an ordinary exception, which `except Exception` catches.
 
-Without it: A handler that catches it goes on, and its job may be done.
+Without it: A handler that catches the exception keeps running, and its job may succeed.
 """
 
 import bdb

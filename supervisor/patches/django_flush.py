@@ -1,12 +1,13 @@
-"""Lets `manage.py flush`, with which each `TransactionTestCase` ends, empty the queue too.
+"""Makes `manage.py flush`, which Django runs after each `TransactionTestCase`, empty the queue too.
 
-Changes: It wraps `handle` of Django's command.
+Changes: Wraps the `handle` method of Django's `flush` command.
 
-For: Every process of a project with `supervisor.django`.
+For: Every process of a project that has installed `supervisor.django`.
 
-Why: Django does not send a signal after each flush, and test cases with `available_apps` would hide a command of ours.
+Why: Django does not send a signal after every flush, and test cases that set `available_apps` would not see a
+replacement command.
 
-Without it: Jobs stay after a flush, so a test may find those of an earlier one.
+Without it: Jobs survive a flush, so a test may find the jobs of an earlier test.
 """
 
 from collections.abc import Callable

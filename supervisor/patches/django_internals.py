@@ -1,15 +1,16 @@
-"""Does what Django does only for its own test cases and task backends.
+"""Uses internals that Django reserves for its own test cases and task backends.
 
-Changes: It searches the heap for the connections of other threads. Whatever the switch says, it sets `_from_testcase`
-of our own `atomic` block and `_return_value` of our own task results, as Django does. It reads the former of other
-blocks. While a job runs in a caller's transaction, it replaces `close` of that one connection.
+Changes: Searches the heap for the database connections of other threads. Even when the patch is off, sets
+`_from_testcase` on pg-supervisor's own `atomic` block and `_return_value` on its own task results, as Django does, and
+reads `_from_testcase` on other blocks. While a job runs in a caller's transaction, replaces that connection's `close`
+method.
 
-For: Results of tasks. `drain` in tests. Runs that are rolled back: `supervisor try` and rehearsals.
+For: Task results, `drain` in tests, and runs that are rolled back (`supervisor try` and dry runs).
 
-Why: Django lists only the connections of the calling thread, and takes neither value as an argument.
+Why: Django lists only the connections of the calling thread, and has no public way to set either attribute.
 
-Without it: In a run that is rolled back, a thread that had connected before can still commit its writes. A handler
-that closes its connection ends the transaction of its test.
+Without it: In a run that is rolled back, a thread that was already connected can still commit its writes. A handler
+that closes its connection ends the test's transaction.
 """
 
 import gc

@@ -1,14 +1,14 @@
-"""Which of the open `atomic()` blocks of several databases is the innermost one.
+"""Finds the innermost open `atomic()` block when several databases have one.
 
-Changes: `atomic_blocks` of each connection but the default one becomes a list that numbers its blocks. The stack is
-searched for calls of `on_commit`, each of which counts as a block of its database.
+Changes: Replaces `atomic_blocks` on every connection except the default one with a list that numbers its blocks.
+Searches the stack for `on_commit` calls, and treats each as a block of its database.
 
 For: Django projects with several databases, in each process that enqueues tasks.
 
-Why: A task commits with the innermost transaction, and Django keeps no order between the blocks of two connections.
+Why: A task commits with the innermost transaction, and Django does not track the order of blocks across connections.
 
-Without it: A task in the transactions of two databases with queues is refused. One that `on_commit` enqueues goes to
-the database that the router names, or else to the usual one.
+Without it: A task is rejected if it is enqueued inside transactions on two databases that both have queues. A task
+enqueued from `on_commit` goes to the database that the router chooses, or else to the usual one.
 """
 
 from __future__ import annotations

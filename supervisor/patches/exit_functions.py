@@ -1,13 +1,13 @@
-"""Calls the functions of `atexit` at a clean stop of a worker, as Python does at its exit.
+"""Runs `atexit` functions when a worker shuts down cleanly, as Python does on exit.
 
-Changes: It wraps `atexit.register` and `unregister` during the handlers' import, and uses private names of `atexit`,
-`weakref.finalize` and `logging`. At the stop, SIGALRM interrupts a function that takes too long.
+Changes: Wraps `atexit.register` and `unregister` while the handlers are imported, and uses private names in `atexit`,
+`weakref.finalize` and `logging`. At shutdown, SIGALRM interrupts a function that takes too long.
 
 For: Every worker.
 
-Why: A fork ends without these calls, and Python has no public way to make them or to list the functions.
+Why: A forked process exits without running these functions, and Python has no public way to run or list them.
 
-Without it: A worker that stops calls only its stop hooks and `logging.shutdown`.
+Without it: At shutdown, a worker calls only its stop hooks and `logging.shutdown`.
 
 Always true: the finalizers of objects from before the fork, such as a TemporaryDirectory, are not called.
 """

@@ -1,13 +1,16 @@
 """Lets this package share the name `supervisor` with [supervisord](install.md#beside-supervisord).
 
-Changes: The file `pg_supervisor.pth` adds a finder to `sys.meta_path`, which acts only on `import supervisor`. Beside
-supervisord, that package gets the modules of both. `import pg_supervisor` adds a finder for this second name.
+Changes: The file `pg_supervisor.pth` adds a finder to `sys.meta_path` that acts only on `import supervisor`. If
+supervisord is installed too, the `supervisor` package contains the modules of both projects. `import pg_supervisor`
+adds a finder for that alternative name.
 
-For: Every Python process of the environment.
+For: Every Python process in the environment.
 
-Why: The package that is installed last overwrites `supervisor/__init__.py`, and the first to be uninstalled deletes it.
+Why: Whichever package is installed last overwrites `supervisor/__init__.py`, and uninstalling either one deletes that
+file.
 
-Without it: The `.pth` file adds nothing. Beside supervisord, import from `pg_supervisor`, which has no switch.
+Without it: The `.pth` file does nothing. If supervisord is installed too, import from `pg_supervisor`, which cannot be
+turned off.
 
 Always true: our public names are loaded when they are used, so a process that only adds jobs starts quickly. Beside
 supervisord nothing is loaded before: its programs import none of our dependencies, and a broken one cannot stop them.

@@ -1,14 +1,15 @@
-"""Marks the programs that a run starts, so that they [end with it](workers.md#programs-that-a-handler-starts).
+"""Tracks a job's subprocesses, so that they [stop with it](workers.md#programs-that-a-handler-starts).
 
-Changes: It wraps `subprocess._fork_exec`, `Popen.wait`, `os.system`, `os.posix_spawn` and the function with which
-`multiprocessing` spawns. It reads the caller's stack to recognize pools. Outside of Linux, it also wraps the event
-loop's `subprocess_exec` and `subprocess_shell`.
+Changes: Wraps `subprocess._fork_exec`, `Popen.wait`, `os.system`, `os.posix_spawn` and the function that
+`multiprocessing` uses to spawn processes. Reads the caller's stack to recognize process pools. On systems other than
+Linux, also wraps the event loop's `subprocess_exec` and `subprocess_shell`.
 
 For: Every worker.
 
-Why: The jobs of a worker share one process, and neither Python nor the system tells which of them starts a program.
+Why: The jobs of a worker share one process, and neither Python nor the operating system reports which job started a
+subprocess.
 
-Without it: The supervisor ends no program. One may still be running when its job is tried again.
+Without it: The supervisor does not terminate subprocesses, so one may still be running when its job is retried.
 
 A program inherits its mark, so the worker takes the mark itself for the moment of the start. A fork sets its own. Where
 marks are not inherited (runtime/platform/marks.py), a program gets a session of its own and is noted after its start.

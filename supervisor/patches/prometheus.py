@@ -1,13 +1,14 @@
-"""Lets a new worker continue the [metrics](metrics.md) of the one that it replaces, yours included.
+"""Lets a new worker continue the [metrics](metrics.md) of the worker that it replaces, including your own metrics.
 
-Changes: It sets `ValueClass` and `MmapedDict` in `prometheus_client.values`, and uses private parts of histograms and
-of the collector for several processes.
+Changes: Sets `ValueClass` and `MmapedDict` in `prometheus_client.values`, and uses private parts of histograms and of
+the multiprocess collector.
 
 For: All processes of a supervisor.
 
-Why: The library names its files after pids, so each new worker would add files, and make the page slower.
+Why: The library names its files after process ids, so every new worker would add files and slow down `/metrics`.
 
-Without it: The page has only what is read from the database, and nothing that processes count.
+Without it: `/metrics` has only the metrics that are read from the database, and none that the processes count
+themselves.
 """
 
 import os

@@ -1,14 +1,14 @@
-"""Gives each worker its own random numbers, from all generators that you gave no seed.
+"""Reseeds the random number generators that you have not seeded yourself, so that workers get different numbers.
 
-Changes: It wraps `Random.seed`, `Random.setstate` and `secrets.randbits` while the handlers are imported. Then it
-searches the heap for generators of numpy.
+Changes: Wraps `Random.seed`, `Random.setstate` and `secrets.randbits` while the handlers are imported, and then
+searches the heap for numpy generators.
 
-For: Workers that are forked after the import.
+For: Workers that are forked after the handlers have been imported.
 
-Why: A generator does not tell whether it was given a seed.
+Why: A generator does not record whether it was seeded explicitly.
 
-Without it: Generators that are made at import draw the same numbers in all workers. The global ones of `random`, numpy
-and torch still get new seeds.
+Without it: Generators that are created at import time produce the same numbers in every worker. The global generators
+of `random`, numpy and torch are still reseeded.
 """
 
 import gc

@@ -1,15 +1,15 @@
-"""Reads from the text of SQL what PostgreSQL cannot be asked in time.
+"""Inspects the text of SQL statements for effects that PostgreSQL cannot report in advance.
 
-Changes: Nothing. It looks whether a statement would end the transaction, whether it would write to another database
-than the job's or change something else than rows, and which custom settings, such as `app.tenant`, it names.
+Changes: Nothing. It checks whether a statement would end the transaction, write to a database other than the job's, or
+change something other than rows. It also finds the custom settings, such as `app.tenant`, that the statement mentions.
 
 For: `job.transaction()`, `job_session` and `job_atomic`.
 
-Why: A COMMIT cannot be taken back, the other database may be of any make, and PostgreSQL lists neither pending
-notifications nor custom settings.
+Why: A COMMIT cannot be undone, the other database may not be PostgreSQL, and PostgreSQL does not list pending
+notifications or custom settings.
 
-Without it: Such statements are sent. Behind a pooler and in tests, a custom setting outlasts its block, and one that a
-login trigger has made is lost.
+Without it: These statements are sent unchecked. Behind a pooler and in tests, a custom setting persists after its
+block, and a setting made by a login trigger is lost.
 """
 
 import re

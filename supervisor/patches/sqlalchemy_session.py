@@ -1,14 +1,16 @@
-"""Lets a session of SQLAlchemy behave on the connection of its job as it does on its own engines.
+"""Makes a SQLAlchemy session behave on the job's connection as it does on its own engines.
 
-Changes: For the time of one block, replaces `get_bind` and the list of `after_commit` listeners of that session. Reads
-the private JSON functions, isolation level and listeners of its engines, and whether the session is flushing.
+Changes: For the duration of one block, replaces the session's `get_bind` and its list of `after_commit` listeners.
+Reads the private JSON serializers, isolation level and listeners of the session's engines, and checks whether the
+session is flushing.
 
 For: `job_session`.
 
-Why: `bind` does not reach the engines that a session chooses, and SQLAlchemy takes the end of a savepoint for a commit.
+Why: Setting `bind` does not override the other engines that a session can choose, and SQLAlchemy treats the release of
+a savepoint as a commit.
 
-Without it: Only the session's `bind` is replaced, and writes by other engines are refused. `after_commit` listeners are
-called before the real commit. The JSON functions and the listeners of the engine do not apply.
+Without it: Only the session's `bind` is replaced, and writes through other engines are rejected. `after_commit`
+listeners are called before the real commit. The engine's JSON serializers and listeners do not apply.
 """
 
 from collections.abc import Callable, Iterator

@@ -1,13 +1,13 @@
-"""Reads [where a job is](debugging.md), for `supervisor jobs stack` and for the error of a job that has to stop.
+"""Reads a job's [stack trace](debugging.md), for `supervisor jobs stack` and for the error of an interrupted job.
 
-Changes: It only reads: frames, and private fields of tasks, futures and pools. If C code holds the interpreter,
-`faulthandler` writes the stacks at the real-time signal 59, unless you have a handler for that.
+Changes: Nothing is modified. It reads frames, and private attributes of tasks, futures and pools. If C code is holding
+the GIL, `faulthandler` dumps the stacks on real-time signal 59, unless your application handles that signal.
 
-For: A job that is asked about, times out or is cancelled. `supervisor try` also looks for a debugger's frames.
+For: Jobs that are inspected, time out or are cancelled. `supervisor try` also looks for a debugger's frames.
 
-Why: Python does not tell for whom a task or a thread works, nor what a coroutine awaits.
+Why: Python does not report which job a task or thread is working for, or what a coroutine is awaiting.
 
-Without it: There are no stacks, so timeouts are not grouped by their place.
+Without it: There are no stack traces, so timeouts are not grouped by where they occurred.
 
 faulthandler writes only files, lines and names. So a worker calls each handler through a function that is named after a
 number, the mark of the call. The scoreboard says which job has which mark; no two calls have the same at once.

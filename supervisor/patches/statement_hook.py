@@ -1,14 +1,14 @@
-"""Shows what a psycopg connection is about to send.
+"""Inspects each statement before a psycopg connection sends it.
 
-Changes: Reads the statement from the generator that a cursor hands to `wait` of its connection. On a connection that is
-not the worker's own, it also wraps `wait` of that one object until the block ends.
+Changes: Reads the statement from the generator that a cursor passes to its connection's `wait` method. On a connection
+that the worker does not own, also wraps that connection's `wait` until the block ends.
 
-For: The transaction of a job, a step inside a transaction, and handlers in `drain`, `try` and rehearsals.
+For: A job's transaction, a step inside a transaction, and handlers run by `drain`, `supervisor try` or a dry run.
 
-Why: psycopg has no hook for all classes of cursors, and PostgreSQL cannot take back a COMMIT.
+Why: psycopg has no hook that covers every cursor class, and a COMMIT cannot be undone.
 
-Without it: A COMMIT in a job's transaction is sent, and fails the attempt only afterwards. On a connection of Django or
-of a test, nothing notices a step that writes in the transaction around it.
+Without it: A COMMIT in a job's transaction is sent, and the attempt fails only afterwards. On Django's or a test's
+connection, a step that writes in the enclosing transaction is not detected.
 """
 
 from collections.abc import Callable, Generator, Iterator

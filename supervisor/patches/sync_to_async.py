@@ -1,13 +1,15 @@
-"""Ends the transaction of a step in the thread in which asgiref runs its function.
+"""Ends a step's transaction in the thread where asgiref runs the step's function.
 
-Changes: nothing that others see. It copies the object that `sync_to_async` has returned, and sets `func` of the copy.
+Changes: Nothing that other code can see. It copies the object that `sync_to_async` returned, and sets `func` on the
+copy.
 
 For: Steps whose function is `sync_to_async(function)`.
 
-Why: Django's transaction belongs to that thread, and asgiref does not say which thread an object would choose.
+Why: Django's transaction belongs to that thread, and asgiref does not expose which thread it will use.
 
-Without it: `job_atomic` commits at the end of its block, before the step's value. If the process dies between the two,
-the job stops until `supervisor jobs answer` gives the value. `step_transaction` needs the function itself.
+Without it: `job_atomic` commits at the end of its block, before the step's result is recorded. If the process dies in
+between, the job stops until you supply the result with `supervisor jobs answer`. `step_transaction` needs the unwrapped
+function.
 """
 
 from collections.abc import Callable

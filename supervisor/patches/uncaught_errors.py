@@ -1,12 +1,13 @@
-"""Logs warnings, and the uncaught errors of threads and finalizers.
+"""Logs warnings, and uncaught exceptions in threads and finalizers.
 
-Changes: It sets the hooks `threading.excepthook`, `sys.unraisablehook` and `warnings.showwarning`, unless you have.
+Changes: Sets `threading.excepthook`, `sys.unraisablehook` and `warnings.showwarning`, unless your application has set
+them.
 
 For: Every worker.
 
-Why: Python offers these hooks for this purpose, but has only one of each.
+Why: Python provides these hooks for this purpose, but each can have only one function.
 
-Without it: Python prints them to stderr, on several lines and with any passwords in them.
+Without it: Python prints these messages to stderr, on several lines and without masking passwords.
 """
 
 from __future__ import annotations

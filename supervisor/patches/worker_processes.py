@@ -1,13 +1,14 @@
-"""Starts workers without the imports of the command line.
+"""Starts workers without importing the command-line interface.
 
-Changes: It hides `__main__` during a start. Whatever the switch says, it takes workers off the private list of children
-in `multiprocessing`, and reads the pid of the fork server there.
+Changes: Hides `__main__` while a worker starts. Even when the patch is off, removes workers from the private list of
+child processes in `multiprocessing`, and reads the fork server's pid from that module.
 
-For: The parent process, which runs no handler.
+For: The parent process, which runs no handlers.
 
-Why: `multiprocessing` imports the main module in each child, and takes the exit codes of its children at each start.
+Why: `multiprocessing` imports the main module in every child, and collects the exit codes of its children whenever it
+starts another.
 
-Without it: Each worker starts more slowly, and needs more memory.
+Without it: Each worker starts more slowly and uses more memory.
 """
 
 import multiprocessing.process

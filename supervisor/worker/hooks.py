@@ -228,9 +228,7 @@ def in_thread(work: Coroutine[Any, Any, T]) -> T:
     except StopIteration as end:
         return end.value  # type: ignore[no-any-return]
     work.close()
-    raise RuntimeError(
-        "a hook or middleware that runs in a handler's thread awaited something that needs an event loop"
-    )
+    raise RuntimeError("code that runs in a handler's thread awaited something that needs an event loop")
 
 
 class Layers:

@@ -266,7 +266,7 @@ class Run:
                     "result.not_kept",
                     **self.log_fields(),
                     reason=error.reason,
-                    did=("the parent job's gather will fail"),
+                    did="the parent job's gather will fail",
                 )
                 return Outcome.done()
         return Outcome.kept()

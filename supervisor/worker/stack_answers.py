@@ -42,7 +42,7 @@ def answer_questions(sock: socket.socket, running: Mapping[RunKey, Run]) -> None
         log.warning(
             "worker.no_stacks",
             reason=repr(error),
-            did=("the worker runs its jobs, but cannot report their stack traces"),
+            did="the worker runs its jobs, but cannot report their stack traces",
         )
 
 

@@ -83,7 +83,7 @@ def last_stack(run: SoughtRun) -> str:
             "job.stack_unread",
             **run.log_fields(),
             reason=repr(error),
-            did=("stopping the job without recording its stack trace"),
+            did="stopping the job without recording its stack trace",
         )
         return ""
 

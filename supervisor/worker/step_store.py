@@ -295,7 +295,7 @@ class StepStore:
             log.warning,
             "steps.delayed",
             reason=first_line(error),
-            did=("pausing these jobs until their steps are stored"),
+            did="pausing these jobs until their steps are stored",
         )
 
     async def close(self) -> None:

@@ -1,6 +1,6 @@
-# The manual is docs/helm.md. values.schema.json refuses a key that is not on this page.
+# See docs/helm.md. values.schema.json rejects any key that is not in this file.
 
-# Your image: the service together with your handlers (docs/containers.md).
+# Your image, which contains pg-supervisor and your handlers (docs/containers.md).
 image:
   repository: pg-supervisor
   tag: ""  # empty: the chart's appVersion
@@ -8,44 +8,45 @@ image:
   pullPolicy: IfNotPresent
 imagePullSecrets: []
 
-# An existing Secret with the address of the database.
+# An existing Secret that contains the database URL.
 database:
   secret: supervisor-database
   key: url
-# Names of several databases (docs/fleet.md). Each gets its own pods and its own scaler. The key above then holds the
-# list of named addresses, as SUPERVISOR_DATABASES takes it.
+# To serve several databases, list their names (docs/fleet.md). Each gets its own pods and its own scaler. The Secret's
+# key above must then contain the list of named URLs, in the format of SUPERVISOR_DATABASES.
 databases: []
 
-# Any setting of docs/settings.md that is no secret. A change replaces the pods.
+# Any setting from docs/settings.md, except secrets. Changing one restarts the pods.
 settings:
   SUPERVISOR_LOG_FORMAT: json
   SUPERVISOR_PROCESSES: 1
   SUPERVISOR_CONCURRENCY: 10
   SUPERVISOR_DRAIN_TIMEOUT_S: 25
-# null: SUPERVISOR_DRAIN_TIMEOUT_S + 20. The chart refuses a period that is too short for the drain.
+# null: SUPERVISOR_DRAIN_TIMEOUT_S + 20. The chart rejects a period that is too short for the drain.
 terminationGracePeriodSeconds: null
 
 # The pods that run jobs.
 replicas: 2  # without autoscaling
 args: [run]
 resources:
-  # No limit on processor time: a throttled parent renews its leases late.
+  # No CPU limit, because a throttled parent process renews its leases late.
   requests: {cpu: 100m, memory: 256Mi}
   limits: {memory: 512Mi}
 tmpSize: 256Mi
 
-# The Job that runs before each install and upgrade. With `databases` it skips those that are down (--skip-down), and
-# each database has one more Job, which tries until it is migrated (--keep-newer). The chart adds these flags to args.
+# The Job that migrates the schema before each install and upgrade. With `databases`, it skips databases that are down
+# (--skip-down), and each database gets an extra Job that retries until the migration succeeds (--keep-newer). The chart
+# adds these flags to args.
 migration:
   enabled: true
   args: [migrate]
-  database: {}  # another secret or key, such as that of the schema's owner
+  database: {}  # a different secret or key, for example to connect as the schema's owner
   resources:
     requests: {cpu: 100m, memory: 128Mi}
     limits: {memory: 256Mi}
 
-# Checks the new handlers against the jobs that wait, before the migration. A problem stops the deploy.
-# A database that was down is checked when it is back. A problem then stops only its migration, and its Job fails.
+# Checks the new handlers against the queued jobs, before the migration. A problem stops the deploy.
+# A database that was down is checked when it recovers. A problem then fails only that database's migration Job.
 check:
   enabled: false
   args: [check, --if-migrated, --fail-on, problem]
@@ -81,18 +82,18 @@ dashboard:
     tlsSecret: ""
     annotations: {}
 
-# Scales the pods that run jobs by the age of the oldest due job. Queues that a pause or a limit holds do not count.
+# Scales the pods that run jobs by the age of the oldest due job. Queues blocked by a pause or a limit are ignored.
 autoscaling:
   scaler: none  # or keda-postgres, keda-prometheus, hpa
   minReplicas: 2
   maxReplicas: 10
   targetAgeSeconds: 30
-  # While KEDA gets no answer, it keeps the current pods, and at least so many.
+  # While KEDA cannot read the metric, it keeps the current number of pods, but at least this many.
   fallbackReplicas: 3
-  # For keda-postgres. KEDA connects from its own namespace, so the address needs the full name of the host.
+  # For keda-postgres. KEDA connects from its own namespace, so the URL needs a fully qualified host name.
   database:
     secret: ""  # empty: the Secret of the pods
-    key: url  # with `databases`, the name of each is its key
+    key: url  # with `databases`, each database's name is used as the key
   prometheus:
     address: http://prometheus-operated.monitoring.svc:9090
     # If this Prometheus scrapes other installations too, add a label that selects yours to each metric.
@@ -127,7 +128,7 @@ networkPolicy:
   enabled: true
   monitoringNamespace: monitoring  # may read the metrics
   ingressNamespace: ingress  # may reach the dashboard
-  # DNS, PostgreSQL, and HTTPS for handlers. Add your database's port if it is another one.
+  # DNS, PostgreSQL, and HTTPS for handlers. Add your database's port if it is not listed.
   egress:
     - ports:
         - {protocol: UDP, port: 53}
@@ -144,10 +145,10 @@ podDisruptionBudget:
   maxUnavailable: 1
 
 serviceAccount:
-  existing: ""  # empty: the chart makes one
+  existing: ""  # empty: the chart creates one
   annotations: {}
 
-# For all pods, in the form that Kubernetes takes.
+# Applied to all pods, in the usual Kubernetes format.
 env: []
 envFrom: []
 volumes: []
@@ -175,7 +176,7 @@ securityContext:
 
 # Empty: the name of the Helm release, with "-supervisor" added unless it contains "supervisor".
 fullnameOverride: ""
-# Selectors name the Helm release, so that several can share a namespace. Set false to take over from kustomize.
+# Selectors include the release name, so that releases can share a namespace. Set to false to take over from kustomize.
 selectByInstance: true
 # Only for deploy/kubernetes/generate.py: leaves out Helm's labels and hooks, the namespace and the image's tag.
 kustomize: false

@@ -221,7 +221,7 @@ tests:
           - exp_labels: {job: s, instance: a, severity: warning}
             exp_annotations:
               summary: 'a receives no notifications and polls for jobs.'
-              description: 'Jobs start up to one poll interval late. Either LISTEN connects through a pooler in transaction mode, or its connection is failing.'
+              description: 'Jobs start up to one poll interval late. LISTEN connects through a pooler in transaction mode, its connection is failing, or notifications are turned off with SUPERVISOR_WAKE=false.'
               runbook: 'docs/operations.md#supervisorpolling'
   - name: SupervisorPolling is silent
     interval: 1m

@@ -129,7 +129,7 @@ class EmbeddedPostgres:
                     fcntl.lockf(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
                 except OSError:  # other processes hold the shared lock
                     self._tell(
-                        "embedded_postgres.left_running", data_dir=str(home), reason=("other processes are using it")
+                        "embedded_postgres.left_running", data_dir=str(home), reason="other processes are using it"
                     )
                     return
                 self.cluster.stop()

@@ -153,7 +153,7 @@ class KnownQueues:
                 except DatabaseError as error:
                     if error.sqlstate != "55P03":
                         raise
-                    log.info("queue.uncounted", queue=name, reason="claiming jobs is slow", did="trying again")
+                    log.info("queue.uncounted", queue=name, reason="a claim is taking a long time", did="trying again")
                     break
             if done:
                 log.info("queue.counted", queue=name, max_running=queue.max_running)

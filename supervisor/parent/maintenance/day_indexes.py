@@ -45,7 +45,7 @@ async def index_days(link: Caller, own: Callable[[], Link], schema: str) -> None
         if error.sqlstate != "55P03":
             raise
         log.info(
-            "history.busy", did=("postponed indexing this day of the history, because another session is changing it")
+            "history.busy", did="postponed indexing this day of the history, because another session is changing it"
         )
     finally:
         await builder.close()

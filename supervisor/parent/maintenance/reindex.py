@@ -146,8 +146,8 @@ class Reindexer:
             self._refuse(
                 "the connection goes through a transaction-mode pooler, where the timeouts of a rebuild would not "
                 "apply",
-                "set SUPERVISOR_LISTEN_DATABASE_URL to a direct address; if it is one, or leads through a pooler in "
-                "session mode, name its host in SUPERVISOR_DIRECT_HOSTS",
+                "set SUPERVISOR_LISTEN_DATABASE_URL to a direct URL; if it already is one, or uses a pooler in "
+                "session mode, list its host in SUPERVISOR_DIRECT_HOSTS",
                 None,
             )
         except RebuildRefused as refused:
@@ -220,5 +220,5 @@ class Reindexer:
             pid=obstacle.pid,
             age_s=None if obstacle.age_s is None else round(obstacle.age_s),
             reason="a rebuild would wait for it",
-            remedy="none needed, if the transaction finishes; `supervisor doctor` shows long transactions",
+            remedy="none needed, if it finishes by itself; otherwise run `supervisor doctor`",
         )

@@ -95,7 +95,7 @@ class Retention:
             if error.sqlstate != "55P03":
                 raise
             log.info(
-                "history.busy", did=("keeping old partitions for now, because another session is reading the history")
+                "history.busy", did="keeping old partitions for now, because another session is reading the history"
             )
         else:
             self._partitions.did(0, more=False)

@@ -88,5 +88,5 @@ class LostClaims:
             log.info(
                 "leftovers.released",
                 jobs=total,
-                reason=("this supervisor claimed these jobs, but the database's response was lost"),
+                reason="this supervisor claimed these jobs, but the database's response was lost",
             )
