@@ -195,7 +195,7 @@ def test_the_suite_makes_the_page_of_what_it_measured(
     assert "| the longest job |" in text
     assert "| lab of 500 jobs, one sleeps 900 ms: median" in said, "targets are printed"
     assert "| target " not in text
-    assert "**What bounds it.** The parent process polls" in text
+    assert "**What limits performance.** The parent process polls" in text
     assert re.search(r"Measured at commit ([0-9a-f]{7,}|unknown)", " ".join(text.split()))
     assert "## shutdown" in text
     assert "## drain\n\n| kept |\n\nkept\n\n## idle" in text, "what was not measured again stays"
