@@ -301,7 +301,7 @@ def test_a_second_transaction_of_a_job_is_refused_with_the_cause(db: Database) -
         two_transactions.enqueue(conn)
         [ran] = drain(conn)
         assert (ran.status, conn.execute("select count(*) from effects").fetchone()) == ("done", (1,))
-        assert "was ended by an earlier transaction" in str(ran.exception)
+        assert "was already finished by an earlier transaction" in str(ran.exception)
 
 
 @handler("session.raw")

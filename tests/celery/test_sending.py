@@ -104,7 +104,7 @@ def test_tasks_commit_with_the_session_that_is_named(db, engine):
     with Session(engine) as session, commit_with(session):
         with session.begin_nested():
             result = chord([shop.add.s(1, 1), shop.add.s(2, 2)])(shop.total.s())
-        with pytest.raises(RuntimeError, match="before the transaction that has sent it commits"):
+        with pytest.raises(RuntimeError, match="until the transaction that sent it commits"):
             result.get(timeout=5)
         session.rollback()
         shop.add.delay(3, 3)
@@ -146,9 +146,9 @@ def test_a_wait_between_the_block_and_the_commit_is_named(engine):
         with commit_with(session):
             result, other = (shop.add.s(1, 1) | shop.add.s(1))(), shop.echo.delay()
         assert result.state == "PENDING"
-        with pytest.raises(RuntimeError, match="before the transaction"):
+        with pytest.raises(RuntimeError, match="until the transaction"):
             result.get(timeout=5)
-        with pytest.warns(RuntimeWarning, match="before the transaction"):
+        with pytest.warns(RuntimeWarning, match="until the transaction"):
             assert not any(result.ready() for _ in range(10))
         session.commit()
         assert not any(other.ready() for _ in range(10))

@@ -33,7 +33,7 @@ def test_a_click_lets_the_next_of_a_dead_jobs_key_go(
     first, second = held
     page = dashboard()
     browser.open(f"{page.address}/jobs/{second}")
-    browser.wait_text(f"its turn in its ordering key: none waits before it\nkey held by {first}", "#waits-for")
+    browser.wait_text(f"its ordering key: no job is ahead of it\nkey held by {first}", "#waits-for")
     browser.one(f"#waits-for a[href$='/jobs/{first}']").click()
     browser.wait_text("This job holds its ordering key: 1 job is blocked behind it", "#job .notice.warn")
     assert "account:7" in browser.text("#facts")
@@ -71,14 +71,14 @@ def test_each_job_says_what_it_waits_for_and_the_queues_how_many_wait(db: Databa
         text = page.get(f"/jobs/{job_id}").text
         return text.partition('<dd id="waits-for">')[2].partition("</dd>")[0].partition("<br>")[0]
 
-    assert waits_for(child) == "jobs that must end first"
+    assert waits_for(child) == "its prerequisite jobs"
     assert page.json(f"/jobs/{child}")["gate"]["parents"] == [[parent, "queued", "hold"]]
     many = gated(conn, after=enqueue(db, "k", count=12, delay=3600))
     assert "and 2 more</dd>" in page.get(f"/jobs/{many}").text
     assert f'<dd id="children"><a href="/jobs/{child}">' in page.get(f"/jobs/{parent}").text
-    assert waits_for(room[2]) == "room in its concurrency key: 1 of 1 permits are in use, 1 wait before it"
+    assert waits_for(room[2]) == "a free slot in its concurrency limit: 1 of 1 permits are in use, 1 ahead of it"
     assert page.json(f"/jobs/{room[1]}")["gate"]["holders"] == [room[0]]
-    assert waits_for(paced[1]) == "its time in its rate key, 2/min: none waits before it"
+    assert waits_for(paced[1]) == "its rate limit, 2/min: no job is ahead of it"
     assert waits_for(room[0]) == ""
 
     shown = page.json("/queues")

@@ -17,7 +17,7 @@ def test_an_outage_is_shown_and_ended(db: Database, dashboard: Callable[..., Das
     assert "&lt;b&gt;stripe&lt;/b&gt; has been unavailable for" in page.get("/").text
     assert "Resume jobs" in page.get("/queues").text
     assert "is unavailable</a>" in page.get(f"/jobs/{job_id}").text
-    assert "the job waits for a provider that is unavailable" in page.get(f"/jobs/{job_id}").text
+    assert "the job waits for an unavailable dependency" in page.get(f"/jobs/{job_id}").text
     assert page.order("/needs/order", order="drop", need="x").status_code == 400
     assert page.order("/needs/order", order="open_need", need="").status_code == 400
     told = page.order("/needs/order", order="open_need", need=name)

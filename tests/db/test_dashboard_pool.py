@@ -89,7 +89,7 @@ async def test_who_waits_too_long_for_a_turn_is_told(db: Database) -> None:
     async with opened(db.conninfo, size=1) as one:
         busy = asyncio.create_task(one.look(slowly))
         await asyncio.sleep(0)
-        with pytest.raises(DatabaseUnavailable, match="1 other questions were under way"):
+        with pytest.raises(DatabaseUnavailable, match="1 of 1 connections are busy with queries"):
             await one.look(sleep, 0.0)
         await busy
 

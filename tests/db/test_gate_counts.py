@@ -186,13 +186,13 @@ def test_one_job_says_what_it_waits_for_at_each_gate(db: Database) -> None:
     look(conn)
     waits = gates_sql.of_job(conn, db.schema, every)
     assert waits is not None
-    assert waits.words == "jobs that must end first"
+    assert waits.words == "its prerequisite jobs"
     assert waits.whom == ", ".join(f"job {one} (queued)" for one in parents)
     assert waits.parents == [[one, "queued", "run"] for one in parents]
     assert (waits.ordering_key, waits.concurrency_limit, waits.rate_period_s) == ("a", 1, 60.0)
     behind = gates_sql.of_job(conn, db.schema, second)
     assert behind is not None
-    assert (behind.words, behind.ahead) == ("its turn in its ordering key: none waits before it", 0)
+    assert (behind.words, behind.ahead) == ("its ordering key: no job is ahead of it", 0)
     assert behind.whom == f"job {first} has the key"
     holder = gates_sql.of_job(conn, db.schema, first)
     assert holder is not None

@@ -286,7 +286,7 @@ async def test_nothing_is_rebuilt_over_the_address_of_another_database(db: Datab
         with capture_logs() as log:
             await one.look()
     assert [line["event"] for line in log] == ["rebuild.refused"]
-    assert "leads to the database postgres" in log[0]["reason"]
+    assert "points to the database postgres" in log[0]["reason"]
 
 
 async def test_behind_a_pooler_it_needs_a_direct_address(db: Database, server: Server) -> None:

@@ -260,7 +260,7 @@ async def test_results_of_many_jobs_are_asked_for_together(db: Database) -> None
     async with Results(db.conninfo) as results:
         waits = [asyncio.create_task(results.of(job.id, timeout=20)) for job in jobs for _ in range(3)]
         given_up = asyncio.create_task(results.of(jobs[0].id, timeout=20))
-        with pytest.raises(TimeoutError, match=f"job {jobs[1].id} had not ended after 0.1 s"):
+        with pytest.raises(TimeoutError, match=f"job {jobs[1].id} had not finished after 0.1 s"):
             await results.of(jobs[1].id, timeout=timedelta(seconds=0.1))
         with pytest.raises(JobUnknown):
             await results.of(999_999, timeout=20)

@@ -96,7 +96,7 @@ def test_the_start_fails_if_the_handlers_cannot_be_imported(manager: Manager, op
     edit(manager, "Environment=SUPERVISOR_HANDLERS=misspelt", "RestartSec=100")
     assert manager.control("start", RUN).returncode != 0
     assert manager.show(RUN, "ExecMainStatus") == "78"
-    assert "name yours with --handlers" in (open_dir / "log").read_text()
+    assert "specify yours with --handlers" in (open_dir / "log").read_text()
     assert "workers cannot start" in manager.show(RUN, "StatusText")
 
 

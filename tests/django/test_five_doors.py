@@ -125,7 +125,7 @@ def test_all_five_have_the_same_filters_and_commands(
         assert dashboard.order(asked["next"], **{"in": "2", "unit": "d"}).status_code == 303
     assert db.rows("select kind from supervisor.jobs where run_at > now() + interval '47 h'") == [("rare",)]
     refused = admin.get("/admin/supervisor/job/", {"older_than": "soon"})
-    assert (list(refused.context["cl"].result_list), b"Older than is not a length" in refused.content) == ([], True)
+    assert (list(refused.context["cl"].result_list), b"Older than is not a duration" in refused.content) == ([], True)
 
 
 def test_each_of_them_deletes_only_after_a_question(
@@ -157,7 +157,7 @@ def test_each_of_them_deletes_only_after_a_question(
     assert left() == ids[2:]
     ran = cli("jobs", "delete", str(ids[2]), str(running))
     assert (ran.code, ran.out) == (exit_codes.FAILED, "1 deleted\n")
-    assert f"left alone: job {running}: still running" in ran.err
+    assert f"skipped: job {running}: still running" in ran.err
 
     with Dashboard(db) as dashboard:
         assert "This cannot be undone" in dashboard.get(f"/jobs/{ids[3]}").text

@@ -102,7 +102,7 @@ def test_behind_a_pooler(patient: Patient) -> None:
 
 def test_notifications_over_the_address_of_another_database(patient: Patient) -> None:
     report = patient.ask(listen=True, listen_database_url=make_conninfo(patient.address, dbname="postgres"))
-    assert matching(report, "listening", PROBLEM, "leads to the database postgres, and the queue is in")
+    assert matching(report, "listening", PROBLEM, "points to the database postgres, but the queue is in")
 
 
 def test_notifications_over_an_address_that_leads_nowhere(patient: Patient) -> None:

@@ -71,7 +71,7 @@ def test_the_messages_of_an_ended_job_can_be_handed_on(stage, chat):
     stage.go()
     for line in "bc":
         send_or_start(conn, chat.new_job(1), "line", line)
-    with pytest.raises(InvalidJob, match="has not ended"):
+    with pytest.raises(InvalidJob, match="has not finished"):
         hand_on_messages(conn, first, second)
     cancel_jobs(conn, first)
     assert left(stage.go().conn) == [("cancelled", "line", 2)]

@@ -112,5 +112,5 @@ def test_a_step_that_the_database_refuses_for_good_ends_its_job(db, conn, start,
     start()
     job_id = enqueue(conn, "stop.refused").id
     becomes(db, job_id, "dead")
-    assert "it has run, but the database refuses to store it" in job(db, job_id)["last_error"]
+    assert "it has run, but the database refused to store it" in job(db, job_id)["last_error"]
     assert notes(db) == ["charge"]

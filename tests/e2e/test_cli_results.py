@@ -38,4 +38,4 @@ def test_show_tells_what_a_job_waits_for(cli: Cli, db: Database) -> None:
     [first] = enqueue(db, "k", ordering_key="invoice 7")
     shown = cli("jobs", "show", str(first))
     assert "invoice 7" in shown.out
-    assert "its turn in its ordering key" in shown.out
+    assert "its ordering key" in shown.out

@@ -70,7 +70,7 @@ def test_one_list_serves_all_commands(blank_db: Database, db: Database, tmp_path
     for words in (("jobs", "list"), ("run",), ("enqueue", "t.effect"), ("migrate", "--sql"), ("queues", "list")):
         cli(*words).refused(exit_codes.CONFIG, "eu, us", "--database NAME")
     cli("--database", "asia", "status").refused(exit_codes.CONFIG, "no database 'asia'", "eu, us")
-    Cli(tmp_path)("status", "--database", "eu").refused(exit_codes.CONFIG, "eu has no address")
+    Cli(tmp_path)("status", "--database", "eu").refused(exit_codes.CONFIG, "eu has no URL")
     cli("status", "--database", "").refused(exit_codes.USAGE, "empty")
 
     job_id = cli("enqueue", "t.effect", "--database", "us", "--json").document["id"]

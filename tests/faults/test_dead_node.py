@@ -95,7 +95,7 @@ def test_a_service_that_is_restarted_where_it_was_killed_takes_its_jobs_up_at_on
     second = service(**settings)
     db.wait_for("select count(*) from supervisor.jobs where status = 'done'", 2, 15)
     assert db.rows("select id, crashes from supervisor.jobs order by id") == [(job, 1) for job in jobs]
-    assert "gone with all of its workers" in second.wait_event("lease.reaped")["reason"]
+    assert "has died, along with all of its workers" in second.wait_event("lease.reaped")["reason"]
     assert second.stop() == 0
 
 

@@ -231,7 +231,7 @@ def test_a_direct_address_for_listening_makes_wake_ups_work_behind_a_pooler(
 def test_with_the_listen_address_of_another_database_it_says_so_and_polls(db: Database, service: Start) -> None:
     other = make_conninfo(db.conninfo, dbname="postgres")
     one = service(handlers=MODULES, processes=1, poll_every_s=60, poll_without_listen_s=0.2, listen_database_url=other)
-    assert "leads to the database postgres" in str(one.wait_event("listener.deaf", 15)["reason"])
+    assert "points to the database postgres" in str(one.wait_event("listener.deaf", 15)["reason"])
     assert not listening(one)
     enqueue(db.connect(), "t.effect")
     db.wait_for("select count(*) from supervisor.history", 1, 30)

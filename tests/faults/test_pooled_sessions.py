@@ -191,7 +191,7 @@ def test_building_an_index_sets_no_limit_for_other_clients(db, pooled, monkeypat
 
 
 def test_the_demo_refuses_a_pooler(pooled):
-    with pytest.raises(SettingsInvalid, match="leads through a pooler"), lab_database(pooled):
+    with pytest.raises(SettingsInvalid, match="goes through a pooler"), lab_database(pooled):
         pass
     assert left_behind(pooled) == []
 

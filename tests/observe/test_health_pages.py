@@ -173,7 +173,7 @@ def test_degraded_states_have_names(db: Database, service: Start) -> None:
     wait_until(lambda: readyz(one)[0] == 503, SOON_S, "draining")
     answer = readyz(one)[1]
     assert answer["degraded"] == ["draining", "polling", "schema_newer"]
-    assert answer["reasons"] == ["the service is draining"]
+    assert answer["reasons"] == ["the supervisor is draining"]
     assert one.wait_exit() == 0
 
 

@@ -45,7 +45,7 @@ def test_a_locked_job_table_takes_readiness(db: Database, service: Start) -> Non
     assert reasons(one) == []
     holder = db.connect(autocommit=False)
     holder.execute("lock table supervisor.job in access exclusive mode")
-    wait_reason(one, "lapsed leases have not been looked for")
+    wait_reason(one, "expired leases has not run")
     assert one.metric("supervisor_part_trying_seconds", part="tend") > 15
     assert one.metric("supervisor_part_success_age_seconds", part="tend") > 15
     holder.rollback()
@@ -63,7 +63,7 @@ def test_results_that_cannot_be_stored_take_readiness(db: Database, service: Sta
     holder = db.connect(autocommit=False)
     holder.execute("lock table supervisor.history in access exclusive mode")
     enqueue(db, "t.noop")
-    wait_reason(one, "the database has answered no claim and no result")
+    wait_reason(one, "the database has not answered any worker's claims or results")
     holder.rollback()
     wait_well(one)
     wait_done(db, 1)
@@ -77,7 +77,7 @@ def test_stopped_workers_take_readiness(db: Database, service: Start) -> None:
     pids = one.wait_workers(2)
     for pid in pids:
         proc.kill(pid, signal.SIGSTOP)
-    wait_reason(one, "no worker's loop has turned")
+    wait_reason(one, "no worker's event loop has run")
     for pid in pids:
         proc.kill(pid, signal.SIGCONT)
     wait_well(one)
@@ -91,7 +91,7 @@ def test_a_reaper_that_fails_each_round_takes_readiness(db: Database, service: S
     """Jobs of lost machines would stay where they are for ever."""
     one = service(**SETTINGS, processes=1)
     db.execute("alter function supervisor.reap(timestamptz, bigint[], bigint[]) rename to reap_elsewhere")
-    wait_reason(one, "lapsed leases have not been looked for")
+    wait_reason(one, "expired leases has not run")
     assert one.metric("supervisor_errors_total", where="tend") >= 2
     db.execute("alter function supervisor.reap_elsewhere(timestamptz, bigint[], bigint[]) rename to reap")
     wait_well(one)

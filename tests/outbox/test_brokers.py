@@ -72,7 +72,7 @@ async def test_what_the_broker_refuses_is_parked_and_nothing_else_waits(
     await place.open()
     conn = db.connect()
     refused = [NewEvent(f"nobody-{name}", {"n": 0})]
-    said = {"nats": "no stream takes the subject", "amqp": "there is no queue", "kafka": "there is no topic"}
+    said = {"nats": "no stream captures the subject", "amqp": "there is no queue", "kafka": "there is no topic"}
     scheme = place.url.partition(":")[0]
     if isinstance(broker, Rabbit):
         refused.append(NewEvent(place.topic, {"x": "x" * broker.max_message_size}))

@@ -111,7 +111,7 @@ async def test_a_topic_is_consumed_from_all_streams_that_take_it(
             await js.add_stream(name=f"{name}-{part}", subjects=[f"{name}.{part}"])
             await js.publish(f"{name}.{part}", b"{}")
         await subscriber.connect()
-        with pytest.raises(TopicDown, match=f"no stream takes the subject 'none-{name}'"):
+        with pytest.raises(TopicDown, match=f"no stream captures the subject 'none-{name}'"):
             await subscriber.check()
         assert {one.topic for one in await received(subscriber, 2)} == {f"{name}.a", f"{name}.b"}
         await js.add_stream(name=f"{name}-c", subjects=[f"{name}.c", f"none-{name}"])
@@ -209,7 +209,7 @@ async def test_a_user_that_may_only_publish_is_enough(own_nats: Callable[[str], 
     await publisher.publish(event("orders.created"))
     with pytest.raises(EventRefused, match="the broker's user may not publish to 'Other'"):
         await publisher.publish(event("Other"))
-    with pytest.raises(TopicDown, match="no stream takes it, or JetStream is unavailable"):
+    with pytest.raises(TopicDown, match="no stream captures its subject, or JetStream is unavailable"):
         await publisher.publish(event("orders.paid"))
     await publisher.check()
     await publisher.close()

@@ -140,7 +140,7 @@ async def test_bad_events_are_parked_and_the_good_ones_behind_them_go_out(
     db.wait_for("select count(*)::int from supervisor.outbox_sent where topic like '%.good'", 1000, 10)
     db.wait_for("select count(*)::int from supervisor.outbox_parked", 15, 15)
     rows = db.rows("select distinct attempts, last_error from supervisor.outbox_parked")
-    assert rows == [(3, f"no stream takes the subject 'no.{name}'")]
+    assert rows == [(3, f"no stream captures the subject 'no.{name}'")]
     # The key of a parked event is held, and goes on in order when that is replayed.
     assert db.rows("select id from supervisor.outbox") == [(follower.id,)]
     client = await nats_client.connect(nats.url)
@@ -189,7 +189,7 @@ async def test_what_the_broker_refuses_is_that_events_fault(db: Database, nats: 
         ("a.*", {}, "its topic is not a valid subject: it has spaces, wildcards or empty parts"),
         ("a..b", {}, "its topic is not a valid subject: it has spaces, wildcards or empty parts"),
         (f"{name}.big", {"x": "x" * (1 << 20)}, "with its headers, but the server's max_payload is 1048576"),
-        (f"no-{name}.x", {"n": 1}, f"no stream takes the subject 'no-{name}.x'"),
+        (f"no-{name}.x", {"n": 1}, f"no stream captures the subject 'no-{name}.x'"),
     ]
     for topic, payload, _ in cases:
         publish(conn, topic, payload)

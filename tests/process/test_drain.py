@@ -268,7 +268,7 @@ def test_a_stopped_worker_of_a_killed_parent_loses_its_lease(db: Database, servi
 def test_a_start_with_less_grace_than_a_drain_needs_says_so(service: Start) -> None:
     """B07: the service warns at its start if a drain may take longer than the platform's grace period."""
     one = service(processes=1, drain_timeout_s=25, termination_grace_s=30)
-    assert "kills the service after 30 s" in one.wait_event("grace.short")["reason"]
+    assert "kills the supervisor after 30 s" in one.wait_event("grace.short")["reason"]
     one.stop()
     enough = service(processes=1, drain_timeout_s=5, termination_grace_s=30)
     assert not enough.events("grace.short")

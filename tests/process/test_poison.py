@@ -207,7 +207,7 @@ def test_a_handler_that_breaks_the_workers_own_code_is_found_and_buried(db: Data
     [bad] = enqueue(db, "p.cancel_for_ever", max_crashes=2)
     found = ended(db, bad, 40)
     assert (found["status"], found["reason"], found["attempts"], found["crashes"]) == ("dead", "crashes", 0, 2)
-    assert "it failed by itself" in found["last_error"]
+    assert "it failed with an internal error" in found["last_error"]
     db.wait_for("select count(*)::int from supervisor.history where id = any(%s)", 10, 20, [good])
     assert db.value("select max(crashes) from supervisor.history") == 0
     run_neighbours(db)

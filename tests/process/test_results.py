@@ -68,7 +68,7 @@ async def test_every_end_has_its_answer(db: Database, service: Start) -> None:
             ("r.large", {"size": 70_000}, "result", "70002 bytes encoded, the limit is 65536"),
             ("r.wrong", {}, "result", "a str does not fit its return type: expected `int`"),
             ("r.unstorable", {}, "result", "result.text holds a NUL character"),
-            ("r.sets_without_keeping", {}, "result", "declare that with result_for"),
+            ("r.sets_without_keeping", {}, "result", "set result_for on the handler"),
             ("r.cancel", {}, "cancel", "no use"),
             ("r.fail", {}, "attempts", "it went wrong"),
         ):

@@ -109,7 +109,7 @@ def test_c_code_that_holds_the_interpreter_is_told_from_jobs_of_the_same_kind(
     in_lock, in_await = hangs.add("plain", "lock"), hangs.add("async", "await")
     holder = hangs.add(kind, place)
     found = hangs.is_at(holder, place)
-    assert "C code holds the interpreter" in (found.note or "")
+    assert "C code is holding the worker's GIL" in (found.note or "")
     assert found.stacks[-1].of == ("unknown" if kind == "to_thread" else "handler")
     assert {stack.at.file for stack in found.stacks} == {str(SOURCE)}, found
     if kind == "plain":
@@ -181,7 +181,7 @@ def test_an_application_keeps_its_own_handler_for_the_signal(service: Start, han
     hangs.is_at(hangs.add("plain", "lock"), "lock")
     found = hangs.stack(hangs.add("async", "c"))
     assert not found.stacks
-    assert "handler for signal 59" in (found.note or "")
+    assert "handles signal 59" in (found.note or "")
     assert not one.events("worker.exited")
     one.kill()
 

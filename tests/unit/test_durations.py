@@ -19,7 +19,7 @@ def test_all_read_it_alike(text, wanted):
 
 @pytest.mark.parametrize("text", ["5M", "5x", "1h and 2m", "-5s", "1,5h", "1.2.3s"])
 def test_all_refuse_it_alike(text):
-    with pytest.raises(ValueError, match="not a length of time"):
+    with pytest.raises(ValueError, match="not a duration"):
         seconds(text)
     with pytest.raises(ValueError, match="with a unit that fits"):
         amount(text, "lease_s")

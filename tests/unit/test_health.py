@@ -95,7 +95,7 @@ def test_a_database_that_is_away_takes_readiness_and_not_life(served: Served) ->
 
 
 def test_readiness_names_each_reason(served: Served) -> None:
-    assert served.get("/readyz")[1]["reasons"] == ["the service is starting"]
+    assert served.get("/readyz")[1]["reasons"] == ["the supervisor is starting"]
     served.state.set_state(ServiceState.READY)
     served.state.set_workers(ready=0, total=2)
     assert served.get("/readyz")[1]["reasons"] == ["no worker is ready (0 of 2)"]
@@ -107,7 +107,7 @@ def test_readiness_names_each_reason(served: Served) -> None:
     served.clock.at += 60
     status, answer = served.get("/readyz")
     assert status == 503
-    assert answer["reasons"] == ["the supervisor's loop has not turned for 60 s", "the service is draining"]
+    assert answer["reasons"] == ["the supervisor's event loop has not run for 60 s", "the supervisor is draining"]
     assert answer["state"] == "draining"
 
 

@@ -270,7 +270,7 @@ def test_middleware_that_is_wrong_fails_the_run_and_calls_nothing_twice(which) -
         if job.attempt == 2:
             yield
 
-    assert "ended without a yield, so the handler was not called" in run_job(which.new_job(), attempt=1).error
+    assert "returned without yielding, so the handler was not called" in run_job(which.new_job(), attempt=1).error
     assert "yields twice" in run_job(which.new_job(), attempt=2).error
     assert run_job(which.new_job(), attempt=3).event == "done"
     assert len(calls) == 1  # the others saw an error at their yield

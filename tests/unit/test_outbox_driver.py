@@ -17,7 +17,7 @@ WHERE = "SUPERVISOR_OUTBOX_URL"
     ("url", "said"),
     [
         ("127.0.0.1:4222", "has no scheme"),
-        ("nats://user:s3cr3tword@:4222", "names no host"),
+        ("nats://user:s3cr3tword@:4222", "has no host"),
         ("nats://user:s3cr3tword@h:port", "has a port that is not a number"),
         ("nats://user:s3cr3tword@[::1/", "is not a URL"),
         (

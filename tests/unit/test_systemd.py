@@ -46,6 +46,6 @@ def test_pings_follow_liveness_and_a_process_that_stops_is_never_ready(listener:
             assert await heard(listener) == ["STOPPING=1", "EXTEND_TIMEOUT_USEC=118500000"]
             systemd.ready()
             health.tick()
-            assert await heard(listener) == ["WATCHDOG=1", "STATUS=the service is starting"]
+            assert await heard(listener) == ["WATCHDOG=1", "STATUS=the supervisor is starting"]
 
     asyncio.run(run())

@@ -120,7 +120,7 @@ class DashboardPool:
                 await self._turn.acquire()
         except TimeoutError:
             raise DatabaseUnavailable(
-                f"all {self._size} connections are busy with queries that have not returned"
+                f"{self._size} of {self._size} connections are busy with queries that have not returned"
             ) from None
         held: list[Connection] = []
         work = asyncio.get_running_loop().run_in_executor(self._threads, self._answer, read_only, question, held)

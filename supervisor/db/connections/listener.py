@@ -35,7 +35,7 @@ SELF_TEST_S: Final = 3.0
 PROBE_EVERY_S: Final = 10.0
 PROBE_TIMEOUT_S: Final = 3.0
 CORRECT_THE_ADDRESS: Final = (
-    "set SUPERVISOR_LISTEN_DATABASE_URL, or the entry in SUPERVISOR_LISTEN_DATABASES, to the direct address of the "
+    "set SUPERVISOR_LISTEN_DATABASE_URL, or the entry in SUPERVISOR_LISTEN_DATABASES, to the direct URL of the "
     "queue's database"
 )
 _TRIES: Final = 50
