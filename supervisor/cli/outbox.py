@@ -125,7 +125,7 @@ def replay(
 
     Later events with the same keys are published after them.
     """
-    _change("replay", "put back", ids, every, topic, yes, dry_run, plan, database_url, schema, as_json)
+    _change("replay", "requeued", ids, every, topic, yes, dry_run, plan, database_url, schema, as_json)
 
 
 def drop(
@@ -193,7 +193,7 @@ def _change(
     if plan_file is not None and dry_run:
         plan.write(plan_file, touched)
     if as_json:
-        output.print_json({done.replace(" ", "_"): len(touched), "missing": missing})
+        output.print_json({"put_back" if word == "replay" else "dropped": len(touched), "missing": missing})
     else:
         output.console().print(f"{output.count(len(touched))} {done}", style="green" if touched else "yellow")
         if missing:

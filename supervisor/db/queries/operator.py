@@ -10,6 +10,7 @@ statements of workers and parents (worker.py, parent.py); output (cli/, dashboar
 """
 
 import json
+import re
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -53,7 +54,9 @@ class StatementRefused(SupervisorError):
                 f"the database rejected the request: {self.reason}{code}: grant the privilege to this role, or use a "
                 "role that has it"
             )
-        return f"the database rejected the request: {self.reason}{code}"
+        # enqueue_many says "job N" for a position in its list, which a reader would take for a job's id.
+        reason = re.sub(r"^job (\d+): ", r"item \1: ", self.reason)
+        return f"the database rejected the request: {reason}{code}"
 
 
 @contextmanager
