@@ -130,7 +130,7 @@ def _report(
             said[rate] = f"{ours.p50:.1f} ms at {rate:,} jobs a second"
         if usual and not delay_ms:
             name, best = min(usual.items(), key=lambda item: item[1].p50)
-            said[rate] += f" ({name}: {best.p50:.1f})"
+            said[rate] += f" ({name}: {best.p50:.1f} ms)"
             shown.append(
                 Shown(
                     f"arrivals-{rate}", f"{rate} a second: p50; processor",
@@ -143,4 +143,7 @@ def _report(
     say(table.markdown())
     line = f"from commit to handler start, {', '.join(said.values())}"
     facts = {**ground.facts(), "rows": figures}
-    return Report(f"arrivals: {line} ({ground.where()})", facts, [table], shown=shown, headline=f"{line}.")
+    headline = f"when jobs arrive one by one, the time from commit to handler start is {', '.join(said.values())}." + (
+        " The figures in parentheses are those of the fastest other queue." if shown else ""
+    )
+    return Report(f"arrivals: {line} ({ground.where()})", facts, [table], shown=shown, headline=headline)

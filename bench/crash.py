@@ -153,8 +153,8 @@ def _report(
             **figures,
             "rounds": rounds,
         },
-        headline=f"the jobs of a killed worker are queued again after {_ms(again['median'])} "
-        f"(p99 {_ms(again['p99'])}).",
+        headline=f"when a busy worker is killed with SIGKILL, its jobs are back in the queue after "
+        f"{_ms(again['median'])} (99th percentile: {_ms(again['p99'])}).",
     )
 
 

@@ -305,8 +305,12 @@ def _report(
         "parts_us": {"worker": made_of.worker, "server": made_of.server},
     }
     best = max(others.keys() - {"bare"} or {"bare"}, key=lambda name: rates[name].median)
-    each = [f"{ratios[name][best].median:.2f} x {'with' if name == KEEPING else 'without'} a history" for name in ours]
-    headline = f"compared with the fastest peer ({best}), the rate is {' and '.join(each)}."
+    conditions = {BARE: "if it deletes finished jobs", KEEPING: "if it keeps finished jobs (the default)"}
+    each = [f"{ratios[name][best].median:.0%} of that rate {conditions[name]}" for name in ours]
+    headline = (
+        f"the fastest other queue that we measured, {best}, works off a backlog of empty jobs at "
+        f"{readable(rates[best].median)} a second. pg-supervisor reaches {', and '.join(each)}."
+    )
     return Report(line, figures, [table, profile], chart, _shown(ratios, cpu, wal), headline)
 
 

@@ -203,6 +203,12 @@ def _report(
         {name: [one.median] for name, one in p50.items()},
         spread={name: (one.low, one.high) for name, one in p50.items()},
     )  # fmt: skip
+    headline = (
+        f"on an idle system, a handler starts {p50['service'].median:.2f} ms after its job is committed "
+        f"(99th percentile: {p99['service'].median:.2f} ms)."
+    )
+    if best := min(p50.keys() - {"service", "bare"}, key=lambda name: p50[name].median, default=None):
+        headline += f" The fastest other queue, {best}, takes {p50[best].median:.2f} ms."
     return Report(
         line,
         {
@@ -218,8 +224,7 @@ def _report(
         [table, made_of],
         chart,
         shown,
-        f"on an idle system, a handler starts {p50['service'].median:.2f} ms after the commit "
-        f"(p99 {p99['service'].median:.2f} ms).",
+        headline,
     )
 
 

@@ -30,6 +30,12 @@ _HEADLINES: Final = {
     "order": "ordered jobs of 1,000 keys",
     "order-one": "ordered jobs of one key",
 }
+_IN_README: Final = {
+    "empty": "jobs that do nothing",
+    "transaction": "jobs that each insert a row in their own transaction",
+    "order": "jobs that must run in order within each of 1,000 keys",
+    "order-one": "jobs that must all run one after another",
+}
 
 Rounds = dict[str, list[Measured]]
 
@@ -139,6 +145,7 @@ def _report(ground: Ground, runs: dict[float, Rounds], options: argparse.Namespa
         },
     }
     line = f"options: {', '.join(rates)} a second ({options.processes} workers{away}; {ground.where()})"
-    either = ", or ".join(filter(None, [", ".join(rates[:-1]), rates[-1]]))
-    headline = f"each second, {options.processes} workers run {either}{away}."
+    explained = [f"{readable(_median(rounds[name], 'rate'))} {_IN_README.get(name, name)}" for name in named]
+    either = ", or ".join(filter(None, [", ".join(explained[:-1]), explained[-1]]))
+    headline = f"in one second, {options.processes} workers complete {either}{away}."
     return Report(line, figures, tables, None, shown, headline)

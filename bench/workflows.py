@@ -104,6 +104,7 @@ def _report(
 ) -> Report:  # fmt: skip
     rows, shown, figures = [], [], []
     said: dict[str, str] = {}
+    orders: dict[str, str] = {}
     for (flow, delay_ms), systems in found.items():
         for name, rounds in systems.items():
             rate, cpu = (Summary.of(column) for column in zip(*rounds, strict=True))
@@ -117,6 +118,8 @@ def _report(
             figures.append(
                 {"flow": flow, "delay_ms": delay_ms, "system": name, "rate": rate.as_dict(), "cpu_ms": cpu.as_dict()}
             )
+            if flow == "order":
+                orders.setdefault(name, readable(rate.median))
             if name == _OWN:
                 said.setdefault(flow, f"{readable(rate.median)} a second")
             elif not delay_ms:
@@ -129,5 +132,17 @@ def _report(
         {**ground.facts(), "settings": settings, "rows": figures},
         [table],
         shown=shown,
-        headline=f"orders of four steps and an approval run at {said['order']}." if "order" in said else "",
+        headline=_headline(orders, settings) if orders else "",
+    )
+
+
+def _headline(orders: dict[str, str], settings: dict[str, int]) -> str:
+    """The README's sentences, from the orders a second of each system."""
+    compared = "dbos" in orders
+    return (
+        f"a workflow with four steps and a wait for an approval completes {orders[_OWN]} times a second"
+        + (f" (DBOS: {orders['dbos']})" if compared else "")
+        + f". This is with {settings['processes']} workers that each run {settings['concurrency']} jobs at once, and "
+        "with all approvals sent in one transaction."
+        + (" With the default of 10 jobs and approvals sent one by one, the lead is smaller." if compared else "")
     )

@@ -38,50 +38,88 @@ class Point(NamedTuple):
 
 POINTS: Final[Mapping[str, Point]] = {
     "timeout_around_wait": Point(
-        "`asyncio.timeout` surrounds a wait", "it limits each run", "it also counts the time of the wait"
+        "`asyncio.timeout` surrounds a wait in a workflow",
+        "the timeout starts again in each run",
+        "the time spent waiting counts towards the timeout",
     ),
     "handled_error": Point(
-        "a handler answers a step's error by another step, then raises", "the job is retried", "the job is dead"
+        "a handler catches a step's error, runs another step, and then raises",
+        "the job is retried",
+        "the job is dead",
     ),
-    "caught_refusal": Point("a handler catches `InDoubt` or `InvalidStep`", "it goes on", "the job is dead"),
+    "caught_refusal": Point(
+        "a handler catches `InDoubt` or `InvalidStep`",
+        "the handler continues",
+        "the job is dead",
+    ),
     "lossy_value": Point(
-        "a step's value would come back without a subclass, secret or field", "it is stored so", "the job is dead"
+        "storing a step's result as JSON would lose a subclass, a secret or a field",
+        "the result is stored with that loss",
+        "the job is dead",
     ),
     "skipped_block": Point(
-        "a later run reads what a `step_transaction` did in memory", "it goes on without that", "the job is dead"
+        "a replay reads a variable that a skipped `step_transaction` block had changed",
+        "the handler continues without the change",
+        "the job is dead",
     ),
     "changed_gather": Point(
-        "a later run gives a `gather` another number of jobs", "it gets the stored results", "the job is dead"
+        "a replay passes a different number of jobs to `job.gather`",
+        "the call returns the recorded results",
+        "the job is dead",
     ),
     "changed_arguments": Point(
-        "branches share a step's name, and its arguments differ between runs", "their order decides", "it needs `item=`"
+        "several branches use the same step name, and the step's arguments change in a replay",
+        "the steps are matched by their order",
+        "the job is dead unless the steps have `item=`",
     ),
-    "step_in_transaction": Point("a step writes in a surrounding transaction", "it may", "the job is dead"),
+    "step_in_transaction": Point(
+        "a step writes in a transaction that was opened around it",
+        "the write is allowed",
+        "the job is dead",
+    ),
     "session_engine": Point(
-        "`job_session` or `job_atomic` meets another database, login or isolation level",
-        "the block goes on",
-        "it is refused",
+        "`job_session` or `job_atomic` is configured for a different database, login or isolation level",
+        "the block runs anyway",
+        "the block raises an error",
     ),
     "session_state": Point(
-        "a block leaves a temporary table, `SET`, lock or adapter",
-        "the run's next block can use it",
-        "it ends with the block",
+        "a transaction block leaves a temporary table, `SET`, lock or adapter on its connection",
+        "the next block of the same run can use it",
+        "it is removed when the block ends",
     ),
-    "commit_in_sql": Point("a job's transaction sends `COMMIT` as SQL", "it commits early", "it is refused"),
-    "start_method": Point("a handler uses `multiprocessing`", "it has `forkserver`", "it has Python's default"),
+    "commit_in_sql": Point(
+        "a handler executes `COMMIT` as SQL in the job's transaction",
+        "the transaction commits early",
+        "the statement is rejected",
+    ),
+    "start_method": Point(
+        "a handler uses `multiprocessing`",
+        "the start method is `forkserver`",
+        "the start method is Python's default",
+    ),
     "detached_program": Point(
-        "a handler leaves a program in the background", "that outlives the worker", "it needs `outlive`"
+        "a handler leaves a subprocess running in the background",
+        "the subprocess outlives the worker",
+        "the subprocess needs `outlive` to outlive the worker",
     ),
-    "rehearsal_files": Point("a rehearsed job changes a file", "the change stays", "it is refused"),
-    "sql_limits": Point("SQL passes a value beyond Python's limits", "it is taken with a warning", "it is refused"),
+    "rehearsal_files": Point(
+        "a job changes a file during a dry run (`--rehearse`)",
+        "the file is changed",
+        "the change is rejected",
+    ),
+    "sql_limits": Point(
+        "a SQL function is given a value that exceeds the limits of the Python API",
+        "the value is accepted with a warning",
+        "the value is rejected",
+    ),
     "sleeping_jobs": Point(
         "a job sleeps in a step, or snoozes",
-        "`--status scheduled` includes it, and a canary counts a snooze as a success",
-        "a sleep needs `--status waiting`, and a canary waits for the snooze",
+        "`--status scheduled` includes the sleeping job, and a canary counts a snooze as a success",
+        "a sleeping job needs `--status waiting`, and a canary waits for a snoozed job",
         forced_by_0_4=True,
     ),
     "transaction_in_step": Point(
-        "a step of a handler that is not strict uses `job.transaction()`, `job_session` or `job_atomic`",
+        "a step uses `job.transaction()`, `job_session` or `job_atomic` in a handler without strict replay",
         "the transaction commits when its `with` block ends",
         "the transaction commits when the step returns",
         since="0.4",
@@ -89,38 +127,46 @@ POINTS: Final[Mapping[str, Point]] = {
     "follow_ups": Point(
         "a job has a failure handler (`when_dead`) or child jobs",
         "they are independent jobs, and a retry repeats every step after a compensated one",
-        "they inherit the job's tags, and the failure handler holds its keys and cancels its child jobs",
+        "they inherit the job's tags, and the failure handler holds the job's keys and cancels its child jobs",
         since="0.4",
         forced_by_0_4=True,
     ),
     "task_factory": Point(
-        "with your own task factory, a step after `asyncio.wait` gets other arguments in a replay",
-        "it returns its recorded result",
+        "you use a custom task factory, and a step after `asyncio.wait` gets different arguments in a replay",
+        "the step returns its recorded result",
         "the job is dead",
         since="0.4",
         forced_by_0_4=True,
     ),
     "worker_process": Point(
-        "your code sets the root log level, seeds numpy or torch at import, or leaves a subprocess in a new session",
-        "the worker may override the level, renew the seed and end the subprocess",
-        "the worker leaves all three alone",
+        "your code sets the root log level, seeds numpy or torch at import, or starts a subprocess in a new session",
+        "the worker may override the log level, reseed the generator and terminate the subprocess",
+        "the worker changes none of them",
         since="0.4",
         forced_by_0_4=True,
     ),
     "expected_error": Point(
-        "a Celery task raises an error that its `throws` lists", "the job is dead", "the job is done", since="0.5"
+        "a Celery task raises an exception that is listed in its `throws`",
+        "the job is dead",
+        "the job is done",
+        since="0.5",
     ),
     "memory_broker": Point(
-        "a Celery caller outside of tests has the broker URL `memory://`",
-        "its tasks become jobs",
+        "a Celery producer uses the broker URL `memory://` outside of tests",
+        "its tasks are enqueued as jobs",
         "its tasks stay in memory",
         since="0.5",
     ),
-    "celery_print": Point("a Celery task prints", "the text goes to stdout", "the text goes to the log", since="0.5"),
+    "celery_print": Point(
+        "a Celery task calls `print`",
+        "the text goes to stdout",
+        "the text goes to the log",
+        since="0.5",
+    ),
     "celery_atexit": Point(
         "a Celery application registers an `atexit` function at import",
-        "each worker calls it",
-        "only the companion process calls it",
+        "each worker calls the function",
+        "only the companion process, which runs beat, calls the function",
         since="0.5",
     ),
 }
@@ -139,7 +185,7 @@ def keeps(name: str, kind: str | None) -> bool:
     """
     if not is_kept(name):
         return False
-    remedy = f"when your handlers are ready for that, run `supervisor migrate --as-release {LATEST}`"
+    remedy = f"when your handlers are ready for the new behaviour, run `supervisor migrate --as-release {LATEST}`"
     _warn_once("compatibility.kept", name, kind, difference(name), remedy)
     return True
 
@@ -191,7 +237,7 @@ def kept_by(release: str) -> list[str]:
 def difference(name: str) -> str:
     """What the point *name* changes, in two sentences."""
     point = POINTS[name]
-    return f"if {point.case}, {point.before}. As release {point.since}, {point.now}"
+    return f"if {point.case}, {point.before}. With the behaviour of release {point.since}, {point.now}"
 
 
 def chosen() -> str | None:

@@ -24,7 +24,7 @@ WARNING, PROBLEM, NOTE, OK = Level.WARNING, Level.PROBLEM, Level.NOTE, Level.OK
 
 def test_what_is_kept_from_an_earlier_release_is_listed_until_one_command_moves_on(patient: Patient) -> None:
     patient.db.execute("update supervisor.migration set as_release = '0.2'")
-    patient.is_cured_of("release", NOTE, "handled_error is as in release 0.2", "As release 0.3")
+    patient.is_cured_of("release", NOTE, "handled_error is as in release 0.2", "With the behaviour of release 0.3")
     assert "unset SUPERVISOR_AS_RELEASE" in patient.finds("release", NOTE, "lossy_value", as_release="0.2.0").remedy
 
 

@@ -28,14 +28,14 @@ _WORDS: Final = {
     "handler returns": "done",
     "it fails, and has attempts left": "failed",
     "it snoozes, or waits in a step": "snoozed waiting",
-    "its provider is unavailable": "unavailable held",
+    "a dependency is unavailable": "unavailable held",
     "its worker stops or dies": "released interrupted crashed suspect reaped reaped_suspect",
     "the worker has no handler for it": "unknown",
     "its last attempt fails, or a retry cannot help": "exhausted dead",
     "it has crashed too often": "crashed_out suspect_out reaped_out",
     "no worker has had a handler for too long": "unknown_out",
     "you cancel it": "cancel",
-    "it is too late to start it": "expired",
+    "it expires before it starts": "expired",
     "you retry it": "retry",
 }
 

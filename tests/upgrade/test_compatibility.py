@@ -65,7 +65,7 @@ def test_the_changelog_asks_for_five_things_at_most_before_an_upgrade():
     _, *releases, _first = (ROOT / "CHANGELOG.md").read_text().split("\n## ")
     for release in filter(lambda text: text.strip() != "Unreleased", releases):
         parts = release.split("\n### ")[1:]
-        assert [part.split("\n")[0] for part in parts] == ["Before you upgrade", "New", "Corrected results"]
+        assert [part.split("\n")[0] for part in parts] == ["Before you upgrade", "Changed behaviour", "New", "Fixed"]
         assert len(re.findall(r"^ *\* ", parts[0], re.MULTILINE)) <= 5
 
 
