@@ -12,7 +12,7 @@ _ROLES: Final = {
     "parent": ("blue", True, "watches workers, renews leases, listens for jobs"),
     "fork server": ("grey", False, "imports your handlers once, forks workers"),
     "worker": ("green", True, "claims jobs, runs handlers, stores results"),
-    "dashboard": ("amber", True, "serves the pages, if you give it a port"),
+    "dashboard": ("amber", True, "serves the web dashboard (optional)"),
     "resource tracker": ("grey", False, "a helper of Python's multiprocessing"),
 }
 _BY_COMMAND: Final = {"resource_tracker": "resource tracker", "forkserver": "fork server", "dashboard": "dashboard"}
