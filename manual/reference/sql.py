@@ -130,7 +130,7 @@ def _function(name: str) -> Iterator[str]:
         call = f"{DEFAULT_SCHEMA}.{name}(\n    " + ",\n    ".join(parameters) + "\n)"
     yield f"### `{name}()`"
     yield markdown.code("sql", f"{call}\n" + textwrap.fill(f"returns {returns}", 88, subsequent_indent="    "))
-    comment = re.sub(r"\s+\(\w+\.sql\)|\s+\(filled_key\)|\s+\(\w+ in [\w/]+\.py\)", "", comment)  # for maintainers
+    comment = re.sub(r"\s+\([\w/]+\.sql\)|\s+\(filled_key\)|\s+\(\w+ in [\w/]+\.py\)", "", comment)  # for maintainers
     summary, *sections = re.split(r"(?m)^(?=[A-Z]\w+ +(?<=^.{9}))([A-Z]\w+) +", comment.removeprefix(f"{name}: "))
     yield from markdown.paragraphs(_sentence(summary), "sql")
     for title, text in zip(sections[::2], sections[1::2], strict=True):

@@ -1,7 +1,8 @@
 """Reads the SQL of the package from its files.
 
     schema/migrations/NNNN_name.sql   tables; each file is applied once, in order
-    schema/functions/NNN_name.sql     functions and triggers; installed after the last migration
+    schema/functions/NNN_name.sql     functions and triggers; installed after the last migration, together with those
+                                      of the features (schema/function_files.py)
     queries/caller.sql                named statements that the service sends, one file per caller
 
 In queries, a statement begins with its name and what it does (`-- renew: ...`). Two empty lines come before it.
@@ -22,12 +23,11 @@ Elsewhere: running migrations (schema/migrate.py); a typed function for each sta
 import os
 import re
 from functools import cache
-from importlib.resources import files
 from typing import Final
 
 from psycopg import sql
 
-from supervisor.db.schema import constants, job_columns, option_lists
+from supervisor.db.schema import constants, function_files, job_columns, option_lists
 from supervisor.errors import InvalidJob, SettingsInvalid
 
 DEFAULT_SCHEMA: Final = "supervisor"
@@ -108,7 +108,10 @@ def texts() -> dict[str, str]:
 
 
 def scripts(folder: str) -> list[tuple[str, str]]:
-    """The (name, text) of every SQL file in *folder* below supervisor/db, sorted by name."""
-    place = files("supervisor.db").joinpath(*folder.split("/"))
-    found = [entry for entry in place.iterdir() if entry.name.endswith(".sql")]
-    return sorted((entry.name.removesuffix(".sql"), entry.read_text(encoding="utf-8")) for entry in found)
+    """The (name, text) of every SQL file in *folder* below supervisor/db, sorted by name.
+
+    "schema/functions" stands for all files of functions, including those of the features, in the order of installation.
+    """
+    if folder == "schema/functions":
+        return function_files.in_order()
+    return list(function_files.read(f"db/{folder}").items())

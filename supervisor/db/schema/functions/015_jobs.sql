@@ -1,7 +1,7 @@
 -- The public view `jobs`, and two helpers that other SQL uses.
 
--- parked_at: the run_at of parked jobs, which are blocked and must not be claimed (046_gate.sql). It is later than any
--- real time, but finite, because some drivers cannot read infinity.
+-- parked_at: the run_at of parked jobs, which are blocked and must not be claimed (features/keys/sql/gates.sql). It is
+-- later than any real time, but finite, because some drivers cannot read infinity.
 create or replace function {schema}.parked_at() returns timestamptz
 language sql immutable as $fn$
     select {parked_at}

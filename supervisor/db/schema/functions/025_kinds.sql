@@ -4,9 +4,10 @@
 -- declare_kinds: register the kinds that a supervisor has handlers for, and return the kinds that only others have.
 --
 -- Params   kinds: a JSON object that maps each kind, including former names, to its handler's options in the format of
---          enqueue_many. These keys are not job options: `arguments` (filled_key), `when_dead` (062_follow_ups.sql),
---          `kill_after` (048_finish_by.sql), `parameters` (083_correct.sql) and `diagnostics` (for the doctor and the
---          stuck-job check). ttl_s: seconds until the declaration expires unless it is repeated.
+--          enqueue_many. These keys are not job options: `arguments` (filled_key), `when_dead`
+--          (features/follow_ups/sql/when_dead.sql), `kill_after` (features/deadlines/sql/finish_within.sql),
+--          `parameters` (083_edit_job.sql) and `diagnostics` (for the doctor and the stuck-job check). ttl_s: seconds
+--          until the declaration expires unless it is repeated.
 -- Rule     If two sets of handlers declare a kind differently, the newer set wins until its last supervisor stops. A
 --          set that was absent for 15 minutes counts as new. The old release therefore cannot override the new one
 --          during a deploy, but applies again after a rollback.

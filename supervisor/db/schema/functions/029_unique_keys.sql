@@ -128,7 +128,7 @@ begin
              where j.id = v_other and j.lease is null
                and j.run_at > clock_timestamp() + interval '1 second'
                and (j.run_at < {schema}.parked_at()) is true  -- so that job_lane is not used
-               for update skip locked;  -- a weaker lock is not enough: see 046_gate.sql
+               for update skip locked;  -- a weaker lock is not enough: see db/README.md
             if not found then
                 begin
                     select j.id, j.unique_key, j.gated into id, v_key, v_ungate from {schema}.job j

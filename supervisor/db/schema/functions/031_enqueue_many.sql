@@ -17,7 +17,7 @@ create or replace function {schema}.new_job(p_job jsonb, p_now timestamptz) retu
       from jsonb_to_record(p_job) as x (kind text, payload jsonb, {plain_record})
 $fn$;
 
--- names_gate: whether an element has options that can block it at a gate (046_gate.sql). Internal.
+-- names_gate: whether an element has options that can block it at a gate (features/keys/sql/gates.sql). Internal.
 create or replace function {schema}.names_gate(p_job jsonb) returns boolean
 language sql immutable as $fn$
     select p_job ->> 'ordering_key' is not null or p_job ->> 'concurrency_key' is not null or p_job ->> 'rate_key' is not null

@@ -49,13 +49,13 @@ $fn$;
 --          p_running: per lane, how many jobs of its queue the worker holds, for max_per_worker. If it is null, the
 --          worker gets no jobs from such queues, and "limited" in the result tells it to start counting.
 --          p_backlog, p_since: the position of a lane in which the worker's last claim left jobs (or null), and the
---          time of that claim. That lane is read from where other workers have got to since (053_fronts.sql).
+--          time of that claim. That lane is read from where other workers have got to since (053_shared_cursor.sql).
 --          p_bytes: once large payloads add up to this, further large ones are returned as null and the caller releases
 --          their jobs (a compressed payload's size is unknown until read). Jobs with a permit are exempt. null: no
 --          limit.
 -- Returns  one row per claimed job, sorted by lane (its position in p_queues, from 1), with the lane's new mark and the
---          row's ctid. timeout_s is 0 if the job has missed a deadline (048_start_by.sql). A control row follows, in
---          which lane is null and only payload, a JSON object, is meaningful:
+--          row's ctid. timeout_s is 0 if the job has missed a deadline (features/deadlines/sql/start_within.sql). A
+--          control row follows, in which lane is null and only payload, a JSON object, is meaningful:
 --              acked      how many jobs were acknowledged
 --              bytes      the size of the large payloads that were returned
 --              lost       the ids whose lease was lost
@@ -64,15 +64,16 @@ $fn$;
 --              now        the database's clock when the lanes were read, in epoch seconds; later rows were not seen
 --              marks      "lanes", "at", "ids": the new mark of each lane that yielded a job (job rows repeat it for
 --                         older releases)
---          If queues have settings (045_queue.sql), there are four more fields:
+--          If queues have settings (features/queue_limits/sql/settings.sql), there are four more fields:
 --              unread     the lanes that were not read to their end, even if "short" is true
 --              limited    the queues in this call that have a concurrency or rate limit
 --              blocked    due jobs are waiting for a permit, so claim again soon
 --              left       due jobs could have had a permit, but p_hands did not allow more
 -- Limits   Paused queues are skipped. A limited queue's lanes are read in a separate statement, under the queue's lock.
---          Other queues pay only for one probe of a usually empty index, and for a shared lock (045_queue.sql).
+--          Other queues pay only for one probe of a usually empty index, and for a shared lock
+--          (features/queue_limits/sql/settings.sql).
 -- Gates    Jobs that the acknowledgements unblock are admitted first, so this claim can take them, often while they are
---          still parked (046_gate.sql).
+--          still parked (features/keys/sql/gates.sql).
 -- Speed    Claims are frequent, small and latency-sensitive, and each PL/pgSQL expression costs about a microsecond.
 --          The expressions for acknowledgements and queue settings are therefore evaluated only when needed.
 -- Locks    only the rows that it takes; claims skip locked rows. Acknowledged rows are locked in id order, as in settle

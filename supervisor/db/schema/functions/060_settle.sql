@@ -5,7 +5,7 @@
 -- noted: append an entry to a job's event history (job.errors), keeping the last ten. Internal.
 --
 -- Consecutive 'unknown' or 'unavailable' entries collapse into the latest, so they do not push out earlier failures.
--- The last three edits (083_correct.sql) are never pushed out.
+-- The last three edits (083_edit_job.sql) are never pushed out.
 -- Params   p_entry: an object with "at", "event" and other fields. Events of move_jobs that had an error add "attempt",
 --          "claims" and "error". Operator commands add "by", the database role: retried, cancelled (a running job was
 --          asked to stop) and rescheduled (with "was", "to"). A cancellation by the job's workflow has "parent".
@@ -44,7 +44,8 @@ $fn$;
 --          p_reasons: attempts, crashes, payload, cancel, unknown_kind, no_key, operator, parent, expired or deadline.
 --          p_attempts, p_crashes: the final counts. p_errors, p_entries: the last error, and its entry for `noted`. A
 --          null in these last four keeps the job's current value.
--- Gates    The jobs' keys are released, and jobs that wait for them are checked (046_gate.sql, 063_endings.sql).
+-- Gates    The jobs' keys are released, and jobs that wait for them are checked (features/keys/sql/gates.sql,
+--          features/follow_ups/sql/reserved_keys.sql).
 create or replace function {schema}.bury_jobs(
     p_ids bigint[], p_statuses text[], p_reasons text[], p_attempts integer[], p_crashes integer[], p_errors text[], p_entries jsonb[]
 ) returns void
@@ -79,7 +80,7 @@ begin
         insert into {schema}.dead_letter (status, reason, finished_at, attempts, crashes, last_error, errors, priority, run_at,
                                           {buried_columns})
         select g.status, g.reason, clock_timestamp(), g.attempts, g.crashes, g.last_error, g.errors, {schema}.own_priority(g.priority),
-               -- The job may have been parked for a dependency (049_needs.sql).
+               -- The job may have been parked for a dependency (features/needs/sql/circuit_breaker.sql).
                coalesce(case when g.run_at = {parked_at} then {schema}.lacks_since(g.id) end, g.run_at),
                {g.buried_columns}
           from gone g)
@@ -141,7 +142,7 @@ $fn$;
 --
 -- Only this function decides the state after an unsuccessful run. The sweep calls it, and so do workers and the parents
 -- of dead workers, through settle. It implements TRANSITIONS in supervisor/model/transitions.py, and a test compares
--- the two. hold_jobs (049_needs.sql) is a faster form for one event.
+-- the two. hold_jobs (features/needs/sql/circuit_breaker.sql) is a faster form for one event.
 --
 -- Params   parallel arrays, with each job once. A shorter array is padded with nulls.
 --          p_ids: the caller has locked the rows and has checked that it may change them.
@@ -210,7 +211,7 @@ begin
                    as m (id, event, error, reason, delay_s, base_s, cap_s)
              cross join lateral (select x.ctid as tid, x.* from {schema}.job x where x.id = m.id offset 0) j
              -- Overdue: finish_by asked the job to stop, or it expired and finish_by came before start_by
-             -- (048_finish_by.sql).
+             -- (features/deadlines/sql/finish_within.sql).
              cross join lateral (select coalesce(j.cancel_at = j.finish_by, m.event = 'expired' and j.finish_by <= coalesce(j.start_by, 'infinity'))
                                         as overdue) o),
         counted as (
@@ -337,7 +338,7 @@ begin
         status := 'queued';
         return next;
     end loop;
-    if v_gated is not null then  -- a job with steps but no keys gets its row only now (057_steps.sql)
+    if v_gated is not null then  -- a job with steps but no keys gets its row only now (durable/sql/journal.sql)
         insert into {schema}.gated (job_id, gate, due_at)
         select n.id, null, greatest(n.due_at, 'epoch') from unnest(v_gated, v_due) as n (id, due_at)
          where not exists (select from {schema}.gated g where g.job_id = n.id offset 0);
@@ -375,7 +376,7 @@ $fn$;
 -- Returns  one row per changed job: id, new status, and seconds until it is due (null unless it is queued for a known
 --          time). If an id is missing, the job's lease was lost and nothing was written for it.
 -- Locks    the rows that are leased to the session, in the order of ids. The lock is `for update`, because some rows
---          are deleted (046_gate.sql explains it).
+--          are deleted (db/README.md explains why).
 -- Index    job_pkey.
 create or replace function {schema}.settle(
     p_session bigint, p_ids bigint[], p_claims bigint[], p_events text[], p_errors text[], p_reasons text[],

@@ -159,7 +159,7 @@ begin
                 or (j.lease is not null
                     and not exists (select from {schema}.session s where s.id = j.lease and s.closed_at is null)))
          order by j.run_at, j.id + 0 limit p_limit
-           for update of j skip locked) x;  -- a weaker lock is not enough: see 046_gate.sql
+           for update of j skip locked) x;  -- a weaker lock is not enough: see db/README.md
     -- The rows are locked now. Read them again with new snapshots: while the statement above ran, a job may have been
     -- claimed by a session that it could not see.
     foreach v_id in array coalesce(v_ids, '{}') loop
@@ -290,7 +290,7 @@ begin
             foreach v_one in array coalesce(v_held, '{}') loop
                 held := held + 1;
                 select j.* into v_job from {schema}.job j
-                 where j.id = v_one and j.lease = any (v_sessions) for update skip locked;  -- see 046_gate.sql
+                 where j.id = v_one and j.lease = any (v_sessions) for update skip locked;  -- see db/README.md
                 continue when v_job.id is null;
                 perform {schema}.move(v_job, 'released', null, null, null, 0, 0, null, null);
                 v_due := least(v_due, (select j.run_at from {schema}.job j where j.id = v_one));

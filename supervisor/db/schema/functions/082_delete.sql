@@ -5,7 +5,7 @@
 -- Parents  The gate treats a missing prerequisite as successful. A waiting job is therefore cancelled here if its
 --          prerequisite had not succeeded, unless it has after_failed = run.
 -- Gathers  Without its link, a child job counts as gone rather than done, and the gather fails once the others finish.
--- Locks    the jobs that wait at the gate, as for any change of their links (046_gate.sql).
+-- Locks    the jobs that wait at the gate, as for any change of their links (features/keys/sql/gates.sql).
 create or replace function {schema}.release_waiting(p_ids bigint[], p_not_done bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 declare
@@ -97,7 +97,7 @@ begin
                    and (r.id::text in (j.headers ->> {parent_header}, j.headers ->> {follows_header})
                         or j.id = r.follow_up and j.headers is null));
             exit when v_heirs = '{}';
-            perform from {schema}.job j where j.id = any (v_heirs) order by j.id for update;  -- see 046_gate.sql
+            perform from {schema}.job j where j.id = any (v_heirs) order by j.id for update;  -- see db/README.md
             update {schema}.job j set tags = tsvector_to_array(array_to_tsvector(j.tags || r.tags)) where j.id = any (v_heirs);
             update {schema}.dead_letter d set tags = tsvector_to_array(array_to_tsvector(d.tags || r.tags)) where d.id = any (v_heirs);
             execute 'update {schema}.history h set tags = tsvector_to_array(array_to_tsvector(h.tags || $3))

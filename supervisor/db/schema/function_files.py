@@ -1,0 +1,54 @@
+"""The files that define the SQL functions, in the order in which they are installed.
+
+    db/schema/functions/NNN_name.sql   the core, by number
+    FEATURES                           each folder in the order of the list, and its files by name
+    db/schema/functions/99N_name.sql   wrappers for earlier releases, and the removal of replaced functions
+
+The order matters only for a function in `language sql`: the functions that it calls must already exist.
+
+Always true: the files are only read. No package of a feature is imported.
+
+Elsewhere: placeholders such as {schema} (db/statements.py); the installation (installing.py).
+"""
+
+from importlib.resources import files
+from pathlib import Path
+from typing import Final, cast
+
+CORE: Final = "db/schema/functions"
+FEATURES: Final = {
+    "queue_limits": "features/queue_limits/sql",
+    "keys": "features/keys/sql",
+    "after": "features/after/sql",
+    "deadlines": "features/deadlines/sql",
+    "needs": "features/needs/sql",
+    "follow_ups": "features/follow_ups/sql",
+    "results": "features/results/sql",
+    "cron": "features/cron/sql",
+    "stacks": "features/stacks/sql",
+    "job_logs": "features/job_logs/sql",
+    "durable": "durable/sql",
+    "outbox": "outbox/sql",
+    "celery": "celery/sql",
+}
+"""The folder of each feature that has SQL functions, below supervisor/."""
+
+_AFTER_FEATURES: Final = "990"
+
+
+def in_order() -> list[tuple[str, str]]:
+    """The (name, text) of every file to install. A feature's files have names such as `cron/timing`."""
+    core = read(CORE).items()
+    return [
+        *((name, text) for name, text in core if name < _AFTER_FEATURES),
+        *((f"{feature}/{name}", text) for feature, folder in FEATURES.items() for name, text in read(folder).items()),
+        *((name, text) for name, text in core if name >= _AFTER_FEATURES),
+    ]
+
+
+def read(folder: str) -> dict[str, str]:
+    """The text of each SQL file in *folder* below supervisor/, sorted by its name without the suffix."""
+    # The name `supervisor` itself may lead to the folder of supervisord (patches/namesake.py).
+    place = cast(Path, files("supervisor.db")).parent.joinpath(*folder.split("/"))
+    found = {entry.name.removesuffix(".sql"): entry for entry in place.iterdir() if entry.name.endswith(".sql")}
+    return {name: found[name].read_text(encoding="utf-8") for name in sorted(found)}

@@ -1,0 +1,207 @@
+-- Operator commands on jobs by id: retry, cancel and reschedule.
+
+-- retry_job: requeue dead or cancelled jobs, with their attempts and crashes reset.
+--
+-- Returns  the requeued ids. A missing job was not dead or cancelled, or has the reason 'committed' (bury_finished). If
+--          another job now holds one of the unique keys, it raises 23505 and requeues nothing.
+-- Gates    The job passes its gates again, with its old id, and waits for a pending follow-up
+--          (features/follow_ups/sql/when_dead.sql). If the holder of its unique_key is waiting for this job, through an
+--          ordering_key or `after`, neither could ever run, so this job is requeued without the key.
+-- Rights   those of its owner. An operator needs only EXECUTE, and no write privileges on tables.
+create or replace function {schema}.retry_job(p_ids bigint[]) returns setof bigint
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+declare
+    v_back  bigint[];
+    v_gated bigint[];
+begin
+    update {schema}.dead_letter d set unique_key = null
+     where d.id = any (p_ids) and exists (
+           select from {schema}.job j
+             join lateral (select x.* from {schema}.gated x where x.job_id = j.id offset 0) w on w.gate in ({parents_gate}, {order_gate})
+            where j.unique_key = d.unique_key
+              and (exists (select from {schema}.gated g where g.job_id = d.id and g.gate = {dead_gate} and coalesce(g.ordering_hold, false)
+                                                          and g.ordering_key = w.ordering_key offset 0)
+                   or exists (select from {schema}.job_after l where l.parent = d.id and l.child = j.id and l.failed = 'hold' offset 0))
+           offset 0);
+    perform {schema}.await_follow_ups(p_ids);
+    with back as (delete from {schema}.dead_letter d where d.id = any (p_ids) and d.reason <> 'committed' returning d.*),
+    added as (
+        insert into {schema}.job (run_at, gated, errors, {retried_columns})
+        select case when g.job_id is null then clock_timestamp() else {schema}.parked_at() end,
+               case when g.job_id is not null then true end,
+               {schema}.noted(b.errors, jsonb_build_object('at', clock_timestamp(), 'event', 'retried', 'by', session_user,
+                                                           'status', b.status, 'attempt', b.attempts, 'claims', b.claims)),
+               {b.retried_columns}
+          from back b
+          left join lateral (select x.job_id from {schema}.gated x where x.job_id = b.id offset 0) g on true
+         order by b.unique_key nulls first, b.id  -- the key order of bulk enqueues, to avoid deadlocks
+        returning id, gated)
+    select array_agg(a.id), array_agg(a.id) filter (where a.gated) into v_back, v_gated from added a;
+    update {schema}.failed_job f set dead = false where f.job_id = any (v_back) and f.dead;
+    perform {schema}.take_turns(array_agg(j.id)) from {schema}.job j
+     where j.id = any (v_back) and num_nonnulls(j.fair_key) = 1 having count(*) > 0;
+    if v_gated is not null then
+        perform {schema}.reopen_steps(v_gated);
+        perform {schema}.enter_gates(v_gated);
+    end if;
+    perform {schema}.limit_finish(v_back);
+    return query select unnest(v_back);
+end
+$fn$;
+
+-- cancel_job: cancel queued jobs, and ask running jobs to stop. A job that was asked to stop is never requeued.
+--
+-- Params   p_kill_after: kill the worker if the handler has not stopped after this long; null: never. The worker's
+--          other jobs are requeued without penalty. If the command is repeated, the earlier kill time applies.
+-- Returns  each id with `cancelled`, or `asked` for a running job. A missing job was neither queued nor running.
+-- Locks    queued jobs first, in unique key order like bulk enqueues; then running jobs, in id order like workers. A
+--          job that is claimed during the call can cause a deadlock (40P01). The worker retries, and so must the
+--          caller.
+-- Rights   as retry_job.
+create or replace function {schema}.cancel_job(p_ids bigint[], p_kill_after interval) returns table (id bigint, what text)
+language plpgsql security definer
+set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+#variable_conflict use_column
+declare
+    v_job  {schema}.job;
+    v_kill timestamptz;
+    v_over bigint[];
+begin
+    if p_kill_after < interval '0' or p_kill_after > interval '1 day' then
+        raise exception 'kill_after must be between 0 and 1 day' using errcode = '22023';
+    end if;
+    for v_job in
+        select j.* from {schema}.job j where j.id = any (p_ids)
+         order by j.lease is not null, case when j.lease is null then {schema}.key_of(j.id, j.unique_key) end nulls first, j.id
+           for update  -- a weaker lock is not enough: see db/README.md
+    loop
+        id := v_job.id;
+        v_kill := least(v_job.kill_at, case when v_job.lease is not null then clock_timestamp() + p_kill_after end);
+        if v_job.cancel_at is null or v_kill is distinct from v_job.kill_at then
+            update {schema}.job j
+               set cancel_at = coalesce(j.cancel_at, clock_timestamp()),
+                   kill_at = v_kill,
+                   errors = case when j.cancel_at is null
+                                 then {schema}.noted(j.errors, jsonb_build_object(
+                                          'at', clock_timestamp(), 'event', 'cancelled', 'by', session_user, 'claims', j.claims))
+                                 else j.errors end
+             where j.id = v_job.id;
+        end if;
+        if v_job.lease is null then
+            v_over := v_over || v_job.id;
+            what := 'cancelled';
+        else
+            -- Sent even if no supervisor is idle, because the one that runs the job may be busy.
+            perform pg_notify({channel}, json_strip_nulls(json_build_object(
+                'cancel', v_job.id, 'session', v_job.lease, 'claims', v_job.claims,
+                'kill', extract(epoch from v_kill - clock_timestamp())))::text);
+            what := 'asked';
+        end if;
+        return next;
+    end loop;
+    if v_over is not null then
+        perform {schema}.bury_jobs(v_over, array_fill('cancelled'::text, array[cardinality(v_over)]),
+                                   array_fill('operator'::text, array[cardinality(v_over)]), null, null, null, null);
+    end if;
+end
+$fn$;
+
+-- cancel_job without a time after which the worker is killed.
+create or replace function {schema}.cancel_job(p_ids bigint[]) returns table (id bigint, what text)
+language sql security definer set search_path = pg_catalog, pg_temp as $fn$
+    select c.id, c.what from {schema}.cancel_job(p_ids, null) c
+$fn$;
+
+-- cancels_of: find out which of these runs were cancelled. A supervisor asks this for its own running jobs, because it
+-- may have missed a notification.
+--
+-- Params   ids, claims: the runs.
+-- Returns  for each cancelled run: id, claims, and seconds until its worker may be killed for it (null: never).
+-- Index    job_pkey.
+create or replace function {schema}.cancels_of(p_ids bigint[], p_claims bigint[])
+returns table (id bigint, claims bigint, kill_in_s float8)
+language sql stable as $fn$
+    select j.id, j.claims, extract(epoch from j.kill_at - clock_timestamp())::float8
+      from unnest(p_ids, p_claims) as run (id, claims)
+     cross join lateral (select x.* from {schema}.job x where x.id = run.id offset 0) j
+     where j.claims = run.claims and j.lease is not null and j.cancel_at is not null
+$fn$;
+
+-- reschedule_job: change when queued jobs are due.
+--
+-- Params   p_at: a point in time, or p_delay: the time from now. Without either, or with a time in the past, the jobs
+--          are due now.
+-- Returns  the changed ids, with their new time. A missing job was not queued.
+-- Gates    A blocked job stays at its gate. Once admitted, it is due at the new time.
+-- Waits    Nothing wakes the job before the new time. A sleep or a step's backoff ends by then (move_waits). A job that
+--          waits for a signal, child jobs or a dependency checks again at that time, and may resume waiting.
+-- Locks    the queued jobs, in unique key order like bulk enqueues. Claims skip locked rows. If a claim locked a row
+--          first, this waits and then leaves that job alone. It can deadlock like cancel_job.
+-- Marks    The new time is never in the past, so every worker finds the job. After a late commit, the wake-up rewinds
+--          the low-water marks, as for an enqueue.
+-- Rights   as retry_job.
+create or replace function {schema}.reschedule_job(p_ids bigint[], p_at timestamptz default null, p_delay interval default null)
+returns table (id bigint, run_at timestamptz)
+language plpgsql security definer
+set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+#variable_conflict use_column
+declare
+    v_now  timestamptz := clock_timestamp();
+    v_at   timestamptz := greatest(v_now, coalesce(p_at, v_now + coalesce(p_delay, '0')));
+    v_job  {schema}.job;
+    v_was  timestamptz;
+    v_left interval;
+    v_back jsonb := '[]';
+begin
+    if p_at is not null and p_delay is not null then
+        raise exception 'give a point in time or a delay, not both' using errcode = '22023';
+    end if;
+    if {schema}.delay_problem(extract(epoch from p_delay)::float8) is not null then
+        raise exception '%', {schema}.delay_problem(extract(epoch from p_delay)::float8) using errcode = '22023';
+    end if;
+    if v_at > {schema}.parked_at() then
+        raise exception 'run_at must be before the year 10000' using errcode = '22023';
+    end if;
+    for v_job in
+        select j.* from {schema}.job j
+         where j.id = any (p_ids) and j.lease is null and isfinite(j.run_at)
+         order by {schema}.key_of(j.id, j.unique_key) nulls first, j.id
+           for update  -- a weaker lock is not enough: see db/README.md
+    loop
+        if v_job.start_by is not null then  -- the deadline moves with the due time
+            -- A job from an earlier release has only start_by. If it waits for a dependency, it has no due time either.
+            v_left := coalesce(v_job.start_within, v_job.start_by - greatest(v_job.created_at, nullif(
+                coalesce((select g.due_at from {schema}.gated g where g.job_id = v_job.id), v_job.run_at), {schema}.parked_at())));
+            insert into {schema}.gate_note (at, gate, key) values (v_at + v_left + interval '1 second', {start_gate}, v_job.id);
+        end if;
+        if v_job.gated then
+            perform {schema}.move_waits(v_job.id, v_at);
+        end if;
+        if v_job.run_at = {schema}.parked_at() then  -- otherwise it could be chosen as a probe
+            update {schema}.need_job w set waits = false where w.job_id = v_job.id and coalesce(w.waits, false);
+        end if;
+        v_was := case when v_job.gated then {schema}.set_due(v_job.id, v_at) end;
+        update {schema}.job j
+           set run_at = case when v_was is null then v_at else j.run_at end,
+               start_by = case when v_job.start_by is not null then least(v_at + v_left, {schema}.parked_at()) end,
+               errors = {schema}.noted(j.errors, jsonb_build_object(
+                   'at', v_now, 'event', 'rescheduled', 'by', session_user, 'was', coalesce(v_was, v_job.run_at), 'to', v_at))
+         where j.id = v_job.id;
+        if v_job.finish_by is not null and v_job.claims = 0 then  -- once it has begun, its deadline stays
+            perform {schema}.limit_finish(array[v_job.id]);
+        end if;
+        if v_job.fair_key is not null then
+            perform {schema}.take_turns(array[v_job.id]);
+        end if;
+        if v_was is null then
+            v_back := v_back || jsonb_build_object('queue', v_job.queue, 'priority', v_job.priority);
+        end if;
+        id := v_job.id;
+        run_at := v_at;
+        return next;
+    end loop;
+    perform {schema}.wake(b.queue, array_agg(distinct b.priority), v_at)
+       from jsonb_to_recordset(v_back) as b (queue text, priority smallint)
+      group by b.queue;
+end
+$fn$;

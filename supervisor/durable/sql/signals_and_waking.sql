@@ -1,0 +1,274 @@
+-- Signals, and waking a suspended workflow.
+--
+--   a signal, a message, or a finished child job --note (046_timers.sql)--> pass_steps --> the workflow is due now
+--
+-- What must hold   Whenever a waiting job could resume, there is a note. Each of the three events leaves one, and so
+--                  does the job when it begins to wait, so whichever commits last triggers a check that sees both.
+--                  A wait reads its signal from the table `signal`, however old it is. Before a signal is deleted, it
+--                  is copied to the waits that it reached in time (hand_signal).
+-- Rights           those of the caller, unless a function says otherwise.
+
+-- first_wait_end: when a waiting job's earliest sleep or timeout ends; null if it is not waiting. Internal; inlined.
+create or replace function {schema}.first_wait_end(p_id bigint) returns table (at timestamptz)
+language sql stable as $fn$
+    select min(coalesce(s.until, {schema}.parked_at())) from {schema}.step s where s.job_id = p_id and s.state || '' = 'waiting'
+$fn$;
+
+-- note_waits: leave a note for each of these jobs that waits for a signal, a message or child jobs, because that may
+-- have arrived before the job was suspended. Internal; called by move_jobs.
+create or replace function {schema}.note_waits(p_ids bigint[]) returns void
+language plpgsql {pinned_joins} as $fn$
+begin
+    insert into {schema}.gate_note (gate, key)
+    select {step_gate}, 'j:' || i.id from unnest(p_ids) as i (id)
+     where exists (select from {schema}.step s where s.job_id = i.id and s.state || '' = 'waiting' and s.kind <> 'sleep' offset 0);
+    if found then
+        perform {schema}.tell_gates(now());  -- one notification for all of a transaction
+    end if;
+end
+$fn$;
+
+-- signalled: whether a wait's signal has been sent, even if after its timeout. Internal.
+create or replace function {schema}.signalled(p_step {schema}.step) returns boolean
+language plpgsql stable {pinned_scans} as $fn$
+begin
+    return p_step.value is not null
+           or exists (select from {schema}.signal g where g.name = p_step.signal and g.expires_at > p_step.began_at);
+end
+$fn$;
+
+-- woken_by: the jobs that a signal has yet to wake, except those set aside (044_set_aside.sql). Internal; inlined.
+--
+-- Index    step_signal.
+create or replace function {schema}.woken_by(p_signal text, p_aside text[]) returns table (job_id bigint)
+language sql stable as $fn$
+    select s.job_id from {schema}.step s
+     where s.signal = p_signal and s.state = 'waiting' and {schema}.signalled(s) and '{step_gate} j:' || s.job_id <> all (p_aside)
+       and exists (select from {schema}.job j where j.id = s.job_id and j.lease is null offset 0)
+     order by s.job_id
+$fn$;
+
+-- waits_over: a job's waits whose signal or message has arrived, or whose child jobs have finished. Internal; inlined.
+create or replace function {schema}.waits_over(p_id bigint) returns table (name text, number integer)
+language sql stable as $fn$
+    select s.name, s.number from {schema}.step s
+     where s.job_id = p_id and s.state || '' = 'waiting'
+       and (s.signal is not null and {schema}.signalled(s) or s.jobs is not null and not {schema}.any_left(s.jobs)
+            or s.kind = 'message' and exists (select from {schema}.message m
+                                               where m.job_id = s.job_id and m.topic = s.name and not m.taken offset 0))
+$fn$;
+
+-- end_waits: resume the given jobs that have a completed wait. Internal; called by pass_steps.
+--
+-- Returns  woken: how many were resumed. due: the ids of those that no gate blocks.
+-- Running  A job that is still on its worker is skipped. It leaves a note when it suspends.
+-- Delayed  A job that an operator has postponed becomes due at that time (step.not_before).
+-- Locks    never waits, because a signal's sender may hold a lock on a wait in a long transaction. A job gets a new
+--          note if its row is locked, or all its completed waits are.
+create or replace function {schema}.end_waits(p_ids bigint[], out woken integer, out due bigint[])
+language plpgsql {pinned_joins} as $fn$
+declare
+    v_now   constant timestamptz := clock_timestamp();
+    v_later bigint[];
+    v_plain bigint[];
+    v_left  bigint[];
+    v_fair  bigint[];
+    v_waits tid[];
+    v_ats   timestamptz[];
+begin
+    select array_agg(i.id) filter (where j.id is null), array_agg(j.id) filter (where j.id is not null and j.gated is not true),
+           array_agg(j.id) filter (where j.id is not null and j.lease is null)
+      into v_later, v_plain, v_left
+      from (select distinct unnest(p_ids)) i (id)
+      left join lateral (select x.id, x.gated, x.lease from {schema}.job x where x.id = i.id for no key update skip locked) j on true;
+    if v_plain is not null then  -- these may have a message and no step yet (messages_send.sql)
+        with marked as (
+            update {schema}.job j set gated = true
+             where j.id = any (v_plain) and exists (select from {schema}.message m where m.job_id = j.id offset 0)
+            returning j.id, j.run_at)
+        insert into {schema}.gated (job_id, gate, due_at) select m.id, null, m.run_at from marked m on conflict do nothing;
+    end if;
+    with over as materialized (
+        select i.id, f.ctid as free, f.not_before
+          from unnest(v_left) as i (id)
+         cross join lateral (select * from {schema}.waits_over(i.id) offset 0) o
+          left join lateral (select s.ctid, s.not_before from {schema}.step s
+                              where s.job_id = i.id and s.name = o.name collate "C" and s.number = o.number
+                                for no key update skip locked) f on true)
+    select array(select o.free from over o where o.free is not null), v_later || array_agg(j.id) filter (where j.at is null),
+           count(j.at), array_agg(j.id) filter (where j.at is not null), array_agg(j.at) filter (where j.at is not null)
+      into v_waits, v_later, woken, due, v_ats
+      from (select o.id, max(greatest(v_now, o.not_before)) filter (where o.free is not null) as at
+              from over o group by o.id order by o.id) j;
+    if v_later is not null then
+        insert into {schema}.gate_note (at, gate, key)
+        select clock_timestamp() + interval '100 ms', {step_gate}, 'j:' || j.id from {schema}.job j where j.id = any (v_later);
+    end if;
+    if woken = 0 then
+        return;
+    end if;
+    update {schema}.step s set state = 'woken' where s.ctid = any (v_waits);
+    select array_agg(w.id), array_agg(w.at) into due, v_ats
+      from unnest(due, v_ats) as w (id, at)
+     where case when (select num_nonnulls(g.gate, g.concurrency_key, g.rate_key) > 0 from {schema}.gated g where g.job_id = w.id)
+                then {schema}.set_due(w.id, w.at) end is null;
+    with moved as (
+        update {schema}.job j set run_at = w.at
+          from unnest(due, v_ats) as w (id, at)
+         cross join lateral (select x.ctid from {schema}.job x where x.id = w.id offset 0) own
+         where j.ctid = own.ctid
+        returning j.id, j.fair_key)
+    select array_agg(m.id) into v_fair from moved m where m.fair_key is not null;
+    if v_fair is not null then
+        perform {schema}.take_turns(v_fair);
+    end if;
+end
+$fn$;
+
+-- pass_steps: resume the jobs whose signal, message or child jobs have arrived. Internal; called by pass_notes.
+--
+-- Params   p_keys: note keys, either 's:' and a signal's name or 'j:' and a waiting job's id. p_most: how many jobs the
+--          signals may wake, divided equally. p_again: the time of the note for the rest; null: now. p_aside: the
+--          result of items_aside.
+-- Returns  the ids of the jobs that are due now. The caller sends the wake-ups.
+create or replace function {schema}.pass_steps(p_keys text[], p_most bigint, p_again timestamptz, p_aside text[]) returns bigint[]
+language plpgsql {pinned_joins} set enable_sort = off as $fn$
+declare
+    c_names constant text[] := array(select substr(k, 3) from unnest(p_keys) as k where k like 's:%');
+    c_share constant bigint := greatest(1, p_most / greatest(1, cardinality(c_names)));
+    v_due   bigint[] := '{}';
+    v_all   bigint[];
+    v_next  bigint[];
+    v_name  text;
+    v_room  bigint;
+    v_seen  bigint;
+    v_ended record;
+begin
+    -- Most jobs that have just begun to wait have received nothing yet, and need no lock.
+    v_all := array(
+        select k.id from (select substr(k, 3)::bigint from unnest(p_keys) as k where k like 'j:%' offset 0) k (id)
+         where exists (select from {schema}.waits_over(k.id) offset 0)
+            or exists (select from {schema}.job j where j.id = k.id and j.gated is not true offset 0));
+    for v_name, v_next in
+        select n, array(select w.job_id from {schema}.woken_by(n, p_aside) w limit c_share + 1) from unnest(c_names) as n
+    loop
+        v_room := c_share;
+        v_seen := 0;
+        -- Locked jobs do not use up the share. Otherwise a few of them would block all the jobs behind them.
+        while cardinality(v_next) > v_room and v_room > 0 and v_seen < c_share + 1000 loop
+            v_ended := {schema}.end_waits(v_next[1:v_room]);
+            v_due := v_due || v_ended.due;
+            v_seen := v_seen + v_room;
+            v_next := array(select w.job_id from {schema}.woken_by(v_name, p_aside) w
+                             where w.job_id > v_next[v_room] limit v_room - v_ended.woken + 1);
+            v_room := v_room - v_ended.woken;
+        end loop;
+        if cardinality(v_next) <= v_room then
+            v_all := v_all || v_next;
+        else
+            insert into {schema}.gate_note (at, gate, key)
+            values (case when v_room = c_share then clock_timestamp() + interval '100 ms' else coalesce(p_again, clock_timestamp()) end,
+                    {step_gate}, 's:' || v_name);
+        end if;
+    end loop;
+    return v_due || case when v_all <> '{}' then ({schema}.end_waits(v_all)).due end;
+end
+$fn$;
+
+-- owed_to: the waits that a signal reached in time, and that have no copy of it yet. Internal; inlined.
+--
+-- Index    step_unsignalled.
+create or replace function {schema}.owed_to(p_signal {schema}.signal) returns table (job_id bigint, name text, number integer)
+language sql stable as $fn$
+    select s.job_id, s.name, s.number from {schema}.step s
+     where s.signal = p_signal.name and s.state in ('waiting', 'woken') and s.value is null
+       and s.began_at < p_signal.expires_at and p_signal.sent_at <= coalesce(s.until, 'infinity')
+$fn$;
+
+-- hand_signal: copy a signal to its waits, so that it can be deleted. Internal; the caller has locked the signal.
+--
+-- Params   p_most: lock at most this many waits, with SKIP LOCKED. null: lock all of them, waiting if necessary.
+-- Returns  how many waits got a copy. Their state is unchanged, because the signal's note wakes their jobs.
+create or replace function {schema}.hand_signal(p_signal {schema}.signal, p_most integer) returns integer
+language plpgsql {pinned_scans} as $fn$
+declare
+    v_count integer := 0;
+    r       record;
+begin
+    for r in select o.* from {schema}.owed_to(p_signal) o order by o.job_id limit p_most loop
+        if p_most is not null then
+            perform from {schema}.step s where (s.job_id, s.name, s.number) = (r.job_id, r.name, r.number) for no key update skip locked;
+            continue when not found;
+        end if;
+        update {schema}.step s set value = p_signal.value, ended_at = greatest(p_signal.sent_at, s.began_at)
+         where (s.job_id, s.name, s.number) = (r.job_id, r.name, r.number)
+           and s.state in ('waiting', 'woken') and s.value is null and s.began_at < p_signal.expires_at;
+        v_count := v_count + found::integer;
+    end loop;
+    return v_count;
+end
+$fn$;
+
+-- prune_signals: delete a small batch of expired signals. Internal; called by prune_piece.
+--
+-- Returns  how many signals were deleted or copied to a wait.
+create or replace function {schema}.prune_signals(p_limit integer) returns integer
+language plpgsql {pinned_scans} as $fn$
+declare
+    v_now    timestamptz := clock_timestamp();
+    v_count  integer := 0;
+    v_signal {schema}.signal;
+begin
+    for v_signal in
+        select g.* from {schema}.signal g where g.expires_at < v_now order by g.expires_at limit p_limit for update skip locked
+    loop
+        if exists (select from {schema}.owed_to(v_signal)) then
+            v_count := v_count + {schema}.hand_signal(v_signal, p_limit - v_count);
+        end if;
+        delete from {schema}.signal g where g.name = v_signal.name and not exists (select from {schema}.owed_to(v_signal));
+        v_count := v_count + found::integer;
+        exit when v_count >= p_limit;
+    end loop;
+    return v_count;
+end
+$fn$;
+
+-- signal: send a signal to every workflow that waits for this name, now or later.
+--
+--     select supervisor.signal('approval:17', '{"by": "ann", "ok": true}');
+--
+-- The signal is delivered when your transaction commits. Workflows that are waiting for it resume immediately.
+--
+-- Params   p_value: the value that `job.wait_for` returns. p_keep: how long the signal stays available to later waits.
+--          A workflow that is already waiting receives it however late it resumes.
+-- Returns  true if this is the first signal with this name. Sending it again while it is kept has no effect.
+-- Locks    If another transaction has sent this name and has not committed, this waits for it.
+-- Rights   those of its owner, as an enqueue.
+create or replace function {schema}.signal(p_name text, p_value json default 'null', p_keep interval default '30 days') returns boolean
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+declare
+    v_earlier {schema}.signal;
+begin
+    if p_name is null or octet_length(p_name) not between 1 and 512 then
+        raise exception 'the name of a signal must have 1 to 512 bytes' using errcode = '22023';
+    elsif p_keep is null or p_keep not between interval '1 second' and interval '366 days' then
+        raise exception 'a signal is kept for 1 second to 366 days' using errcode = '22023';
+    end if;
+    perform {schema}.check_value(p_value);
+    loop
+        insert into {schema}.signal (name, value, expires_at) values (p_name, coalesce(p_value, 'null'), clock_timestamp() + p_keep)
+            on conflict (name) do nothing;
+        exit when found;
+        select g.* into v_earlier from {schema}.signal g where g.name = p_name for update;
+        if v_earlier.expires_at > clock_timestamp() then
+            return false;
+        elsif found then
+            perform {schema}.hand_signal(v_earlier, null);
+            delete from {schema}.signal g where g.name = p_name;
+        end if;
+    end loop;
+    insert into {schema}.gate_note (gate, key) values ({step_gate}, 's:' || p_name);
+    perform {schema}.tell_gates(now());  -- one notification for all of a transaction
+    return true;
+end
+$fn$;

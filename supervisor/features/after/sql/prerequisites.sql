@@ -1,0 +1,122 @@
+-- The gate for prerequisite jobs (after). A link in job_after connects a prerequisite (the parent) to the job that
+-- waits for it (the child). features/keys/sql/gates.sql explains the other terms and the rules of all gates.
+
+-- cancel_child: cancel a job because of a parent that is dead or cancelled. Internal; the caller has locked its row.
+create or replace function {schema}.cancel_child(p_child bigint, p_why text) returns void
+language plpgsql as $fn$
+begin
+    perform from {schema}.job j where j.id = p_child for update;
+    update {schema}.job j
+       set last_error = p_why,
+           errors = {schema}.noted(j.errors, jsonb_build_object(
+               'at', clock_timestamp(), 'event', 'cancelled', 'attempt', j.attempts, 'claims', j.claims, 'error', p_why))
+     where j.id = p_child;
+    perform {schema}.bury(p_child, 'cancelled', 'parent');
+end
+$fn$;
+
+-- pass_child: advance a job that no longer waits for any prerequisite. The caller has locked its gate key.
+--
+-- Params   p_parents: the prerequisites that have finished; null: check all.
+-- Parents  A parent that is still in `job` leaves a note when it finishes. One that is finishing right now may have
+--          missed the link, so the child is checked again. A parent in neither `job` nor dead_letter has succeeded. For
+--          a dead or cancelled parent, job_after.failed says whether the child waits, is cancelled or runs.
+create or replace function {schema}.pass_child(p_child bigint, p_parents bigint[]) returns bigint[]
+language plpgsql {pinned_joins} as $fn$
+declare
+    v_again boolean := false;
+    v_left  boolean := false;
+    r       record;
+begin
+    if not {schema}.hold_row(p_child, {parents_gate}, p_child::text)
+       or not exists (select from {schema}.gated g where g.job_id = p_child and g.gate = {parents_gate}) then
+        return '{}';
+    end if;
+    -- One statement reads both tables, because a retry moves a parent from one to the other.
+    for r in
+        select l.parent, l.failed, d.status
+          from {schema}.job_after l
+          left join lateral (select x.status from {schema}.dead_letter x where x.id = l.parent offset 0) d on true
+          left join lateral (select true as there from {schema}.job j where j.id = l.parent offset 0) run on true
+         where l.child = p_child and l.failed <> 'gather' and (p_parents is null or l.parent = any (p_parents))
+           and run.there is null
+    loop
+        if r.status is not null and r.failed = 'cancel' then
+            perform {schema}.cancel_child(p_child, format('prerequisite job %s is %s', r.parent, r.status));
+            return '{}';
+        elsif r.status is null or r.failed = 'run' then
+            delete from {schema}.job_after l where l.parent = r.parent and l.child = p_child;
+        end if;
+    end loop;
+    for r in select l.parent, l.failed from {schema}.job_after l where l.child = p_child and l.failed <> 'gather' loop
+        perform from {schema}.job j where j.id = r.parent for key share skip locked;
+        if found then
+            return '{}';
+        end if;
+        if exists (select from {schema}.dead_letter d where d.id = r.parent) and r.failed = 'hold' then
+            v_left := true;
+        else
+            v_again := true;  -- the parent is ending now, or has ended since the first query
+        end if;
+    end loop;
+    if v_again then
+        insert into {schema}.gate_note (at, gate, key) values (clock_timestamp() + interval '100 ms', {parents_gate}, p_child::text);
+    end if;
+    if v_again or v_left or not {schema}.ready_follow_up(p_child) then
+        return '{}';
+    end if;
+    return ({schema}.advance({parents_gate}, array[p_child], array(select g.ctid from {schema}.gated g where g.job_id = p_child), null)).let_in;
+end
+$fn$;
+
+-- parents_ended: leave notes for the jobs that wait for these finished jobs, through `after` or a gather. Internal.
+--
+-- Call it in a later statement than the one that locked or deleted the rows. A link that this statement cannot see was
+-- committed after that lock was taken, so the check of that link runs into the lock.
+create or replace function {schema}.parents_ended(p_ids bigint[]) returns void
+language plpgsql {pinned_joins} as $fn$
+begin
+    insert into {schema}.gate_note (gate, key)
+    select distinct case when l.failed = 'gather' then {step_gate} else {parents_gate} end,
+           case when l.failed = 'gather' then 'j:' || l.child else l.child || ':' || l.parent end
+      from {schema}.job_after l where l.parent = any (p_ids);
+    if found then
+        perform {schema}.tell_gates(clock_timestamp());
+    end if;
+    if exists (select from {schema}.key_hold h where h.job_id = any (p_ids)) then
+        perform {schema}.release_keys(p_ids, null);
+    end if;
+end
+$fn$;
+
+-- cancel_waiting: cancel the jobs that wait for dead jobs which retention is about to delete, since those can never be
+-- retried. Internal; called by remove_dead. A locked job keeps its links.
+--
+-- Returns  how many links were removed: at most p_limit.
+create or replace function {schema}.cancel_waiting(p_ids bigint[], p_limit integer) returns integer
+language plpgsql {pinned_joins} as $fn$
+declare
+    v_count integer := 0;
+    r       record;
+begin
+    for r in
+        select l.parent, l.child, (select d.status from {schema}.dead_letter d where d.id = l.parent) as status
+          from {schema}.job_after l where l.parent = any (p_ids) limit p_limit
+    loop
+        perform from {schema}.job j where j.id = r.child for no key update skip locked;
+        if found then
+            delete from {schema}.job_after l where l.parent = r.parent and l.child = r.child;
+            if found and exists (select from {schema}.gated g where g.job_id = r.child and g.gate = {parents_gate}) then
+                perform {schema}.cancel_child(r.child, format('prerequisite job %s was %s, and was deleted '
+                                                              'at the end of its retention period', r.parent, r.status));
+            end if;
+        elsif not exists (select from {schema}.job j where j.id = r.child) then
+            delete from {schema}.job_after l where l.parent = r.parent and l.child = r.child;
+        else
+            continue;
+        end if;
+        v_count := v_count + 1;
+    end loop;
+    return v_count;
+end
+$fn$;

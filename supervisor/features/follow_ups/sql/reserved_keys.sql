@@ -1,0 +1,140 @@
+-- Keeping a failed job's keys until its cleanup is over. A dead or cancelled job can leave child jobs that are still
+-- stopping, and a follow-up (when_dead.sql). The next job with its ordering_key or unique_key waits for them.
+--
+--   bury_jobs --hold_keys--> key_hold --the holder finishes: parents_ended --release_keys--> the key's next job
+--
+-- What must hold   A row of key_hold counts only while its job is queued or running. That job is a parent in job_after,
+--                  so finishing it calls parents_ended. If that misses the row, a note rechecks the key within 10
+--                  seconds.
+--                  A hold never rejects an enqueue, and never blocks a follow-up's own child jobs.
+
+-- unstopped: the descendants of p_id that were cancelled with it, and are still queued or running. Internal.
+create or replace function {schema}.unstopped(p_id bigint) returns bigint[]
+language plpgsql stable {pinned_joins} as $fn$
+begin
+    return array(
+        with recursive own (id, lives) as (
+            select p_id, false
+             union
+            select l.parent, m.lives
+              from own o
+              join lateral (select x.* from {schema}.job_after x where x.child = o.id offset 0) l on l.failed = 'gather'
+             cross join lateral (select true as lives, j.headers, j.cancel_at from {schema}.job j where j.id = l.parent
+                                  union all
+                                 select false, d.headers, d.finished_at from {schema}.dead_letter d
+                                  where d.id = l.parent and (d.status = 'cancelled' or d.reason = 'deadline') offset 0) m
+             where m.headers ->> {parent_header} = o.id::text
+               and (m.cancel_at is not null or not exists (  -- a child that another job also gathers keeps running
+                    select from {schema}.job_after x cross join lateral (select from {schema}.job j where j.id = x.child offset 0) waits
+                     where x.parent = l.parent and x.child <> o.id and x.failed = 'gather' and x.withdrawn is null offset 0)))
+        select o.id from own o where o.lives);
+end
+$fn$;
+
+-- wait_behind: block a job until p_parents finish, successfully or not. Internal; the caller has inserted or locked it.
+--
+-- Returns  false if p_parents is empty.
+create or replace function {schema}.wait_behind(p_id bigint, p_parents bigint[]) returns boolean
+language plpgsql as $fn$
+begin
+    if p_parents = '{}' then
+        return false;
+    end if;
+    insert into {schema}.job_after (parent, child, failed) select unnest(p_parents), p_id, 'run' on conflict do nothing;
+    insert into {schema}.gated (job_id, gate, due_at, fair_key)
+    select j.id, {parents_gate}, j.run_at, j.fair_key from {schema}.job j where j.id = p_id
+        on conflict (job_id) do update set gate = excluded.gate;
+    update {schema}.job j set gated = true, run_at = {parked_at} where j.id = p_id;
+    perform {schema}.tell_gates({schema}.note_arrivals(array[p_id]));
+    return true;
+end
+$fn$;
+
+-- hold_keys: pass the keys of newly dead or cancelled jobs to their cleanup jobs. Internal; called by bury_jobs.
+--
+-- A job that never ran has nothing to clean up. A dead job's child jobs continue independently, unless it has a
+-- follow-up or missed its deadline. Kinds under the rules of release 0.3.0 hold no keys.
+-- Rights   those of its owner: a worker may not add links.
+create or replace function {schema}.hold_keys(p_ids bigint[]) returns void
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
+begin
+    with ended as materialized (
+        select d.id, k.key, k.ordering, {schema}.pending_follow_up(d.headers) as follow_up
+          from {schema}.dead_letter d
+         cross join lateral (values ((select g.ordering_key from {schema}.gated g where g.job_id = d.id), true),
+                                    ({schema}.key_of(d.id, d.unique_key), false)) as k (key, ordering)
+         where d.id = any (p_ids) and d.claims > 0 and k.key is not null
+           and (d.status = 'cancelled' or d.reason = 'deadline' or d.headers ? {follow_up_header})
+           and not {schema}.keeps_follow_ups(d.kind)),
+    linked as (
+        insert into {schema}.job_after (parent, child, failed) select e.follow_up, e.id, 'run' from ended e where e.follow_up <> e.id
+            on conflict do nothing)
+    insert into {schema}.key_hold (key, ordering, job_id, ended)
+    select e.key, e.ordering, w.id, e.id
+      from ended e
+     cross join lateral unnest(case when e.follow_up is null then {schema}.unstopped(e.id) else array[e.follow_up] end) as w (id)
+        on conflict do nothing;
+end
+$fn$;
+
+-- release_keys: release the keys that these jobs hold on behalf of failed jobs. Internal.
+--
+-- Params   p_keys: only these keys; null: all.
+create or replace function {schema}.release_keys(p_ids bigint[], p_keys text[]) returns void
+language plpgsql {pinned_scans} as $fn$
+declare
+    v_orders text[];
+begin
+    with gone as (
+        delete from {schema}.key_hold h where h.job_id = any (p_ids) and (p_keys is null or h.key = any (p_keys)) returning h.*)
+    select array_agg(g.key) into v_orders from gone g where g.ordering;
+    perform {schema}.freed(v_orders, null);
+end
+$fn$;
+
+-- yield_keys: stop the child jobs of p_id from waiting for a key that p_id or one of its ancestors holds. Internal.
+create or replace function {schema}.yield_keys(p_id bigint, p_members bigint[]) returns void
+language plpgsql {pinned_joins} as $fn$
+declare
+    v_holders bigint[] := array(
+        with recursive above (id) as (
+            select p_id union select l.child from above a
+              join lateral (select x.* from {schema}.job_after x where x.parent = a.id offset 0) l on l.failed = 'gather')
+        select a.id from above a where exists (select from {schema}.key_hold h where h.job_id = a.id offset 0));
+begin
+    if v_holders <> '{}' then
+        perform {schema}.release_keys(v_holders, array(select g.ordering_key from {schema}.gated g where g.job_id = any (p_members)));
+        with gone as (
+            delete from {schema}.job_after l where l.parent = any (v_holders) and l.child = any (p_members) and l.failed = 'run'
+            returning l.child)
+        insert into {schema}.gate_note (gate, key) select {parents_gate}, g.child from gone g;
+    end if;
+end
+$fn$;
+
+-- key_holders: the queued or running jobs that hold a key on behalf of a failed job. Internal.
+create or replace function {schema}.key_holders(p_key text, p_ordering boolean) returns bigint[]
+language sql stable {pinned_scans} as $fn$
+    select array(select h.job_id from {schema}.key_hold h
+                  where h.key = p_key and h.ordering = p_ordering and exists (select from {schema}.job j where j.id = h.job_id offset 0))
+$fn$;
+
+-- await_key: block a new job until the cleanup jobs that hold its unique_key finish. Internal; called by add_keyed.
+create or replace function {schema}.await_key(p_id bigint, p_key text) returns boolean
+language sql as $fn$
+    select {schema}.wait_behind(p_id, array_remove({schema}.key_holders(p_key, false), p_id))
+$fn$;
+
+-- unheld_orders: the given ordering keys that are not held on behalf of a failed job. Internal; called by pass_order.
+create or replace function {schema}.unheld_orders(p_keys text[]) returns text[]
+language plpgsql {pinned_scans} as $fn$
+declare
+    v_held constant text[] := array(select k from unnest(p_keys) k where {schema}.key_holders(k, true) <> '{}');
+begin
+    -- Aligning the time makes all notes for one key coincide, so they do not multiply.
+    insert into {schema}.gate_note (at, gate, key)
+    select date_bin('10 seconds', clock_timestamp(), 'epoch') + interval '10 seconds', {order_gate}, k from unnest(v_held) k
+     where exists (select from {schema}.gated g where g.ordering_key = k and g.gate = {order_gate} offset 0);
+    return array(select k from unnest(p_keys) k where k <> all (v_held));
+end
+$fn$;

@@ -1,0 +1,193 @@
+-- Fair scheduling: jobs with different fair_keys are interleaved in their lane (the jobs of one queue and priority).
+--
+--   enqueue --turn_places-->                          run_at, which is the job's place in its lane
+--   admission, or a due time --take_turns-->          the same
+--   a concurrency or rate gate --deal_turns-->        gated.turn, the order in which jobs pass that gate (in_line)
+--
+-- Places   Claims take jobs in run_at order and know nothing of fair keys. A key's first job gets the run_at of the job
+--          at the head of the lane, and each further job comes one gap later. All keys are thus equally dense, which
+--          gives round-robin order. A weight of n divides the gap by n.
+-- Gap      10 microseconds, since jobs are never claimed faster. In a large batch the last places may be in the future.
+--          That time has usually passed once the rows are written, and await_place waits for the rest.
+-- Races    Concurrent producers neither see nor wait for each other, so their jobs may get equal places.
+-- Later    A job due later is placed when it becomes due, by a note (046_timers.sql) of {turn_gate} with its id as key.
+
+-- turn_places: compute the run_at of jobs that are due now. Internal.
+--
+-- Params   p_queues, p_priorities, p_keys, p_weights: parallel arrays. A job without a key gets -infinity, because null
+--          elements would make subscripting the result slow. p_not: existing jobs to ignore.
+-- Returns  the places, in the same order. The first one of each key is not in the future.
+-- Index    job_fair once per key; job_lane once per lane, from its published mark.
+create or replace function {schema}.turn_places(
+    p_queues text[], p_priorities integer[], p_keys text[], p_weights integer[], p_not bigint[]
+) returns timestamptz[]
+language plpgsql {pinned_scans} set enable_sort = off as $fn$
+declare
+    v_now      timestamptz := clock_timestamp();
+    v_places   timestamptz[] := array_fill('-infinity'::timestamptz, array[cardinality(p_keys)]);
+    v_queue    text;
+    v_priority integer;
+    v_next     timestamptz;  -- the place of the job that is next in the lane
+    v_place    timestamptz;
+    v_not      constant jsonb := jsonb_object(p_not::text[], p_not::text[]);  -- an array would be searched from its start
+    v_step     interval;
+    v_turn     integer;
+    r          record;
+begin
+    for r in
+        select k.queue, k.priority, k.key, array(select unnest(k.turns) order by 1) as turns, k.weights_differ
+          from (select n.queue, n.priority, n.key, array_agg(n.turn) as turns, min(coalesce(n.weight, 1)) < max(n.weight) as weights_differ
+                  from (select unnest(p_queues), unnest(p_priorities), unnest(p_keys), unnest(p_weights),
+                               generate_series(1, cardinality(p_keys))) as n (queue, priority, key, weight, turn)
+                 where n.key is not null
+                 group by n.queue, n.priority, n.key
+                offset 0) k  -- so that the keys are sorted, and not the jobs
+         order by k.queue, k.priority
+    loop
+        if (v_queue, v_priority) is distinct from (r.queue, r.priority) then
+            v_queue := r.queue;
+            v_priority := r.priority;
+            select j.run_at into v_next
+              from (select coalesce(max(l.mark_at), '1970-01-01 00:00:00+00') as at from {schema}.lane l
+                     where l.queue = v_queue and l.priority = v_priority) mark
+             cross join lateral (
+                   select j.run_at from {schema}.job j
+                    where j.queue = v_queue and j.priority = v_priority and j.lease is null and j.run_at between mark.at and v_now
+                      and not v_not ? j.id::text
+                    order by j.run_at, j.id + 0 limit 1) j;
+        end if;
+        v_step := make_interval(secs => 0.00001 / coalesce(p_weights[r.turns[1]], 1));
+        select j.run_at + v_step into v_place from {schema}.job j
+         where j.queue = v_queue and j.priority = v_priority and j.fair_key = r.key and j.run_at <= v_now and not v_not ? j.id::text
+         order by j.run_at desc limit 1;
+        v_place := least(greatest(v_place, coalesce(v_next, v_now)), v_now) - v_step;
+        foreach v_turn in array r.turns loop
+            v_place := v_place + case when r.weights_differ then make_interval(secs => 0.00001 / coalesce(p_weights[v_turn], 1))
+                                      else v_step end;
+            v_places[v_turn] := v_place;
+        end loop;
+    end loop;
+    return v_places;
+end
+$fn$;
+
+-- await_place: sleep until none of the places is in the future. Internal.
+--
+-- Otherwise the key's next job would not find the latest one, and would be placed ahead of it.
+create or replace function {schema}.await_place(p_places timestamptz[]) returns void
+language plpgsql as $fn$
+begin
+    -- The limit is for a clock that has been set back.
+    perform pg_sleep(least(extract(epoch from max(p.at) - clock_timestamp()), count(*) * 0.00001))
+       from (select unnest(p_places)) as p (at)
+     having max(p.at) > clock_timestamp();
+end
+$fn$;
+
+-- take_turns: move due jobs with a fair_key to their fair places, in id order, ignoring where they are now. Jobs that
+-- are due later get a note for that time. Internal.
+--
+-- Locks    the jobs, with SKIP LOCKED: a job that is being claimed needs no place.
+create or replace function {schema}.take_turns(p_ids bigint[]) returns void
+language plpgsql {pinned_joins} as $fn$
+declare
+    v_now        timestamptz := clock_timestamp();
+    v_ids        bigint[];
+    v_queues     text[];
+    v_priorities integer[];
+    v_keys       text[];
+    v_weights    integer[];
+    v_places     timestamptz[];
+    r            record;
+begin
+    for r in
+        select j.id, j.queue, j.priority, j.run_at, j.fair_key, j.fair_weight from {schema}.job j
+         where j.id = any (p_ids) and num_nonnulls(j.fair_key) = 1 and j.lease is null
+           and (j.run_at < {schema}.parked_at()) is true  -- so that job_lane is not used
+         order by j.id
+           for update skip locked
+    loop
+        if r.run_at > v_now then
+            insert into {schema}.gate_note (at, gate, key) values (r.run_at, {turn_gate}, r.id);
+            perform {schema}.tell_gates(r.run_at);
+        else
+            v_ids := array_append(v_ids, r.id);
+            v_queues := array_append(v_queues, r.queue);
+            v_priorities := array_append(v_priorities, r.priority::integer);
+            v_keys := array_append(v_keys, r.fair_key);
+            v_weights := array_append(v_weights, r.fair_weight::integer);
+        end if;
+    end loop;
+    if v_ids is null then
+        return;
+    end if;
+    v_places := {schema}.turn_places(v_queues, v_priorities, v_keys, v_weights, v_ids);
+    update {schema}.job j set run_at = p.at
+      from unnest(v_ids, v_places) as p (id, at)
+     cross join lateral (select x.ctid from {schema}.job x where x.id = p.id offset 0) own
+     where j.ctid = own.ctid;
+    if cardinality(v_ids) > 1 then
+        perform {schema}.await_place(v_places);
+    end if;
+end
+$fn$;
+
+-- deal_turns: set gated.turn for due jobs with a fair_key at a concurrency or rate gate. Internal; the key is locked.
+--
+-- Turns    A job comes one round after the last job of its fair_key at this gate, or after the job at the head. With
+--          weight n, a key gets n turns per round. A job loses its turn when it passes the gate or is rescheduled.
+-- Celery   Under a Celery rate limit, each priority has its own range of turns, within which the queues alternate. An
+--          urgent task thus overtakes a backlog, as with a broker. All other jobs share one range.
+-- Locks    the jobs, with SKIP LOCKED. A note causes another call for those that are left.
+-- Index    gated_turn_wanted, gated_turn_next; gated_turn_last once per fair_key.
+create or replace function {schema}.deal_turns(p_gate integer, p_key text, p_now timestamptz) returns void
+language plpgsql {pinned_joins} set enable_sort = off as $fn$
+declare
+    c_round constant integer := 2520;  -- every weight divides it
+    c_most  constant integer := 1000;
+    c_range constant bigint := 1::bigint << 47;
+    v_ranks constant boolean := p_gate = {rate_gate} and starts_with(p_key, 'celery:');
+    v_ids   bigint[];
+    v_dealt integer;
+begin
+    v_ids := array(
+        select g.job_id from {schema}.gated g
+         where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
+           and g.fair_key is not null and g.turn is null and g.gate in ({concurrency_gate}, {rate_gate}) and g.due_at <= p_now
+         order by g.due_at, g.job_id limit c_most);
+    if v_ids = '{}' then
+        return;
+    end if;
+    with free as materialized (
+        select j.id, coalesce(j.fair_key, (select g.fair_key from {schema}.gated g where g.job_id = j.id)) as fair_key,
+               c_round / coalesce(j.fair_weight, 1) as step, case when v_ranks then j.priority * c_range else 0 end as low
+          from {schema}.job j where j.id = any (v_ids) for no key update skip locked),
+    nexts as materialized (
+        select r.low, r.high, coalesce((
+               select g.turn from {schema}.gated g
+                where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
+                  and g.turn between r.low and r.high
+                order by g.turn limit 1), r.low) as turn
+          from (select distinct f.low, case when v_ranks then f.low + c_range - 1 else 9223372036854775807 end as high from free f) r),
+    lasts as materialized (
+        select k.fair_key, k.low, greatest(n.turn, (
+               select g.turn from {schema}.gated g
+                where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
+                  and hashtextextended(g.fair_key, 0) = hashtextextended(k.fair_key, 0) and g.turn between n.low and n.high
+                order by g.turn desc limit 1)) as turn
+          from (select distinct f.fair_key, f.low from free f) k join nexts n on n.low = k.low),
+    dealt as materialized (
+        -- A row without an id stands for the last turn of its key.
+        select x.id, sum(x.step) over (partition by x.fair_key, x.low order by array_position(v_ids, x.id) nulls first) as turn
+          from (select f.id, f.fair_key, f.low, f.step from free f
+                 union all
+                select null, l.fair_key, l.low, l.turn from lasts l) x)
+    update {schema}.gated g set turn = d.turn from dealt d
+     where g.job_id = d.id and g.gate + 0 = p_gate and g.due_at <= p_now;
+    get diagnostics v_dealt = row_count;
+    if v_dealt < cardinality(v_ids) or v_dealt = c_most then
+        insert into {schema}.gate_note (at, gate, key)
+        values (clock_timestamp() + case when v_dealt = c_most then interval '0' else '100 ms' end, p_gate, p_key);
+    end if;
+end
+$fn$;

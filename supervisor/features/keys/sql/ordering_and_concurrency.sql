@@ -1,0 +1,140 @@
+-- The gates for ordering keys and concurrency limits. gates.sql explains the terms and the rules of all gates.
+
+-- pass_order: admit the next job of each ordering_key that is not held.
+--
+-- Params   p_locked: the keys of p_keys that the caller has locked. It has just finished the holders of the other keys.
+--          If no job is waiting for one of those, an enqueue may be uncommitted, so a note schedules another check.
+-- Order    by id, among committed jobs. A key is held by a job that is admitted, is at a later gate, or is dead with
+--          on_dead = hold. A failed job's pending child jobs or failure handler hold it too
+--          (features/follow_ups/sql/reserved_keys.sql).
+-- Returns  the admitted ids, as advance does (so do the other pass_* functions). If the next job's row is locked, no
+--          job may overtake it, and a note schedules another check.
+-- Index    gated_order_held and gated_order_waiting. The other gates have similar indexes.
+create or replace function {schema}.pass_order(p_keys text[], p_locked text[]) returns bigint[]
+language plpgsql {pinned_joins} set enable_sort = off as $fn$
+declare
+    v_keys   text[];
+    v_ids    bigint[];
+    v_rows   tid[];
+    v_unsure text[];
+    v_passed record;
+begin
+    if exists (select from {schema}.key_hold h where h.key = any (p_keys) and h.ordering) then
+        p_keys := {schema}.unheld_orders(p_keys);
+    end if;
+    select array_agg(k.key) filter (where w.job_id is not null), array_agg(w.job_id) filter (where w.job_id is not null),
+           array_agg((select w.ctid from {schema}.job j where j.id = w.job_id for no key update skip locked))
+               filter (where w.job_id is not null),
+           array_agg(k.key) filter (where w.job_id is null and k.key <> all (p_locked))
+      into v_keys, v_ids, v_rows, v_unsure
+      from unnest(p_keys) as k (key)
+      left join lateral (
+           select g.job_id, g.ctid from {schema}.gated g
+            where g.ordering_key = k.key and g.gate = {order_gate}
+              and not exists (
+                  select from {schema}.gated h
+                   where h.ordering_key = k.key
+                     and (h.gate is null or h.gate in ({after_order_gate}) or (h.gate = {dead_gate} and h.ordering_hold)))
+            order by g.job_id limit 1) w on true;
+    if v_unsure is not null then
+        perform {schema}.freed(v_unsure, null);
+    end if;
+    if v_ids is null then
+        return '{}';
+    end if;
+    v_passed := {schema}.advance({order_gate}, v_ids, v_rows, null);
+    if cardinality(v_passed.moved) < cardinality(v_ids) then
+        insert into {schema}.gate_note (at, gate, key)
+        select clock_timestamp() + interval '100 ms', {order_gate}, k.key from unnest(v_keys, v_ids) as k (key, id)
+         where k.id <> all (v_passed.moved);
+    end if;
+    return v_passed.let_in;
+end
+$fn$;
+
+-- release_order: release the ordering keys that these dead jobs hold, so that the next jobs can run. Use it for jobs
+-- with `on_dead => 'hold'` that you will not retry.
+--
+-- Returns  the ids of the jobs that held a key.
+-- Rights   those of its owner, as retry_job.
+create or replace function {schema}.release_order(p_ids bigint[]) returns setof bigint
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+declare
+    v_ids  bigint[];
+    v_keys text[];
+begin
+    -- Lock the row of dead_letter first, as a retry does.
+    perform from {schema}.dead_letter d where d.id = any (p_ids) order by d.id for update;
+    with free as (
+        update {schema}.gated g set ordering_hold = false
+         where g.job_id = any (p_ids) and g.gate = {dead_gate} and coalesce(g.ordering_hold, false) and g.ordering_key is not null
+        returning g.job_id, g.ordering_key)
+    select array_agg(f.job_id order by f.job_id), array_agg(f.ordering_key) into v_ids, v_keys from free f;
+    perform {schema}.freed(v_keys, null);
+    return query select unnest(v_ids);
+end
+$fn$;
+
+-- pass_concurrency: admit jobs of each concurrency_key up to each job's own limit. The caller has locked the keys.
+--
+-- A permit is the right to run one job of a key. It is held by every job that has passed this gate.
+-- Rounds   The oldest due job's limit decides how many to take. The next job may have a higher limit, so the loop
+--          repeats. With fair keys, only in_line knows which job is first, so at least one is always tried. If a key
+--          has room but its jobs are locked or too many for one call, a note schedules another check.
+create or replace function {schema}.pass_concurrency(p_keys text[]) returns bigint[]
+language plpgsql {pinned_joins} set enable_sort = off as $fn$
+declare
+    c_most   constant integer := greatest(100, 1000 / greatest(1, cardinality(p_keys)));  -- jobs of a key in one call
+    v_now    constant timestamptz := clock_timestamp();
+    v_held   integer[];  -- by key: the permits that are taken
+    v_left   integer[] := array_fill(c_most, array[cardinality(p_keys)]);
+    v_room   integer[];
+    v_wanted text[];     -- the keys that have room for their first job
+    v_full   integer;    -- the last key whose next job exceeded its limit
+    v_ids    bigint[];
+    v_rows   tid[];
+    v_passed record;
+    v_in     bigint[] := '{}';
+    r        record;
+begin
+    loop
+        select array_agg(k.held), array_agg(least(greatest(w.most - k.held, w.fair::integer, 0), v_left[k.n])),
+               array_agg(k.key) filter (where k.held < w.most)
+          into v_held, v_room, v_wanted
+          from (select u.key, u.n, coalesce(v_held[u.n], (
+                           select count(*) from {schema}.gated g
+                            where g.concurrency_key = u.key and (g.gate is null or g.gate in ({after_concurrency_gate})))) as held
+                  from unnest(p_keys) with ordinality as u (key, n) offset 0) k
+          left join lateral (
+               select g.concurrency_limit as most, g.fair_key is not null as fair from {schema}.gated g
+                where g.concurrency_key = k.key and g.gate = {concurrency_gate} and g.due_at <= v_now
+                order by g.due_at, g.job_id limit 1) w on true;
+        exit when v_room is null or 0 = all (v_room);
+        v_ids := '{}';
+        v_rows := '{}';
+        v_full := 0;
+        for r in select l.* from {schema}.in_line({concurrency_gate}, p_keys, v_room, v_now) l loop
+            if r.n = v_full or v_held[r.n] >= r.most then
+                v_full := r.n;
+            else
+                v_held[r.n] := v_held[r.n] + 1;
+                v_left[r.n] := v_left[r.n] - 1;
+                v_ids := v_ids || r.job_id;
+                v_rows := v_rows || r.tid;
+            end if;
+        end loop;
+        exit when v_ids = '{}';
+        v_passed := {schema}.advance({concurrency_gate}, v_ids, v_rows, null);
+        v_in := v_in || v_passed.let_in;
+        if cardinality(v_passed.moved) < cardinality(v_ids) then
+            v_held := null;  -- count again
+        end if;
+    end loop;
+    if v_wanted is not null then
+        insert into {schema}.gate_note (at, gate, key)
+        select clock_timestamp() + case when k.allowed = 0 then interval '0' else '100 ms' end, {concurrency_gate}, k.key
+          from unnest(p_keys, v_left) as k (key, allowed) where k.key = any (v_wanted);
+    end if;
+    return v_in;
+end
+$fn$;
