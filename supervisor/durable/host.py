@@ -4,7 +4,7 @@
     Store       where steps are kept
     Host        what all runs share
 
-Elsewhere: those of a worker (worker/run.py, worker/step_store.py, worker/job_services.py); the stores of tests
+Elsewhere: those of a worker (worker/run.py, durable/worker/step_store.py, worker/job_services.py); the stores of tests
 (inline/job_services.py).
 """
 

@@ -28,11 +28,11 @@ from supervisor.db.queries import streams as streams_sql
 from supervisor.db.queries import testing as testing_sql
 from supervisor.db.queries.steps import StepNote, WaitAnswer
 from supervisor.durable.host import finish_on
+from supervisor.durable.worker import child_job_store as gather_store
 from supervisor.errors import LeaseLost
 from supervisor.inline import own_loop
 from supervisor.inline.savepoints import Savepoints
 from supervisor.model.handler import registry
-from supervisor.worker import gather_store
 from supervisor.worker.job_services import Offers
 from supervisor.worker.transactions import Transactions
 

@@ -34,6 +34,7 @@ from supervisor import metrics
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.connections.link import Link, first_line
 from supervisor.durable.inferred.watch import around_start_hooks
+from supervisor.durable.worker.step_store import StepStore
 from supervisor.errors import DatabaseUnavailable
 from supervisor.model import follow_up_rules
 from supervisor.model.claims import Lane, Mark, mark_at
@@ -86,7 +87,6 @@ from supervisor.worker.stack_answers import answer_questions
 from supervisor.worker.starting import green_threads
 from supervisor.worker.starting.probes import probe_patches
 from supervisor.worker.starting.start_hooks import StartHooks
-from supervisor.worker.step_store import StepStore
 from supervisor.worker.suspect_runs import isolate
 from supervisor.worker.time_limits import RunLimits
 from supervisor.worker.transactions import Transactions

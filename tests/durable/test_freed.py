@@ -11,6 +11,7 @@ from structlog.testing import capture_logs
 
 from supervisor import Job, handler, signal
 from supervisor.db.connections.link import Link
+from supervisor.durable.worker.step_store import StepStore
 from supervisor.metrics import metrics
 from supervisor.model.handler import registry
 from supervisor.wire.scoreboard import Scoreboard
@@ -18,7 +19,6 @@ from supervisor.worker.executor import Executor
 from supervisor.worker.job_services import Offers
 from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.run_metrics import RunMetrics
-from supervisor.worker.step_store import StepStore
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.queue import Holder

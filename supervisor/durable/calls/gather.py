@@ -13,7 +13,7 @@ The step's value is one of these:
 Always true: a result is what the job's handler has returned. One that is not known is a failure, never None. Whatever
 can be refused is refused before a job is enqueued, so `outcome` never fails.
 
-Elsewhere: enqueueing the jobs and reading their ends (worker/gather_store.py); how a job keeps its result
+Elsewhere: enqueueing the jobs and reading their ends (durable/worker/child_job_store.py); how a job keeps its result
 (worker/run.py).
 """
 

@@ -1,6 +1,6 @@
 """What a run has still to store about its calls. Only the latest state of each is sent.
 
-Elsewhere: when that is sent (branches/conductor.py); sending it (worker/step_store.py).
+Elsewhere: when that is sent (branches/conductor.py); sending it (durable/worker/step_store.py).
 """
 
 from __future__ import annotations

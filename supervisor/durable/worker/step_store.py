@@ -32,10 +32,10 @@ from supervisor.db.queries.streams import StreamChange
 from supervisor.durable.branches.waits import IN_PLACE_S
 from supervisor.durable.host import HostedRun, finish_on
 from supervisor.durable.journal.call import TIMER, label_of
+from supervisor.durable.worker.child_job_store import WorkerChildren
 from supervisor.errors import DatabaseUnavailable, InvalidStep, LeaseLost, SchemaMissing
 from supervisor.model.steps import WAITS
 from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.worker.gather_store import WorkerChildren
 from supervisor.worker.run import Run
 from supervisor.worker.time_limits import RunLimits
 
