@@ -48,7 +48,11 @@ def in_order() -> list[tuple[str, str]]:
 
 def read(folder: str) -> dict[str, str]:
     """The text of each SQL file in *folder* below supervisor/, sorted by its name without the suffix."""
-    # The name `supervisor` itself may lead to the folder of supervisord (patches/namesake.py).
-    place = cast(Path, files("supervisor.db")).parent.joinpath(*folder.split("/"))
-    found = {entry.name.removesuffix(".sql"): entry for entry in place.iterdir() if entry.name.endswith(".sql")}
+    found = {entry.stem: entry for entry in path_of(folder).iterdir() if entry.suffix == ".sql"}
     return {name: found[name].read_text(encoding="utf-8") for name in sorted(found)}
+
+
+def path_of(folder: str) -> Path:
+    """Where *folder* below supervisor/ is installed."""
+    # The name `supervisor` itself may lead to the folder of supervisord (patches/namesake.py).
+    return cast(Path, files("supervisor.db")).parent.joinpath(*folder.split("/"))
