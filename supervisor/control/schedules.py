@@ -268,7 +268,7 @@ def add_schedule(
             chosen["headers"] = json.loads(job.headers_json)
         row = yield from schedules_sql.command(
             where, "add_schedule", name=name, kind=job.kind, payload=job.sealed().payload_json, tz=zone,
-            missed=most, options=json.dumps(chosen), jitter=jitter_s, **timing,
+            missed=most, options=json.dumps(chosen), jitter_s=jitter_s, **timing,
         )  # fmt: skip
         return _first(row)
 
@@ -442,7 +442,7 @@ def set_schedule(
     def operation() -> Operation[None]:
         timing = yield from _timing(where, name, typed, cron)
         yield from schedules_sql.command(
-            where, "set_schedule", name=name, tz=tz, missed=most, by=by, jitter=jitter_s, **timing
+            where, "set_schedule", name=name, tz=tz, missed=most, by=by, jitter_s=jitter_s, **timing
         )
 
     return adapters.of(conn, InvalidSchedule).run(operation())
@@ -472,9 +472,9 @@ def _added(row: Row) -> Added:
 
 
 def _timing(schema: str, name: str, typed: str | None, cron: str | None) -> Operation[dict[str, object]]:
-    """The arguments `cron` and `every` of a statement. A refusal here leaves the caller's transaction usable."""
+    """The arguments `cron` and `every_s` of a statement. A refusal here leaves the caller's transaction usable."""
     if (seconds := interval_of(cron)) is not None:
-        return {"cron": None, "every": float(seconds)}
+        return {"cron": None, "every_s": float(seconds)}
     if cron is not None and (reason := year_field(typed) or misleading_step(cron)) is not None:
         if not _first((yield from schedules_sql.command(schema, "cron_in_use", cron=cron))):
             raise InvalidSchedule("cron", reason)
@@ -482,7 +482,7 @@ def _timing(schema: str, name: str, typed: str | None, cron: str | None) -> Oper
             warn(f"schedule {name!r}: cron {typed!r} {reason}. It is accepted because a schedule has {cron!r} already")
         if (step := misleading_step(cron)) is not None:
             warnings.warn(f"cron {step}", RuntimeWarning, stacklevel=1)
-    return {"cron": cron, "every": None}
+    return {"cron": cron, "every_s": None}
 
 
 def _send(

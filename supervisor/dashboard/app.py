@@ -28,6 +28,7 @@ from supervisor.dashboard.headers import SecurityHeaders
 from supervisor.dashboard.navigation import DATABASES, NAV, database_path
 from supervisor.dashboard.render import TOP, Page, as_html, as_json, top, wants_json
 from supervisor.dashboard.routes import Endpoint, routes
+from supervisor.db import statements
 from supervisor.errors import SupervisorError
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.version import VERSION
@@ -40,6 +41,7 @@ class Dashboard:
     """The dashboard as an ASGI application. Create it with `supervisor.dashboard.dashboard_app`."""
 
     def __init__(self, settings: Settings, database_url: str | None, *, guarded_elsewhere: bool = False) -> None:
+        statements.preload()
         self.settings = settings
         self._views: dict[str | None, DatabaseView] = {}
         if database_url is not None:

@@ -1,7 +1,9 @@
 """Send a named statement and fetch its answer.
 
-Rows are always tuples, even if an application has set another row factory on its connection. For a statement without an
-answer, use `conn.execute(statement(name, schema), {...})`.
+    await rows(conn, schema, "lanes")                                a statement of queries/*.sql
+    await rows(conn, schema, "renew", ids="{7,8}", lease_s=30)       an SQL function, called by its signature
+
+Rows are always tuples, even if an application has set another row factory on its connection.
 
 Elsewhere: the statements (queries/*.sql, read by statements.py); a typed function for each (queries/); statements on
 a caller's connection (sending.py).
@@ -28,6 +30,11 @@ async def value(conn: AsyncConnection[Any], schema: str, name: str, /, **paramet
     """The first value of the first row. None if there is no row."""
     found = await rows(conn, schema, name, **parameters)
     return found[0][0] if found else None
+
+
+async def execute(conn: AsyncConnection[Any], schema: str, name: str, /, **parameters: object) -> None:
+    """Send the statement *name*, and ignore its answer."""
+    await conn.execute(statement(name, schema), parameters or None)
 
 
 def rows_sync(conn: Connection[Any], schema: str, name: str, /, **parameters: object) -> list[FetchedRow]:

@@ -1,6 +1,6 @@
 """Helpers that turn the package's statements into operations for a caller's connection.
 
-    rows = yield from ask(schema, "pause_queue", queue=queue, by=by)          a named statement of queries/*.sql
+    rows = yield from ask(schema, "pause_queue", queue=queue, by=by)          a named statement, or an SQL function
     rows = yield from send(schema, "select {schema}.cancel_job(%s::bigint[])", "{7,8}")
 
 Always true: if the database does not have the schema, SchemaMissing is raised, with every library.
@@ -30,7 +30,7 @@ _NAMED: Final = re.compile(r"%\((\w+)\)s")
 
 
 def ask(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:
-    """Send the statement *name* of queries/*.sql and return its rows. Arrays are passed as texts: `{1,2}`."""
+    """Send the statement or call the function *name*, and return its rows. Arrays are passed as texts: `{1,2}`."""
     text, names = positional(name, schema)
     return _sent(schema, Statement(text, tuple([arguments[one] for one in names])))
 

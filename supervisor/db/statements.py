@@ -6,6 +6,7 @@
     queries/caller.sql                named statements that the service sends, one file per caller
 
 In queries, a statement begins with its name and what it does (`-- renew: ...`). Two empty lines come before it.
+A statement that only calls one SQL function need not be written: use the function's name instead (signatures.py).
 
 Only these placeholders are replaced:
 
@@ -27,6 +28,7 @@ from typing import Final
 
 from psycopg import sql
 
+from supervisor.db import signatures
 from supervisor.db.schema import constants, function_files, job_columns, option_lists
 from supervisor.errors import InvalidJob, SettingsInvalid
 
@@ -86,17 +88,41 @@ def render(text: str, schema: str) -> str:
 
 @cache
 def statement(name: str, schema: str) -> bytes:
-    """The statement *name* for *schema*, without its comments."""
+    """The statement *name* for *schema*, without comments. If none is written, a call of the SQL function *name*."""
+    if name not in texts():
+        return render(signature(name).statement(), schema).encode()
     lines = [line for line in texts()[name].splitlines() if not line.lstrip().startswith("--")]
     return render("\n".join(lines).strip(), schema).encode()
 
 
-@cache
-def texts() -> dict[str, str]:
-    """The text of every named statement. All files are read at the first call.
+def signature(function: str) -> signatures.Signature:
+    """The current form of *function*. The forms that are kept for earlier releases have fewer parameters."""
+    forms = [signatures.parse(function, head) for head in function_heads()[function]]
+    return max(forms, key=lambda form: len(form.parameters))
+
+
+def preload() -> None:
+    """Read all files that `statement` needs. A long-running process calls this when it starts.
 
     Later the files may already belong to another release, or the process may have no file descriptor left.
     """
+    texts()
+    function_heads()
+
+
+@cache
+def function_heads() -> dict[str, list[str]]:
+    """The unparsed signatures of every SQL function. All files are read at the first call. Enqueueing needs none."""
+    found: dict[str, list[str]] = {}
+    for _, text in scripts("schema/functions"):
+        for function, head in signatures.heads(text):
+            found.setdefault(function, []).append(head)
+    return found
+
+
+@cache
+def texts() -> dict[str, str]:
+    """The text of every written statement. All files are read at the first call."""
     found: dict[str, str] = {}
     for file, text in scripts("queries"):
         for part in _HEADERS.split(text.strip()):

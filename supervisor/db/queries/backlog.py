@@ -18,9 +18,8 @@ from typing import Final, NamedTuple, Protocol
 
 from psycopg import AsyncConnection, Connection
 
-from supervisor.db.fetch import rows_sync
+from supervisor.db.fetch import execute, rows_sync
 from supervisor.db.queries.run_stats import MINUTE_S, QUARTER_S, SIX_HOURS_S
-from supervisor.db.statements import statement
 
 ALL_QUEUES: Final = ""
 MOST_QUEUES: Final = 100
@@ -75,7 +74,7 @@ async def record(conn: AsyncConnection, schema: str, queues: Iterable[CountedQue
     sizes = {ALL_QUEUES: BacklogSize.of(*due)} | {one.queue: BacklogSize.of(one) for one in due[:MOST_QUEUES]}
     stored = json.dumps({queue: -size.jobs if size.at_least else size.jobs for queue, size in sizes.items()})
     rings = {"periods_s": [*_SLOTS], "slots": [*_SLOTS.values()], "most": MOST_QUEUES + 1}
-    await conn.execute(statement("record_backlog", schema), {"sizes": stored, "age_s": age_s, **rings})
+    await execute(conn, schema, "record_backlog", sizes=stored, age_s=age_s, **rings)
 
 
 def samples(conn: Connection, schema: str, period_s: int, points: int) -> list[BacklogSample]:

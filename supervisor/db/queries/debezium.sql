@@ -27,11 +27,3 @@ select n.name, m.name is not null, h.slot is not null and m.name is null, m.max_
 
 -- debezium_server: read what the connector's configuration depends on.
 select current_database()::text, current_setting('wal_level')
-
-
--- use_debezium: send events through the log. See functions/105_debezium.sql.
-select moved, done from {schema}.use_debezium(%(source)s, %(max_bytes)s, %(most)s)
-
-
--- use_relay: keep events in the outbox, for relays. See functions/105_debezium.sql.
-select {schema}.use_relay()

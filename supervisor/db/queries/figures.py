@@ -18,9 +18,8 @@ from typing import Any, Final, Generic, TypeVar
 from psycopg import AsyncConnection, Connection
 from pydantic import TypeAdapter, ValidationError
 
-from supervisor.db.fetch import FetchedRow, rows, rows_sync
+from supervisor.db.fetch import FetchedRow, execute, rows, rows_sync
 from supervisor.db.queries import depths, failures, gates, outbox
-from supervisor.db.statements import statement
 
 T = TypeVar("T")
 
@@ -56,7 +55,7 @@ class SharedFigure(Generic[T]):
         """Store what was *counted* if it is costly. Otherwise remove the earlier figure."""
         value = self._json.dump_json(counted).decode() if self.is_costly(counted) else None
         parameters = {"name": self.name, "value": value, "good_s": min(good_s, _LONGEST_S)}
-        await conn.execute(statement("share_figure", schema), parameters)
+        await execute(conn, schema, "share_figure", **parameters)
 
     def is_costly(self, counted: T) -> bool:
         """Whether others should not count this again."""

@@ -42,7 +42,7 @@ def cancel(schema: str, ids: Sequence[int], *, kill_s: float | None = None) -> O
     An id is missing in the answer if the job was neither queued nor running. If a handler still runs after *kill_s*
     seconds, its worker is killed. None: it is never killed.
     """
-    rows = yield from _beside_claims(lambda: ask(schema, "cancel_job", ids=numbers(ids), kill_s=kill_s))
+    rows = yield from _beside_claims(lambda: ask(schema, "cancel_job", ids=numbers(ids), kill_after_s=kill_s))
     return {row[0]: row[1] for row in rows}
 
 
@@ -145,7 +145,7 @@ def _of_step(operation: Operation[T]) -> Operation[T]:
 
 def call(schema: str, function: LiteralString, ids: Sequence[int]) -> Operation[Rows]:
     """Call the SQL *function* of a command that takes only *ids*, and return its rows."""
-    return _beside_claims(lambda: send(schema, f"select * from {{schema}}.{function}(%s::bigint[])", numbers(ids)))
+    return _beside_claims(lambda: ask(schema, function, ids=numbers(ids)))
 
 
 class Moved(NamedTuple):

@@ -26,10 +26,6 @@ select count(*) filter (where x.queued is null and not x.buried or x.queued = 'w
               exists (select from {schema}.dead_letter d where d.id = i.id offset 0) as buried) x
 
 
--- retry_job: put dead or cancelled jobs back into their queues. See functions/080_operate.sql.
-select {schema}.retry_job(%(ids)s::bigint[])
-
-
 -- retry_job_from: retry jobs one after the other, and let them begin again at a step. See functions/057_steps.sql.
 --
 -- Params   ids. step: null: at their start.
@@ -68,12 +64,6 @@ select k.name || case when k.number > 1 then '#' || k.number else '' end, k.item
 --
 -- Params   id, step. value: JSON text of what the step returned; null: run it again.
 select {schema}.answer_step(%(id)s::bigint, %(step)s, %(value)s::json, %(value)s::text is null)
-
-
--- cancel_job: take jobs out of the queue, or ask running ones to stop. See functions/080_operate.sql.
---
--- Params   ids. kill_s: seconds until a worker is killed for a handler that does not stop; null: never.
-select id, what from {schema}.cancel_job(%(ids)s::bigint[], make_interval(secs => %(kill_s)s::float8))
 
 
 -- reschedule_job: change when queued jobs are due. See functions/080_operate.sql.

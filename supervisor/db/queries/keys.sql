@@ -1,7 +1,3 @@
--- key_usage: how many rows of each store need each key. See functions/095_encryption.sql.
-select u.key_id, u.store, u.rows from {schema}.key_usage() u
-
-
 -- no_time_limit: let the statements of this transaction take as long as they need.
 select set_config('statement_timeout', '0', true)
 

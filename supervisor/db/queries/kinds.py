@@ -33,7 +33,7 @@ async def catch_up_follow_ups(conn: AsyncConnection, schema: str, kinds: Iterabl
 
 async def declared_for(conn: AsyncConnection, schema: str, kinds: Iterable[str]) -> dict[str, Any]:
     """The options that are declared for each of *kinds*. A kind whose handler declares nothing is left out."""
-    return dict(await value(conn, schema, "kinds_declared", kinds=list(kinds)) or {})
+    return dict(await value(conn, schema, "declared_for", kinds=list(kinds)) or {})
 
 
 async def call_back(conn: AsyncConnection, schema: str, kinds: Iterable[str]) -> int:

@@ -10,11 +10,3 @@ select {schema}.catch_up_follow_ups(%(kinds)s::text[], now() - make_interval(sec
 -- kind_declared: read the options that are declared for a kind, and all kinds for which running services have handlers.
 -- See functions/025_kinds.sql.
 select {schema}.declared_for(array[%(kind)s::text]) -> %(kind)s::text, {schema}.running_kinds()
-
-
--- kinds_declared: read the options that are declared for each of these kinds. See functions/025_kinds.sql.
-select {schema}.declared_for(%(kinds)s::text[])
-
-
--- call_back: if jobs were put back for lack of a handler, make them due now. See functions/065_put_back.sql.
-select {schema}.call_back(%(kinds)s::text[])

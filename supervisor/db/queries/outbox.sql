@@ -65,11 +65,3 @@ select r.id, r.name, r.host, r.pid, r.version, r.broker, r.state, r.started_at,
   from {schema}.relay r
  where r.expires_at > clock_timestamp()
  order by r.started_at, r.id
-
-
--- replay_events: put parked events back into the outbox. See functions/110_relay.sql.
-select {schema}.replay_events(%(ids)s::bigint[])
-
-
--- drop_events: delete parked events. See functions/110_relay.sql.
-select {schema}.drop_events(%(ids)s::bigint[])

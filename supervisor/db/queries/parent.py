@@ -14,10 +14,9 @@ from psycopg import AsyncConnection, sql
 from psycopg.errors import Diagnostic
 
 from supervisor.db.arrays import numbers, quoted, texts
-from supervisor.db.fetch import rows, value
+from supervisor.db.fetch import execute, rows, value
 from supervisor.db.schema.constants import GATES, OTHER_NOTES
 from supervisor.db.schema.migrate import Installed
-from supervisor.db.statements import statement
 from supervisor.model.claims import Lane, Mark
 
 _MOST_LEASED: Final = 2000
@@ -122,9 +121,12 @@ async def lanes(conn: AsyncConnection, schema: str) -> dict[Lane, Mark]:
 
 async def add_lanes(conn: AsyncConnection, schema: str, new: Sequence[Lane]) -> None:
     """Register *new* lanes. Lanes that are already known stay as they are."""
-    await conn.execute(
-        statement("add_lanes", schema),
-        {"queues": quoted(lane.queue for lane in new), "priorities": numbers(lane.priority for lane in new)},
+    await execute(
+        conn,
+        schema,
+        "add_lanes",
+        queues=quoted(lane.queue for lane in new),
+        priorities=numbers(lane.priority for lane in new),
     )
 
 
@@ -254,7 +256,7 @@ async def sweep_ended(
 async def publish_marks(conn: AsyncConnection, schema: str, marks: Mapping[Lane, Mark], *, lower: bool = False) -> None:
     """Raise the published *marks*. One is lowered only with *lower*, or if it lies ahead of the clock."""
     if marks:
-        await conn.execute(statement("publish_marks", schema), {**_by_lane(marks.items()), "lower": lower})
+        await execute(conn, schema, "publish_marks", **_by_lane(marks.items()), lower=lower)
 
 
 async def beat(
@@ -284,13 +286,12 @@ async def beat(
 
 async def gone(conn: AsyncConnection, schema: str, *, parent: int) -> None:
     """Report that this supervisor has stopped."""
-    await conn.execute(statement("parent_gone", schema), {"id": parent})
+    await execute(conn, schema, "parent_gone", id=parent)
 
 
 async def say_doing(conn: AsyncConnection, schema: str, doing: Mapping[int, str]) -> None:
     """Store what workers run. *doing* has JSON text for each session. Closed sessions are skipped."""
-    parameters = {"ids": numbers(doing), "doing": texts(doing.values())}
-    await conn.execute(statement("say_doing", schema), parameters)
+    await execute(conn, schema, "say_doing", ids=numbers(doing), doing=texts(doing.values()))
 
 
 async def version(conn: AsyncConnection, schema: str) -> Installed:
@@ -385,14 +386,14 @@ TallyRow: TypeAlias = tuple[int, str, str]
 
 async def add_tally(conn: AsyncConnection, schema: str, counts: Mapping[TallyRow, int]) -> None:
     """Add *counts* of ended jobs to the table tally."""
-    await conn.execute(
-        statement("add_tally", schema),
-        {
-            "minutes": numbers(minute for minute, _, _ in counts),
-            "queues": quoted(queue for _, queue, _ in counts),
-            "events": quoted(event for _, _, event in counts),
-            "counts": numbers(counts.values()),
-        },
+    await execute(
+        conn,
+        schema,
+        "add_tally",
+        minutes=numbers(minute for minute, _, _ in counts),
+        queues=quoted(queue for _, queue, _ in counts),
+        events=quoted(event for _, _, event in counts),
+        counts=numbers(counts.values()),
     )
 
 

@@ -43,10 +43,6 @@ update {schema}.session s
 select queue, priority, to_char(mark_at at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US"+00"'), mark_id from {schema}.lane
 
 
--- discover: register lanes that the job table has. See functions/070_sweep.sql.
-select {schema}.discover()
-
-
 -- add_lanes: register lanes that a notification has named. Known lanes stay as they are.
 insert into {schema}.lane (queue, priority)
 select n.queue, n.priority from unnest(%(queues)s::text[], %(priorities)s::smallint[]) as n (queue, priority)
@@ -97,16 +93,6 @@ select ord, to_char(cut_at at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US"+00"'),
   from {schema}.lane_cuts(%(queues)s::text[], %(priorities)s::smallint[], %(mark_at)s::timestamptz[], %(mark_id)s::bigint[], %(most)s)
 
 
--- sweep_lanes: move unclaimed jobs that claims would miss, and release jobs of closed sessions.
--- See functions/070_sweep.sql.
---
--- Returns  for each changed job: the lane's position (from 1), id, what was done, the new status.
-select lane, id, what, status
-  from {schema}.sweep_lanes(%(queues)s::text[], %(priorities)s::smallint[], %(lo_at)s::timestamptz[], %(lo_id)s::bigint[],
-                            %(hi_at)s::timestamptz[], %(hi_id)s::bigint[], %(fronts)s::timestamptz[],
-                            %(base_s)s, %(cap_s)s, %(limit)s)
-
-
 -- leased_of: find the runs that these sessions hold among the first due rows of each lane.
 --
 -- Claims take the jobs that are due first. So claimed jobs stand at the start of their lane, if foreign kinds, which
@@ -139,13 +125,6 @@ select held, released, under_way, asked_at::text
 --
 -- Returns  the time of the check. null: another supervisor checks at this moment.
 select {schema}.look()
-
-
--- reap: close the sessions that were not renewed in time. See functions/040_session.sql.
---
--- Params   at: the time of a check of the leases, or null. gone: ids of supervisors whose processes are dead. living:
---          sessions of the caller's living workers, which stay open.
-select id, name from {schema}.reap(%(at)s::timestamptz, %(gone)s::bigint[], %(living)s::bigint[])
 
 
 -- next_lapse: find when the next lease of another supervisor ends, unless it is renewed.

@@ -31,20 +31,3 @@ select {schema}.await_claims()
 
 -- count_queue: store which jobs already ran when a queue got its limit. See functions/045_queue.sql.
 select {schema}.count_queue(%(queue)s, %(limited_at)s, %(ids)s::bigint[], %(tokens)s::bigint[])
-
-
--- pause_queue: let no more jobs of a queue be claimed. See functions/045_queue.sql.
-select {schema}.pause_queue(%(queue)s, %(by)s)
-
-
--- resume_queue: let jobs of a paused queue be claimed again. See functions/045_queue.sql.
-select {schema}.resume_queue(%(queue)s)
-
-
--- set_queue: set limits of a queue. A limit that is null stays as it is. See functions/045_queue.sql.
-select {schema}.set_queue(%(queue)s, max_running => %(max_running)s, rate_limit => %(rate_limit)s,
-                          rate_period => make_interval(secs => %(rate_period_s)s), max_per_worker => %(max_per_worker)s)
-
-
--- unset_queue: remove the limits of a queue, or only the one that `what` names. See functions/045_queue.sql.
-select {schema}.unset_queue(%(queue)s, %(what)s)

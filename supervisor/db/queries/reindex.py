@@ -19,10 +19,9 @@ from psycopg import AsyncConnection, errors, sql
 
 from supervisor.db.connections.link import connect, is_pooled, service_conninfo
 from supervisor.db.connections.service_connection import ServiceConnection
-from supervisor.db.fetch import rows
+from supervisor.db.fetch import execute, rows
 from supervisor.db.queries.database_health import OURS, IndexFigures, indexes
 from supervisor.db.schema.rights import TABLES
-from supervisor.db.statements import statement
 
 _LEFT: Final = re.compile(r"(.+)_cc(?:new|old)\d*")
 # In PostgreSQL 14.0 to 14.3 a concurrent build could leave rows out of the index.
@@ -126,9 +125,9 @@ async def opened(
         [[leads]] = await rows(conn, schema, "rebuild_lead")
         if leads:
             with suppress(errors.InvalidParameterValue):  # not possible on this system: only the time limit applies
-                await conn.execute(statement("rebuild_watch", schema))
+                await execute(conn, schema, "rebuild_watch")
             limits = {"lock_ms": int(lock_s * 1000), "work_ms": int(work_s * 1000)}
-            await conn.execute(statement("rebuild_limits", schema), limits)
+            await execute(conn, schema, "rebuild_limits", **limits)
         yield conn if leads else None
     finally:
         await conn.close()
@@ -178,16 +177,16 @@ async def note(
     reason: str | None = None,
 ) -> None:
     """Store that a rebuild of *index* has begun or ended, and that the next one has to wait for *wait_s* seconds."""
-    await conn.execute(
-        statement("note_rebuild", schema),
-        {
-            "index_name": index,
-            "outcome": outcome,
-            "wait_s": wait_s,
-            "before_bytes": before,
-            "after_bytes": after,
-            "reason": reason,
-        },
+    await execute(
+        conn,
+        schema,
+        "note_rebuild",
+        index_name=index,
+        outcome=outcome,
+        wait_s=wait_s,
+        before_bytes=before,
+        after_bytes=after,
+        reason=reason,
     )
 
 

@@ -13,8 +13,7 @@ from typing import Any, Final, NamedTuple
 from psycopg import AsyncConnection
 
 from supervisor.db.arrays import numbers, quoted
-from supervisor.db.fetch import rows
-from supervisor.db.statements import statement
+from supervisor.db.fetch import execute, rows
 
 CHANNEL_SUFFIX: Final = ".outbox"
 """Added to the name of a schema's channel, it names the channel for relays. No schema's own channel has a dot."""
@@ -107,24 +106,24 @@ async def lead_parts(
 
 async def give_parts(conn: AsyncConnection, schema: str, *, relay: int, parts: Iterable[int]) -> None:
     """Stop leading these parts. Other relays may take them at once."""
-    await conn.execute(statement("give_parts", schema), {"relay": relay, "parts": numbers(parts)})
+    await execute(conn, schema, "give_parts", relay=relay, parts=numbers(parts))
 
 
 async def relay_gone(conn: AsyncConnection, schema: str, *, relay: int) -> None:
     """Report that the relay has stopped."""
-    await conn.execute(statement("relay_gone", schema), {"relay": relay})
+    await execute(conn, schema, "relay_gone", relay=relay)
 
 
 async def raise_low(conn: AsyncConnection, schema: str, *, relay: int, lows: Sequence[tuple[int, int, int]]) -> None:
     """Store where the next leader of a part begins to read. Each of *lows* is (part, token, low)."""
-    await conn.execute(
-        statement("raise_low", schema),
-        {
-            "relay": relay,
-            "parts": numbers(low[0] for low in lows),
-            "tokens": numbers(low[1] for low in lows),
-            "lows": numbers(low[2] for low in lows),
-        },
+    await execute(
+        conn,
+        schema,
+        "raise_low",
+        relay=relay,
+        parts=numbers(low[0] for low in lows),
+        tokens=numbers(low[1] for low in lows),
+        lows=numbers(low[2] for low in lows),
     )
 
 

@@ -1,21 +1,5 @@
--- make_partitions: create the partitions of history for the days ahead. See functions/090_history.sql.
-select {schema}.make_partitions(%(days_ahead)s)
-
-
--- drop_partitions: drop a partition of history that is too old. See functions/090_history.sql.
-select {schema}.drop_partitions(make_interval(secs => %(keep_s)s))
-
-
--- compact_partition: write a thinned partition of history anew. See functions/090_history.sql.
-select {schema}.compact_partition()
-
-
 -- lacks_index: whether a day that is over waits for index_day.
 select {schema}.indexed_until() < now() - interval '25 hours'
-
-
--- index_day: index one such day. See functions/090_history.sql.
-select {schema}.index_day()
 
 
 -- prune: do one piece of each of these chores of retention. See functions/091_retention.sql.

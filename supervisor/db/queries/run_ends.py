@@ -8,10 +8,9 @@ from psycopg import AsyncConnection
 from psycopg import Connection as SyncConnection
 
 from supervisor.db.arrays import numbers, quoted, texts
-from supervisor.db.fetch import rows, rows_sync
+from supervisor.db.fetch import execute, rows, rows_sync
 from supervisor.db.queries.last_statement import LastStatement
 from supervisor.db.sending import array
-from supervisor.db.statements import statement
 from supervisor.model.claims import (
     Ack,
     ClaimedJob,
@@ -106,15 +105,15 @@ async def say_progress(
     Jobs that the session no longer holds are skipped. If a job has several runs, only the latest one is sent.
     """
     words = list({word[0]: word for word in sorted(words, key=lambda word: word[:2])}.values())
-    await conn.execute(
-        statement("say_progress", schema),
-        {
-            "session": session,
-            "ids": numbers([word[0] for word in words]),
-            "claims": numbers([word[1] for word in words]),
-            "shares": numbers([word[2] for word in words]),
-            "notes": texts(word[3] for word in words),
-        },
+    await execute(
+        conn,
+        schema,
+        "say_progress",
+        session=session,
+        ids=numbers([word[0] for word in words]),
+        claims=numbers([word[1] for word in words]),
+        shares=numbers([word[2] for word in words]),
+        notes=texts(word[3] for word in words),
     )
 
 

@@ -18,8 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from psycopg import AsyncConnection, Connection
 
-from supervisor.db.fetch import rows_sync
-from supervisor.db.statements import statement
+from supervisor.db.fetch import execute, rows_sync
 from supervisor.metrics.counters import RUN_SECONDS, WAIT_SECONDS
 
 MINUTE_S: Final = 60
@@ -89,7 +88,7 @@ async def add(conn: AsyncConnection, schema: str, counted: Mapping[tuple[int, st
         for key, stats in merged.items()
     ]
     if rows:
-        await conn.execute(statement("add_run_stats", schema), {"rows": json.dumps(rows)})
+        await execute(conn, schema, "add_run_stats", rows=json.dumps(rows))
 
 
 class StatsSelection(NamedTuple):

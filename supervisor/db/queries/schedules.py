@@ -16,14 +16,12 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from psycopg import AsyncConnection, AsyncCursor
-from psycopg.rows import tuple_row
+from psycopg import AsyncConnection
 
 from supervisor.adapters.operation import refusal, sqlstate
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.db.fetch import rows, rows_sync, value
 from supervisor.db.sending import ask, moment
-from supervisor.db.statements import statement
 from supervisor.errors import InvalidSchedule, SchemaMissing
 from supervisor.model.cron import CronEntry, Due
 
@@ -145,13 +143,10 @@ async def declare(
         {**entry._asdict(), "payload": json.loads(entry.payload), "options": json.loads(entry.options)}
         for entry in entries
     ]
-    async with AsyncCursor(conn, row_factory=tuple_row) as cur:
-        await cur.execute(
-            statement("declare_schedules", schema),
-            {"kinds": list(kinds), "entries": json.dumps(documents), "ttl_s": ttl_s},
-        )
-        row = await cur.fetchone()
-        return None if row is None else row[0]
+    changed: list[str] | None = await value(
+        conn, schema, "declare_schedules", kinds=list(kinds), entries=json.dumps(documents), ttl_s=ttl_s
+    )
+    return changed
 
 
 async def open_entries(conn: AsyncConnection, schema: str, *, most: int = MOST_OPEN) -> list[Open]:

@@ -14,10 +14,6 @@ select s.name, s.kind, coalesce(s.set_cron, s.cron), coalesce(s.set_tz, s.tz), c
  limit %(most)s::integer
 
 
--- declare_schedules: declare the kinds of this supervisor and their cron entries. See functions/085_cron.sql.
-select {schema}.declare_schedules(%(kinds)s::text[], %(entries)s::jsonb, %(ttl_s)s)
-
-
 -- open_schedules: list the entries that need a supervisor now, and the one that is due next.
 --
 -- Params   most: the most entries that are due or not planned yet, of each sort.
@@ -110,37 +106,3 @@ returning s.name
 select count(*) filter (where p.is_new)
   from (select {schema}.plan_schedule(d.name, d.revision, d.next_at, d.problem) as is_new
           from jsonb_to_recordset(%(plans)s::jsonb) as d (name text, revision bigint, next_at timestamptz, problem text)) p
-
-
--- add_schedule: add an entry of the application. See functions/085_cron.sql.
-select {schema}.add_schedule(%(name)s, %(kind)s, %(cron)s, %(payload)s::jsonb, %(tz)s, %(missed)s, %(options)s::jsonb,
-                             make_interval(secs => %(every)s::float8), make_interval(secs => %(jitter)s::float8))
-
-
--- cron_in_use: whether an entry was added or set with this expression. See functions/084_timing.sql.
-select {schema}.cron_in_use(%(cron)s)
-
-
--- remove_schedule: remove an entry of the application. See functions/085_cron.sql.
-select {schema}.remove_schedule(%(name)s)
-
-
--- pause_schedule: a command of an operator. See functions/085_cron.sql.
-select {schema}.pause_schedule(%(name)s, by => %(by)s)
-
-
--- resume_schedule: a command of an operator. See functions/085_cron.sql.
-select {schema}.resume_schedule(%(name)s)
-
-
--- run_schedule: a command of an operator. See functions/085_cron.sql.
-select r.id, r.created from {schema}.run_schedule(%(name)s, by => %(by)s) r
-
-
--- set_schedule: a command of an operator. See functions/085_cron.sql.
-select {schema}.set_schedule(%(name)s, cron => %(cron)s, tz => %(tz)s, missed => %(missed)s, by => %(by)s,
-                             every => make_interval(secs => %(every)s::float8), jitter => make_interval(secs => %(jitter)s::float8))
-
-
--- unset_schedule: a command of an operator. See functions/085_cron.sql.
-select {schema}.unset_schedule(%(name)s)

@@ -6,8 +6,7 @@ from typing import Final
 from psycopg import AsyncConnection
 
 from supervisor.db.arrays import numbers
-from supervisor.db.fetch import rows
-from supervisor.db.statements import statement
+from supervisor.db.fetch import execute, rows
 
 SESSION_CLOSED: Final = "QS001"
 """The SQLSTATE of a statement whose session is closed."""
@@ -17,14 +16,12 @@ async def open_session(
     conn: AsyncConnection, schema: str, *, session: int, parent: int, name: str, lease_s: float
 ) -> None:
     """Open *session*. Its lease ends after *lease_s* seconds unless it is renewed."""
-    await conn.execute(
-        statement("open_session", schema), {"session": session, "parent": parent, "name": name, "lease_s": lease_s}
-    )
+    await execute(conn, schema, "open_session", session=session, parent=parent, name=name, lease_s=lease_s)
 
 
 async def close_session(conn: AsyncConnection, schema: str, *, session: int) -> None:
     """Close *session*. The next sweep releases the jobs that it still holds, without a charge."""
-    await conn.execute(statement("close_session", schema), {"session": session})
+    await execute(conn, schema, "close_session", session=session)
 
 
 async def move_session(

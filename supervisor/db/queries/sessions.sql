@@ -2,24 +2,6 @@
 select {schema}.open_session(%(session)s, %(parent)s, %(name)s, %(lease_s)s)
 
 
--- move_session: continue with a new session after an answer was lost. See functions/040_session.sql.
---
--- Returns  the ids that were moved. An id is missing if the job's lease was lost.
-select {schema}.move_session(%(old)s, %(new)s, %(parent)s, %(name)s, %(lease_s)s, %(ids)s::bigint[], %(claims)s::bigint[])
-
-
--- reclaim: take back running jobs whose leases have expired. See functions/041_reclaim.sql.
---
--- Returns  the ids that the session holds now.
-select {schema}.reclaim(%(session)s, %(ids)s::bigint[], %(claims)s::bigint[])
-
-
--- renew: renew the sessions of living workers. See functions/040_session.sql.
---
--- Returns  the ids that were renewed. An id is missing if the session is closed, which is final.
-select {schema}.renew(%(ids)s::bigint[], %(lease_s)s)
-
-
 -- close_session: close the session of a worker that needs it no longer. See functions/040_session.sql.
 select {schema}.close_session(%(session)s)
 

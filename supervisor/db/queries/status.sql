@@ -32,7 +32,3 @@ select p.name, p.host, p.pid, p.version, p.state, p.detail, p.started_at, p.expi
        p.id, p.slots
   from {schema}.parent p
  order by p.expires_at > clock_timestamp() desc, p.name, p.host, p.pid
-
-
--- set_slots: change how many jobs each worker runs at a time. See functions/042_slots.sql.
-select {schema}.set_slots(%(slots)s, %(service)s)

@@ -27,9 +27,5 @@ select id, ends, value, ago_s, left_s from {schema}.await_steps(
  order by nth
 
 
--- start_afresh: forget the steps of a running job, and give it new arguments. See functions/057_steps.sql.
-select {schema}.start_afresh(%(session)s, %(id)s, %(claims)s, %(payload)s::text, %(headers)s::text)
-
-
 -- gathered: how jobs have ended. One row per id, in any order. status is null if the record of a job is gone.
 select id, status, value, reason, last_error, attempts from {schema}.await_results(null, %(ids)s::bigint[], 0)

@@ -1,7 +1,7 @@
 """The statements by which a worker claims jobs.
 
-Each function takes a connection, sends one statement of worker.sql and returns its answer. The header of the statement
-says what a missing row means. These functions do not retry, log or keep any state.
+Each function takes a connection, sends one statement and returns its answer. The header of the statement or SQL
+function says what a missing row means. These functions do not retry, log or keep any state.
 
 Elsewhere: its session (sessions.py); the ends of its runs (run_ends.py). The same holds there.
 """

@@ -53,15 +53,5 @@ select id, claims, kind, queue, priority, payload, headers, attempts, max_attemp
   from {schema}.claim_one(%(session)s, %(id)s)
 
 
--- put_back: move many due jobs of unknown kinds to a later time, without claiming them. See functions/065_put_back.sql.
---
--- Params   queues, priorities, mark_at, mark_id: the lanes, and where to start in each. known: the known kinds. due_s.
---          limit_s. limit.
--- Returns  how many were put back, and whether there may be more.
-select moved, more
-  from {schema}.put_back(%(queues)s::text[], %(priorities)s::smallint[], %(mark_at)s::timestamptz[], %(mark_id)s::bigint[],
-                         %(known)s::text[], %(due_s)s, %(limit_s)s, %(limit)s)
-
-
 -- now: read the database's clock, in seconds since 1970.
 select extract(epoch from clock_timestamp())::float8

@@ -73,7 +73,7 @@ _in_spare = multiprocessing.parent_process() is not None
 for _number in () if _in_spare else (signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
     signal.signal(_number, signal.SIG_IGN)
 
-statements.texts()  # load the SQL now: workers need it even if the files or their descriptors are gone
+statements.preload()  # workers need the SQL even if the files or their descriptors are gone
 programs.wrap_starts()
 failure: HandlersFailed | None = None
 replaced = False  # the parent replaces this fork server, because the import left something open

@@ -47,8 +47,8 @@ DEFAULTS = {
     **dict.fromkeys(("by", "host", "version", "waiter", "worker", "broker", "answer"), "test"),
     **dict.fromkeys(("foreign", "running", "found", "errors", "agains", "pauses_s", "items", "identities", "untils",
                      "fors_s", "signals", "gone", "living", "detail", "payload", "headers", "options"), "{}"),
-    **dict.fromkeys(("tids", "backlog", "since", "at", "kill_s", "upto", "among", "service", "text"), None),
-    "every": None, "from_step": None, "jitter": None,
+    **dict.fromkeys(("tids", "backlog", "since", "at", "kill_after_s", "upto", "among", "service", "text"), None),
+    "every_s": None, "from_step": None, "jitter_s": None,
 }
 
 PLAIN = """
@@ -56,7 +56,7 @@ PLAIN = """
     doctor_due doctor_gated doctor_keys doctor_kinds doctor_leases doctor_names doctor_presence doctor_queues
     doctor_schedules
     drop_events drop_partitions forget_awaited gather_members give_parts health_lanes health_running held_keys holder
-    job_logs journal_of keys_of_services kind_declared kinds_declared lanes leased_of look_at_leases low_water
+    job_logs journal_of keys_of_services kind_declared declared_for lanes leased_of look_at_leases low_water
     lane_cuts low_water_of_all named_jobs need_of_job needs next_lapse open_need open_stack_questions
     outbox_parked outbox_pending outbox_relays outbox_state parent_gone parents pause_queue pause_schedule
     queue_names queue_settings rebuilds relay_gone remove_schedule replay_events resume_queue resume_schedule
@@ -205,8 +205,8 @@ CASES = [
     case("repeated_steps", id="$dead", step="charge", new_keys=False, from_start=False, grows=UNTIL_ANALYZED),
     case("retry_job_from", ids="{$dead}", step="charge", new_keys=False),
     case("update step set state = 'begun' where job_id = $dead", "answer_step", id="$dead", step="charge"),
-    case("select release_order('{$dead}')", "select enqueue('k', ordering_key => 'held')", *_GATES),
-    *(case(f"select delete_job('{{{job}}}')") for job in ("$plain", "$done", "$old")),
+    case("release_order", "select enqueue('k', ordering_key => 'held')", *_GATES, ids="{$dead}"),
+    *(case("delete_job", ids=f"{{{job}}}") for job in ("$plain", "$done", "$old")),
     case("select delete_job('{$dead,$gathering,$gated}')", grows=ROWS),  # notes have no index of their keys
     case("select cancel_jobs(kind => 'saga', after => $done)"),
     case("select ended_jobs($gathering), was_served(), unless_kept('too long')"),

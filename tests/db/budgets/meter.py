@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import psycopg
 
-from supervisor.db.statements import render, statement, texts
+from supervisor.db.statements import render, statement
 
 _READ = """
 select relname::text, pg_stat_get_xact_tuples_returned(oid), pg_stat_get_xact_blocks_fetched(oid)
@@ -50,7 +50,7 @@ class Meter:
         return Cost(rows, buffers, len(days), locks, max(read, key=read.get, default=""))
 
     def _send(self, text, parameters):
-        if text not in texts():
+        if not text.isidentifier():
             self.conn.execute(render(self._filled(text), "supervisor"))
             return
         text = statement(text, "supervisor").decode()

@@ -6,16 +6,20 @@ That is done without statistics and with those of nearly empty tables, each unde
 are the server's counts, not times. A statement that names nothing of the schema reads only catalogs, and needs no case.
 """
 
+import ast
+import functools
 import re
 from contextlib import ExitStack
+from pathlib import Path
 from string import Template
 
 import psycopg
 import pytest
 
+import supervisor
 from bench.tools.ageing import Size, age
 from supervisor.db.schema.rights import TABLES
-from supervisor.db.statements import scripts, texts
+from supervisor.db.statements import function_heads, scripts, signature, texts
 from tests.conftest import VERSION
 from tests.db.budgets.cases import CASES, DEFAULTS, OF_APPLICATIONS, ROWS, UNMEASURED, UNTIL_ANALYZED, each
 from tests.db.budgets.cast import SIZE, cast
@@ -120,9 +124,20 @@ def test_a_search_for_leases_reads_no_waiting_job_of_many_lanes(db):
     assert max(rows.values()) < size.waiting / 10, rows
 
 
+@functools.cache
+def sent_statements():
+    """The written statements, and the call of each SQL function that the package passes by name, as in `rows(...)`."""
+    names = set()
+    for file in Path(supervisor.__file__).parent.rglob("*.py"):
+        for call in ast.walk(ast.parse(file.read_bytes())):
+            if isinstance(call, ast.Call):
+                names.update(one.value for one in call.args[1:] if isinstance(one, ast.Constant))
+    return {name: signature(name).statement() for name in names & function_heads().keys()} | texts()
+
+
 def test_every_statement_has_a_case():
     sent = {text for case in CASES for text in case.texts}
-    unknown = {name for name, text in texts().items() if "{schema}" in text} - sent - KNOWN
+    unknown = {name for name, text in sent_statements().items() if "{schema}" in text} - sent - KNOWN
     assert not unknown, f"add to tests/db/budgets/cases.py: {' '.join(sorted(unknown))}"
 
 
@@ -135,7 +150,7 @@ def test_every_function_that_names_a_table_is_reached(measured):
                 inlined.update([name] if "language sql" in head else [])
     # The server does not count a function that it has inlined.
     callers = [named.get(name, ()) for name in measured[1]] + [
-        re.findall(r"\}\.(\w+)", one) for one in texts().values()
+        re.findall(r"\}\.(\w+)", one) for one in sent_statements().values()
     ]
     reached = measured[1] | inlined & set().union(*callers)
     unknown = {name for name, names in named.items() if names & TABLES.keys()} - reached - KNOWN

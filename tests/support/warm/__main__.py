@@ -67,6 +67,7 @@ def _prepare() -> None:
     seen = {id(field): look(source, field) for field in Settings.model_fields.values()}
     EnvSettingsSource._field_is_complex = lambda self, field: seen.get(id(field)) or look(self, field)
     migrate.functions_digest(statements.DEFAULT_SCHEMA)  # it keeps the rendered texts
+    statements.preload()
     for name in statements.texts():
         statements.statement(name, statements.DEFAULT_SCHEMA)
 

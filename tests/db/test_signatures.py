@@ -1,0 +1,25 @@
+"""The signatures that are parsed from the files of functions, from which calls are written."""
+
+from supervisor.db import signatures
+from supervisor.db.statements import function_heads, render, statement
+
+_INSTALLED = """
+select proname::text, coalesce(proargnames, '{}'), proargtypes::regtype[]::text[]
+  from pg_proc where pronamespace = 'supervisor'::regnamespace
+"""
+
+
+def test_parsed_signatures_match_the_installed_functions(db):
+    conn = db.connect()
+    installed = {(name, tuple(names), tuple(types)) for name, names, types in conn.execute(_INSTALLED)}
+    for function, heads in function_heads().items():
+        for head in heads:
+            parsed = signatures.parse(function, render(head, "supervisor").replace('"supervisor"', "supervisor"))
+            [(types,)] = conn.execute("select %s::text[]::regtype[]::text[]", [list(parsed.parameters.values())])
+            assert (function, (*parsed.parameters, *parsed.columns), tuple(types)) in installed
+
+
+def test_a_call_uses_the_current_form_and_takes_intervals_in_seconds():
+    assert statement("cancel_job", "s") == (
+        b'select id, what from "s".cancel_job(%(ids)s::bigint[], make_interval(secs => %(kill_after_s)s::float8))'
+    )
