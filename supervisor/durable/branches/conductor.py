@@ -57,9 +57,10 @@ T = TypeVar("T")
 _FOR_OTHERS: Final = Outcome(JobEvent.SNOOZED, None, 30.0)
 _IDLE_S: Final = (0.001, 0.05)
 _AFTER_THE_END: Final = (
-    "job.transaction() has ended the job before it, as job_session and job_atomic do too, so it did not run. Move "
-    'that block into a function, and call it as a step: job.step("name", function, job). This job cannot be retried, '
-    "because its transaction is committed: do its other steps by hand, or enqueue it again if the block only reads"
+    "it did not run, because job.transaction(), job_session or job_atomic had already finished the job. Move that "
+    'block into a function, and call it as a step: job.step("name", function, job). This job cannot be retried, '
+    "because its transaction is committed. Perform its remaining steps manually, or enqueue it again if the block "
+    "only reads"
 )
 
 log = get_logger("worker")
@@ -529,15 +530,23 @@ class Conductor:
         """Add *call* to the journal, if there is room."""
         size = self.journal.size
         if size >= WARN_STEPS:
-            remedy = "call job.restart(...) from time to time, or gather jobs that each do a part"
+            remedy = "call job.restart(...) periodically, or split the work into child jobs with job.gather"
             if size >= MAX_STEPS:
-                raise InvalidStep(self.run.job.kind, call.name, f"the job has {size} steps, the most: {remedy}")
+                raise InvalidStep(
+                    self.run.job.kind,
+                    call.name,
+                    f"the job has reached the limit of {size} steps. To stay below it, {remedy}",
+                )
             if size // WARN_STEPS != self._warned_at // WARN_STEPS:
                 self._warned_at = size
-                log.warning("job.many_steps", steps=size, limit=MAX_STEPS, reason="each run reads all", remedy=remedy)
+                log.warning(
+                    "job.many_steps", steps=size, limit=MAX_STEPS, reason="every replay reads all steps", remedy=remedy
+                )
         identity = self.journal.begin(call)
         if call.replaces is not None:
-            log.warning("step.repeated", step=call.name, reason="since an undo, it gets other arguments or jobs")
+            log.warning(
+                "step.repeated", step=call.name, reason="its arguments or child jobs changed after a compensation"
+            )
             self.notes.forget_replaced(call)
             if not call.waits:
                 identity["key"] = self.keys.of(call.replaces, call.name)
@@ -547,7 +556,9 @@ class Conductor:
             use = Use(step.name, number, call.item, call.lineage.name, call.turn, call.digest, step.place)
             identity["key"] = key = self.keys.take(use)
             if call.kind == "transaction" and key in self.keys.superseded:
-                remedy = "undo it too, or let it write job.step_key() into a unique column"
-                log.warning("step.writes_again", step=call.name, reason="it followed an undone step", remedy=remedy)
+                remedy = "compensate this step too, or make it write job.step_key() to a unique column"
+                log.warning(
+                    "step.writes_again", step=call.name, reason="it came after a compensated step", remedy=remedy
+                )
         elif self.store.skips_time and (call.until or call.for_s):
             identity["due"] = call.until.timestamp() if call.until else self.journal.now() + (call.for_s or 0)

@@ -153,7 +153,11 @@ async def _mark(steps: WorkerSteps, error: BaseException, *, by_handler: bool) -
     try:
         await conductor.notes.flush()
     except Exception as refused:
-        log.warning("steps.unmarked", reason=repr(refused), did="the next attempt gets the same errors again")
+        log.warning(
+            "steps.unmarked",
+            reason=repr(refused),
+            did="the next attempt replays the recorded errors instead of retrying the steps",
+        )
 
 
 def _unhandled(conductor: Conductor, error: BaseException) -> dict[Call, str]:

@@ -35,19 +35,25 @@ async def check(run: HostedRun, store: Store, journal: Journal) -> None:
     if not undone or (found := _first_kept(journal, undone)) is None:
         return
     (step, cause), job, handler = found, run.job, run.handler
-    reason = f"it began after step {label_of(cause)!r}, which was compensated, so its work may be lost"
-    again = f"To run it and all later steps again, preview that with: {preview_retry(job.id, label_of(step))}"
+    reason = (
+        f"it started after step {label_of(cause)!r}, which has since been compensated, so its work may have been "
+        "undone too"
+    )
+    again = (
+        "To run this step and all later steps again, first preview the retry with: "
+        f"{preview_retry(job.id, label_of(step))}"
+    )
     # Each death adds another failure handler. So a new id shows that an operator has retried the job since the stop.
     now = [len(undone), json.loads(job.headers).get(FOLLOW_UP_HEADER, {}).get("id")]
     asked = (step.identity or {}).get("asked", now)
     is_confirmed = asked[0] == now[0] and asked[1] != now[1]
     if handler is None or not handler.is_workflow or handler.when_dead is None or is_confirmed:
-        did = "keeps its recorded result, unless it gets other arguments or jobs"
+        did = "keeps the recorded result, unless the step's arguments or child jobs have changed"
         log.warning("step.kept_after_undo", step=label_of(step), reason=reason, did=did, remedy=again)
         return
     marked = step._replace(identity={**(step.identity or {}), "asked": now})
     await store.store(run, [StepNote(job.id, job.token, marked)])
-    keep = "If that work is intact, retry the job once more: it then keeps the recorded results"
+    keep = "If that work is intact, retry the job once more to keep the recorded results"
     raise InvalidStep(job.kind, label_of(step), f"{reason}. {keep}. {again}")
 
 

@@ -110,7 +110,8 @@ class NewWork:
             if of.journal.first_left_out() is not None and not of.journal.must_repeat:
                 raise Unsure(
                     of.pending.dropped[0].stored,
-                    "the handler had cancelled it and gone on. Since the code was changed, it waits for it instead",
+                    "an earlier run cancelled this step and continued, but the code was changed and now waits for "
+                    "it. Keep the old behaviour for jobs that are in progress",
                 )
             of.pending.revive()
         elif await waits.hand_over():

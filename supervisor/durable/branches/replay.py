@@ -51,8 +51,9 @@ class CatchUp:
             return acted
         raise Unsure(
             wanted.step,
-            f"{self._missed()}. Whatever decides the handler's way has to come from `job`. After a change of code, "
-            "keep the old way, items and branches for old jobs: `if job.version >= 2:`. A step takes `formerly=`",
+            f"{self._missed()}. If you changed the code, raise its `version` and put new steps, items and branches "
+            "under `if job.version >= 2:`, or pass `formerly=` to a renamed step. Otherwise the code is not "
+            "deterministic: put I/O in steps, and get the time and random values from `job`",
         )
 
     def may_go_another_way(self) -> bool:
@@ -62,13 +63,13 @@ class CatchUp:
     def _missed(self) -> str:
         wanted, call = self._of.journal.wanted, next(iter(self._of.pending.loose), None)
         assert wanted is not None
-        instead = "" if call is None else f", but to {call.name!r}"
+        instead = "the replay did not reach it" if call is None else f"the code now calls {call.name!r}"
         if call is not None and call.family == wanted.name:  # an item may be encrypted, and an error is not
             if wanted.item is not None:
                 instead += " for another item"
             elif call.lineage.name != wanted.origin.branch:
                 instead += f" in {_shown(call.lineage.name)} instead of {_shown(wanted.origin.branch)}"
-        return f"an earlier run began it, and this run does not come to it{instead}"
+        return f"the job recorded this step next, but {instead}"
 
     async def _end_branches(self, under: str) -> bool:
         """Let branches end whose end has no place yet, or a later one: those *under* the branch of this name."""

@@ -98,8 +98,8 @@ class Rest:
                 "job.branch_busy",
                 at=where,
                 for_s=round(self.quiet_s),
-                reason="this branch is busy outside of a step, so its job cannot leave the worker or go on",
-                remedy="do long work in a step, sleep by job.sleep, and cancel a heartbeat before the job waits",
+                reason="this branch is busy outside a step, so the job can neither continue nor release its worker",
+                remedy="do long work in a step, sleep with job.sleep, and cancel any heartbeat before the job waits",
             )
 
 

@@ -33,7 +33,7 @@ IN_PLACE_S: Final = 5.0
 _SINCE_EARLIER_RUN_S: Final = 3600.0
 """Stands for the time that a wait has lasted in earlier runs. Then all branches had come to rest."""
 _LOOK_S: Final = 0.2
-_PASSED: Final = "TimeoutError: the time limit has passed"
+_PASSED: Final = "TimeoutError: the timeout expired"
 
 
 class Waits:

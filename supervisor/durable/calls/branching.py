@@ -36,7 +36,7 @@ class Branching(StepCaller):
         """Start *function* as a branch."""
         self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
         if not callable(function):
-            self.refuse(name, "give a function and its arguments: spawn(name, function, *args)")
+            self.refuse(name, "pass the function and its arguments, without calling it: spawn(name, function, *args)")
         most = math.inf if limit is None else self._checked(name, check_int, "limit", limit, 1, MAX_STEPS)
         mark = "" if item is None else "~" + hash_of(f"{self.run.job.id} {self._item(name, item)}")
         return self.spawns.spawn(name, partial(function, *args), item, mark, most)
@@ -58,7 +58,11 @@ class Branching(StepCaller):
     def _stranger(self, name: str, key: object) -> Branch:
         if self._spawns is not None and any(one.name == name for one in self._spawns.all):
             remedy = "write `job.wait_all(branches)` or `job.wait_first(branches)` in the handler or in a branch"
-            self.refuse(name, f"a task that `job` has not started waits for it, as in `asyncio.gather`: {remedy}")
+            self.refuse(
+                name,
+                "this branch is awaited by a task that `job.spawn` did not start, as in `asyncio.gather`. Instead, "
+                f"{remedy}",
+            )
         return super()._stranger(name, key)
 
     def unread_error(self) -> BaseException | None:
@@ -76,5 +80,7 @@ class Branching(StepCaller):
         for one in () if self._spawns is None else self._spawns.all:
             if one.ended_at == math.inf and not one.is_cancelled:
                 self.refuse(
-                    one.name, "job.transaction() would end the job before this branch: wait for it, or cancel it"
+                    one.name,
+                    "job.transaction() would finish the job while this branch is still running. Wait for the "
+                    "branch or cancel it first",
                 )

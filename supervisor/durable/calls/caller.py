@@ -99,7 +99,9 @@ class StepCaller:
         for former in formerly if isinstance(formerly, list | tuple) else [cast("str", formerly)]:
             self._checked(name, check_key, "formerly", former, MAX_STEP_NAME_BYTES)
             if former in (name, TIMER, BRANCH_END):
-                self.refuse(name, f"{former!r} cannot be its former name: the step or the journal uses it")
+                self.refuse(
+                    name, f"{former!r} cannot be in `formerly=`: it is the step's current name, or a reserved name"
+                )
             if former not in formers:
                 formers.append(former)
         self._join_family(name)
@@ -114,8 +116,9 @@ class StepCaller:
             if user != name and (counted_apart or self._keys.names_of(user)[0] != names[0]):
                 self.refuse(
                     name,
-                    f"{one!r} is a name or a former name of step {user!r} too, so it is unknown whose stored step is "
-                    "whose. Steps that share a name need the same oldest name, at each use: choose another name",
+                    f"step {user!r} also has {one!r} as its name or former name, so their recorded results cannot be "
+                    "told apart. Choose a different name. Steps that share a name must have the same oldest name in "
+                    "every call",
                 )
         renames.update({one: family for one in names if one != family})
         self._tree.renames = renames
@@ -126,7 +129,11 @@ class StepCaller:
         if isinstance(inside, Call) and name in (None, inside.name) and plain in (None, inside.item):
             return self.key_of(inside)
         if name is None:
-            self.refuse("step_key", "outside of a step, give the name of the step that comes next")
+            self.refuse(
+                "step_key",
+                "job.step_key() was called outside a step. Call it in the step's function, or pass the name of the "
+                "next step",
+            )
         branch, family = inside.branch if isinstance(inside, Call) else self._branch(name), self._tree.family_of(name)
         number, turn = self._uses.get((family, item_text(plain)), 0) + 1, branch.lineage.uses.get(family, 0) + 1
         key = self._keys.ahead(Use(name, number, plain, branch.lineage.name, turn))
@@ -184,7 +191,7 @@ class StepCaller:
         if type(name) is not str or name not in self._names:
             self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
             if name in (TIMER, BRANCH_END):
-                self.refuse(name, "the journal uses this name itself: choose another one")
+                self.refuse(name, "this name is reserved for internal use. Choose a different name")
             if self._tree.renames and name in self._tree.renames:
                 self._join_family(name)
             self._names.add(name)
@@ -211,7 +218,11 @@ class StepCaller:
         taken = [one.keys for one in upwards(branch.parent) if one.keys]
         is_own = item is not None and any(f"{name}\0{item}" in keys for keys in taken)
         if not is_own and any(one.partition("\0")[0] == name for keys in taken for one in list(keys)):
-            self.refuse(name, "another branch has taken a key for it: call `job.step_key()` in the step's function")
+            self.refuse(
+                name,
+                "a parent branch has already taken an idempotency key for this step. Call `job.step_key()` in the "
+                "step's function instead",
+            )
 
     def _digest(self, args: tuple[Any, ...], function: Any, key: str | None) -> str:
         return digest_of_data(self.run.job.id, args, key)
@@ -224,19 +235,23 @@ class StepCaller:
     def _check_place(self, name: str) -> None:
         outer = inside_step.get()
         if isinstance(outer, Call) and outer.branch.tree is self._tree:
-            self.reject(name, f"it is inside of step {outer.name!r}, but a step cannot contain others")
+            self.reject(
+                name,
+                f"it was called inside step {outer.name!r}, but steps cannot be nested. Call it from the handler "
+                "instead",
+            )
         if self._cut_off is not None:
-            reason = "asyncio has cancelled it, which a later run would not repeat"
-            self.refuse(self._cut_off, f"{reason}. Write `async with job.timeout(seconds):`, or `branch.cancel()`")
+            reason = "asyncio cancelled this step, and a replay cannot reproduce that cancellation"
+            self.refuse(self._cut_off, f"{reason}. Use `async with job.timeout(seconds):` or `branch.cancel()` instead")
         if self.run.handler is not None and self.run.handler.steps is False and self._tree.in_handler:
-            self.refuse(name, "its handler says `steps=False`: remove that option")
+            self.refuse(name, "the handler uses steps but is declared with `steps=False`. Remove that option")
         if self._tree.over and self._tree.root_key not in (None, here()):
             log.error(
                 "step.too_late",
                 step=name,
-                reason="a task or a thread asked for it after its handler had ended",
+                reason="a task or thread called this step after the handler had finished",
                 did="did not run it",
-                remedy="let the handler wait for the tasks and threads that it starts",
+                remedy="make the handler wait for the tasks and threads that it starts",
             )
             raise asyncio.CancelledError if asyncio._get_running_loop() else Waiting
 
@@ -257,8 +272,8 @@ class StepCaller:
         is_async = self._tree.loop is not None
         self.refuse(
             name,
-            "it is called in a task or a thread that `job` has not started. Write "
-            f"`{'await ' * is_async}{line}`, where `function` calls job.step. For a time limit, write "
+            "it was called in a task or thread that `job.spawn` did not start, which cannot be replayed. Write "
+            f"`{'await ' * is_async}{line}`, where `function` calls job.step. For a timeout, write "
             f"`{'async ' * is_async}with job.timeout(seconds):`",
         )
 
@@ -338,7 +353,9 @@ class StepCaller:
             self.refuse(call.name, "this would block the event loop: in an async handler, write `async with`")
         if asyncio._get_running_loop() is not None and self._is_wrapped_async():
             self.refuse(
-                call.name, "the handler runs in an event loop of its own: let its decorator return the coroutine"
+                call.name,
+                "the async handler is running in a separate event loop. Make its decorator return the coroutine "
+                "instead of running it",
             )
         return drive(self._received(call, procedure), self._take)
 

@@ -43,8 +43,8 @@ _ALL_ERROR_CHARS: Final = 2 * 1024 * 1024
 """The errors of failed jobs share this many characters in the step's value."""
 _CUT: Final = "\n[... cut]"
 _NO_RESULT: Final = (
-    "it is done, but has left no result: it was added or begun without result_for before it was gathered, or it has "
-    "not returned after job.transaction()"
+    "the child job is done, but has left no result. Either it was enqueued or started without result_for before it "
+    "was gathered, or its handler did not return after job.transaction()"
 )
 
 
@@ -54,7 +54,9 @@ def check(run: HostedRun, name: str, jobs: Sequence[NewJob]) -> None:
         raise InvalidStep(run.job.kind, name, "gather takes jobs that are not enqueued yet: handler.new_job(...)")
     if len(jobs) > MAX_GATHERED:
         raise InvalidStep(
-            run.job.kind, name, f"it gathers {len(jobs)} jobs, the limit is {MAX_GATHERED}: gather them in parts"
+            run.job.kind,
+            name,
+            f"it has {len(jobs)} child jobs, but the limit is {MAX_GATHERED}. Split them over several job.gather calls",
         )
     handlers = registry()
     for kind in {job.kind for job in jobs} & handlers.keys():
@@ -69,7 +71,10 @@ def as_own(run: HostedRun, name: str, jobs: Sequence[NewJob]) -> list[NewJob]:
     try:
         return [job.with_header(PARENT_HEADER, str(run.job.id)) for job in jobs]
     except InvalidJob as error:
-        reason = f"the headers of a job leave no room for {PARENT_HEADER!r}: with it, their JSON {error.reason}"
+        reason = (
+            f"the headers of a child job leave no room for {PARENT_HEADER!r}: with that header, their JSON "
+            f"{error.reason}"
+        )
         raise InvalidStep(run.job.kind, name, reason) from None
 
 
@@ -106,7 +111,9 @@ async def whole(store: Store, run: HostedRun, name: str, number: int, text: str)
     ended = [_with_kind(one, kind) for one, (_, kind) in zip(found, apart, strict=True)]
     if failed := _failed(ended):
         label = name if number == 1 else f"{name}#{number}"
-        raise InvalidStep(run.job.kind, name, f"the result of job {failed[0].id} was deleted: {_again(run, label)}")
+        raise InvalidStep(
+            run.job.kind, name, f"the result of child job {failed[0].id} was deleted. To recover, {_again(run, label)}"
+        )
     return _results(ended)
 
 
@@ -121,7 +128,9 @@ def value(run: HostedRun, name: str, state: str, text: str, handlers: Mapping[st
     if state == "failed":
         raise JobsFailed(name, [FailedJob(*one) for one in stored["failed"]], stored["total"])
     if not isinstance(stored, list):
-        raise InvalidStep(run.job.kind, name, f"its stored value is not a list of results: {_again(run, name)}")
+        raise InvalidStep(
+            run.job.kind, name, f"its recorded value is not a list of results. To recover, {_again(run, name)}"
+        )
     try:
         return [
             _form(handlers[kind]).decode(to_json(result).decode()) if kind in handlers else result
@@ -161,7 +170,10 @@ def _results(ended: Sequence[GatheredJob]) -> str:
 
 
 def _again(run: HostedRun, name: str) -> str:
-    return f"run all its child jobs again, with new keys. Preview that with: {preview_retry(run.job.id, name)}"
+    return (
+        "run all of the step's child jobs again, with new idempotency keys. Preview that with: "
+        f"{preview_retry(run.job.id, name)}"
+    )
 
 
 @lru_cache(1024)

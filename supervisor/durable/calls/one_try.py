@@ -86,10 +86,12 @@ class Try(Writes):
         try:
             if inspect.iscoroutine(value):
                 value.close()
-                raise Unstorable("a plain function has returned a coroutine: give the `async def` function itself")
+                raise Unstorable(
+                    "a synchronous function returned a coroutine. Pass the `async def` function itself as the step"
+                )
             text, self.value = self.encode(value.value if self.finds and isinstance(value, Found) else value)
         except Unstorable as error:
-            reason = f"its value cannot be stored, so it was rolled back: {error}"
+            reason = f"its result cannot be stored, so its transaction was rolled back: {error}"
             raise InvalidStep(self.run.job.kind, self.call.label, reason) from error
         return self.done(text)
 

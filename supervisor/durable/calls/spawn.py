@@ -136,7 +136,11 @@ class SpawnedBranch:
             self.value = self._work()
             if inspect.iscoroutine(self.value):
                 self.value.close()
-                steps.refuse(self.name, "its function is async, but the branches of a plain handler are threads")
+                steps.refuse(
+                    self.name,
+                    "its function is async, but a synchronous handler runs branches in threads. Pass a `def` "
+                    "function, or make the handler async",
+                )
         except BaseException as error:
             self.branch.error = error
         finally:
@@ -279,7 +283,7 @@ class Spawns:
         given = list(branches) if isinstance(branches, Iterable) else [None]
         members = [one for one in given if isinstance(one, SpawnedBranch) and one.of is self]
         if len(members) < len(given) or (how is First and not members):
-            self.steps.refuse(name, "give a list of the branches that job.spawn has returned")
+            self.steps.refuse(name, "pass a list of branches returned by job.spawn")
         call = how(self.steps.branch_for(name), members)
         call.name = name
 

@@ -156,7 +156,8 @@ class StepFunction:
         call = self.call
         if not any(type(one) is str and one == call.key for one in self.args):
             reason = (
-                "its key was taken before its branch had found its stored steps: call job.step_key() in its function"
+                "its idempotency key was taken before the replay had matched this branch to its recorded steps. Call "
+                "job.step_key() in the step's function instead"
             )
             yield self.steps.conductor.stop_at(call, Unsure(call.stored, reason))
         self.args = tuple(key if type(one) is str and one == call.key else one for one in self.args)
@@ -408,6 +409,6 @@ def _wait_s(backoff: Backoff | BackoffFunction | None, failures: int) -> float:
         seconds, problem = evaluate(backoff, failures)
         if seconds is not None:
             return seconds
-        log.warning("backoff.refused", reason=problem, did="uses the usual wait")
+        log.warning("backoff.refused", reason=problem, did="uses the default backoff")
         backoff = None
     return (backoff or Backoff()).varied(failures)

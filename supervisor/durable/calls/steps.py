@@ -75,7 +75,7 @@ class WorkerSteps(Branching, Chance):
     ) -> Any:
         """Run *function* once, or give what came of it in an earlier run."""
         if not callable(function):  # a coroutine, as of step("charge", charge(order))
-            self.reject(name, "give a function and its arguments: step(name, function, *args)")
+            self.reject(name, "pass the function and its arguments, without calling it: step(name, function, *args)")
         if type(attempts) is not int or attempts != 1:
             self._checked(name, check_int, "attempts", attempts, 1, MAX_TRIES)
         try:
@@ -104,7 +104,9 @@ class WorkerSteps(Branching, Chance):
     def transaction(self, name: str, timeout: Seconds | None = None, item: Item | None = None) -> StepTransaction:
         """Refuse a block: only a guess could tell what a later run misses by skipping it."""
         self.refuse(
-            name, f"in a strict handler a transaction is a function: job.step_transaction({name!r}, function, *args)"
+            name,
+            "step_transaction cannot be used as a `with` block in a workflow or strict handler. Pass a function: "
+            f"job.step_transaction({name!r}, function, *args)",
         )
 
     def sleep(self, name: str, duration: Seconds, item: Item | None = None) -> Any:
@@ -133,7 +135,7 @@ class WorkerSteps(Branching, Chance):
         """Go on when one of *signals* was sent, and give its name and value."""
         names = [] if isinstance(signals, str | bytes) else list(signals)
         if not 0 < len(names) <= MAX_SIGNALS:
-            self.refuse("wait_for_first", f"give a list of 1 to {MAX_SIGNALS} names of signals")
+            self.refuse("wait_for_first", f"pass a list of 1 to {MAX_SIGNALS} signal names")
         calls = self._signals(names, timeout, item)
         return self.carry_out(calls[0], self._first(calls))
 
@@ -155,7 +157,7 @@ class WorkerSteps(Branching, Chance):
     def receive_until(self, topic: str, condition: Any, timeout: Seconds | None, item: Item | None) -> Any:
         """Take messages of *topic* until *condition* holds for their values, and give these."""
         if not callable(condition) or inspect.iscoroutinefunction(condition):
-            self.refuse(topic, "its condition must be a plain function that takes the list of messages")
+            self.refuse(topic, "the condition must be a synchronous function that takes the list of messages")
         for_s = None if timeout is None else self._checked(topic, check_timeout, "timeout", timeout, MAX_DELAY_S)
         start = self.new_call(NOW, "branch", item=item)
         return self.carry_out(start, self._until(start, topic, condition, for_s))
@@ -184,21 +186,28 @@ class WorkerSteps(Branching, Chance):
         """What the present try of a step writes to the stream *name*."""
         call = inside_step.get()
         if not isinstance(call, Call) or call.kind != "step" or call.branch.tree is not self._tree:
-            remedy = "call job.stream() in the function of a job.step, so that it is known what a later run repeats"
+            remedy = (
+                "call job.stream() in the function of a job.step, so that a replay knows which chunks were already "
+                "written"
+            )
             self.refuse(f"stream {str(name)[:100]}", remedy)
         self._checked(call.label, check_key, "the name of a stream", name, MAX_STEP_NAME_BYTES)
         return self.conductor.notes.opened_streams().writer(call, name, self.refuse)
 
     def series(self, *, for_parent: bool) -> Series:
         """Refuse: only a guess says what the tasks of a library wait for."""
-        self.refuse("agent", 'it makes steps in tasks of its own: give its handler `replay="inferred"`')
+        self.refuse(
+            "agent",
+            "an agent runs steps in its own tasks, which strict replay does not support. Declare its handler with "
+            '`replay="inferred"` (see docs/legacy-steps.md)',
+        )
 
     def version(self) -> int:
         """The version of the handler that has begun the job."""
         assert self.run.handler is not None
         own = self.run.handler.version or 1
         if own > 1 and not self.conductor.loaded:
-            self.refuse("version", "it is known only once the handler has begun: read job.version there")
+            self.refuse("version", "job.version was read before the handler started. Read it inside the handler")
         return self.conductor.begun_by or own
 
     # ---- the end of the job in a transaction of the handler
@@ -235,10 +244,17 @@ class WorkerSteps(Branching, Chance):
         awaited = [call for call in conductor.waits.open if call.receiver is not None and call.receiver.is_awaited]
         other = next(iter([*conductor.running, *conductor.waits.paused, *awaited]), None)
         if other is not None and other is not inside_step.get():
-            self.refuse(other.label, "it has not ended, and job.transaction() would end the job: wait for it first")
+            self.refuse(
+                other.label,
+                "job.transaction() would finish the job while this step is still in progress. Wait for the step first",
+            )
         wanted = conductor.journal.first_left_out()
         if wanted is not None and conductor.journal.must_repeat:
-            self.refuse(label_of(wanted), "an earlier run began it, and this run comes to job.transaction() without it")
+            self.refuse(
+                label_of(wanted),
+                "the job recorded this step, but the replay reached job.transaction() without calling it. Keep the "
+                "step for jobs that are in progress",
+            )
 
     # ---- the procedures
 

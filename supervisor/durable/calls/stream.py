@@ -40,7 +40,10 @@ _MOST: Final = 2000
 _MOST_CHARS: Final = 4 * 1024 * 1024
 _APART_S: Final = 0.01
 """Between two statements of a run, so that many runs can share the connection for steps."""
-_ENDED: Final = "this try of step {!r} has ended: wait in its function for the tasks and threads that write to streams"
+_ENDED: Final = (
+    "this attempt of step {!r} has finished, so it can no longer write to a stream. Make the step's function wait "
+    "for the tasks and threads that write"
+)
 
 
 class StreamPart:
@@ -99,7 +102,9 @@ class Streams:
                 raise RuntimeError(_ENDED.format(part.call.label))
             part.size += len(text) if text.isascii() else len(text.encode())
             if sum(one.size for one in parts) > MAX_TRY_BYTES:
-                part.refuse(part.call.label, f"it writes more than {MAX_TRY_BYTES} bytes to streams: use several steps")
+                part.refuse(
+                    part.call.label, f"it wrote more than {MAX_TRY_BYTES} bytes to streams. Split it into several steps"
+                )
             self._add(part.next._replace(value=text))
             part.next = part.next._replace(before=part.next.before + 1)
 

@@ -52,7 +52,7 @@ class LimitedBlock:
 
     def __enter__(self) -> None:
         if self._limit is not None:
-            self._steps.refuse("timeout", "it is entered twice: call job.timeout() for each block")
+            self._steps.refuse("timeout", "the same timeout was entered twice. Call job.timeout() again for each block")
         self._steps.at_conductor(partial(self._begin, self._steps.branch_for("timeout")))
 
     def __exit__(self, kind: object, error: BaseException | None, trace: object) -> None:
@@ -81,5 +81,5 @@ class LimitedBlock:
         self._spawns.cancel_children(limit.branch, self._spawned_before)
         if not isinstance(error, asyncio.CancelledError | Interrupted):
             return None
-        late = limit.error = TimeoutError(f"the limit of job.timeout({self._seconds:g}) has passed")
+        late = limit.error = TimeoutError(f"job.timeout({self._seconds:g}) expired")
         return late

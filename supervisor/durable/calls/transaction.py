@@ -87,9 +87,16 @@ class Writes:
     def is_open(self, lend: Lend | None, *, is_async: bool) -> bool:
         """Whether a block is a part of the open transaction. Raises InvalidStep if it cannot commit with the step."""
         if self.call.this_try is not self:
-            self._steps.refuse(self.call.label, "a transaction began after its function had ended: wait for it there")
+            self._steps.refuse(
+                self.call.label,
+                "a transaction was opened after the step's function had finished. Make the function wait for the "
+                "tasks and threads that it starts",
+            )
         if self._open is not None and (self.conn is None or self._kind != (lend is None, is_async)):
-            reason = "it has two transactions on different connections, and can commit with only one: make two steps"
+            reason = (
+                "it opened transactions on two different connections, but a step can commit with only one. Split it "
+                "into two steps"
+            )
             self._steps.refuse(self.call.label, reason)
         return self._open is not None
 
@@ -140,9 +147,9 @@ class Writes:
                 self.row = before
             if has_waited and sqlstate(error) == _IN_FAILED_TRANSACTION:
                 raise RuntimeError(
-                    f"step {self.call.label!r} was rolled back, because its function has caught the error of a "
-                    "statement. Its transaction stays open until the function returns: put a statement that may fail "
-                    "into a savepoint, such as conn.transaction() or Django's atomic()"
+                    f"step {self.call.label!r} was rolled back, because its function caught a database error that had "
+                    "aborted the transaction. The transaction stays open until the function returns, so put a "
+                    "statement that may fail into a savepoint, such as conn.transaction() or Django's atomic()"
                 ) from error
             raise
         self.call.step, self.call.has_row = self.row, True

@@ -26,10 +26,14 @@ if TYPE_CHECKING:
 def undo(steps: WorkerSteps, finished: EndedStep, as_step: Callable[[str], Any]) -> Any:
     """Call *as_step* with a name, and note that *finished* is undone. On the event loop, return a coroutine."""
     if not isinstance(finished, EndedStep):
-        steps.refuse("undo", "give one of `ended.steps` first: undo(step, function, *args)")
+        steps.refuse("undo", "the first argument must be one of `ended.steps`: undo(step, function, *args)")
     headers = json.loads(steps.run.job.headers)
     if ALERT_OF_HEADER in headers:
-        steps.refuse("undo", "an on_failure handler cannot compensate, because a retry does not wait: use when_dead")
+        steps.refuse(
+            "undo",
+            "an on_failure handler cannot compensate steps, because a retry of the job does not wait for it. Use "
+            "when_dead instead",
+        )
     label = finished.label.encode()[: MAX_STEP_NAME_BYTES - len("undone ")].decode(errors="ignore").rstrip()
     answer = as_step(f"undo {label}")
     ended_id = headers.get(FOLLOWS_HEADER)

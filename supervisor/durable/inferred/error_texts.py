@@ -69,7 +69,7 @@ def _error(kind: Any, message: str, refuse: Refuse) -> BaseException:
     try:
         return _vague(kind, kind.__name__, message, refuse)
     except Exception as broken:
-        what = f"the step's {kind.__name__} (making it again raised {type(broken).__name__})"
+        what = f"the step's {kind.__name__} (rebuilding it raised {type(broken).__name__})"
     not_kept(refuse, what)
 
 

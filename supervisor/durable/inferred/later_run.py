@@ -65,7 +65,7 @@ class EarlierRuns:
         try:
             steps = await self._store.load(self._run)
         except Exception as error:  # if the handler has steps, the first one reads them again, and fails alike
-            log.warning("steps.unread", reason=repr(error), did="goes on as if the job had no steps")
+            log.warning("steps.unread", reason=repr(error), did="continues as if the job had no recorded steps")
             return
         if any(step.kind != PAST for step in steps) and not self._tree.over:
             self._resume()

@@ -100,7 +100,9 @@ class InferredJournal(Journal):
             return
         if origin.digest != timer.digest or timer.branch.call is not None:
             raise Unsure(
-                timer.stored, "a time limit has fired before the code was changed, and it is unknown which one"
+                timer.stored,
+                "a timeout expired before the code was changed, and the replay cannot tell which timeout it was. "
+                "Keep the old timeouts for jobs that are in progress",
             )
 
     def may_have_had_time(self, timer: Call) -> bool:
@@ -117,8 +119,8 @@ class InferredJournal(Journal):
         if is_guess and is_partial(call.digest) and self._has_unequal_twin(entry):
             raise Unsure(
                 entry.step,
-                "`as_completed` starts its tasks in any order, and their arguments do not show which stored step is "
-                "whose. Give the step `item=`, or give `as_completed` a list",
+                "`as_completed` starts its tasks in an arbitrary order, and their arguments do not show which "
+                "recorded step belongs to which task. Pass `item=` to the step, or pass a list to `as_completed`",
             )
         if (
             self._blind.sets
@@ -129,8 +131,9 @@ class InferredJournal(Journal):
         ):
             raise Unsure(
                 entry.step,
-                "its arguments have changed, and with the application's task factory `asyncio.wait` gives its sets in "
-                "another order in each run. Use `job.spawn` and `job.wait_first`",
+                "its arguments differ from the recorded call. With the application's task factory, the sets that "
+                "`asyncio.wait` returns have a different order in each run. Use `job.spawn` and `job.wait_first` "
+                "instead",
             )
         return super()._take(call, entry)
 
@@ -160,9 +163,9 @@ class InferredJournal(Journal):
                 return self._take(best, entry)
             raise Unsure(
                 entry.step,
-                "several branches use this name, and one of them now passes other arguments than before, so it is "
-                "unknown which stored step is whose. Make what changes, such as a time or a random value, inside of a "
-                "step; or say which item it is for, with `item=`",
+                "several branches use this name, and one of them now passes different arguments, so the replay "
+                "cannot tell which recorded step belongs to which branch. Compute changing values, such as the time "
+                "or a random value, inside a step, or identify each call with `item=`",
             )
         if best is not own:
             self._exchange(best, origin, loose)
@@ -205,9 +208,9 @@ class InferredJournal(Journal):
             return False
         raise Unsure(
             entry.step,
-            "another branch now asks for it, while the one that began it waits for its turn at a lock or a pool. Its "
-            "arguments do not show whether both mean the same. Give each item a name of its own, and begin each item "
-            "with a `job.step` whose arguments are plain values",
+            "a different branch now calls this step, while the branch that recorded it is waiting for a lock or a "
+            "pool. The arguments do not show whether both calls are for the same item. Use a different step name for "
+            "each item, and start each item with a `job.step` whose arguments are plain values",
         )
 
     def _is_one_of_several(self, call: Call, entry: Entry, named: list[Call]) -> bool:
@@ -263,8 +266,8 @@ class InferredJournal(Journal):
         if self.out_of_turn and not likeness(call.digest, entry.origin.digest):
             raise Unsure(
                 entry.step,
-                "its arguments have changed, after branches have passed a lock in another order than before. Use a "
-                "`threading.Semaphore` or a lock of asyncio, whose order later runs keep",
+                "its arguments differ from the recorded call, after the branches acquired a lock in a different "
+                "order. Use a `threading.Semaphore` or an asyncio lock, whose order a replay preserves",
             )
         self._displaced.add((call.family, entry.origin.digest))
         self._displacing.add((call.family, call.digest))
@@ -342,6 +345,6 @@ def _kinship(call: Call, origin: Origin) -> int:
 def _reordered(step: StoredStep) -> Unsure:
     return Unsure(
         step,
-        f"the uses of {label_of(step._replace(number=1))!r} come with their arguments in another order than before. "
-        "Loop over something with a fixed order: sort a set, and read a list that may change inside of a step",
+        f"the replay calls {label_of(step._replace(number=1))!r} with the recorded arguments, but in another order. "
+        "Make the order of the loop deterministic: sort a set, and if a list can change, read it in a step",
     )

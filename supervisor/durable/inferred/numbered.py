@@ -37,7 +37,7 @@ class NumberedSteps:
         for former, name in renames.items():
             if former in self._by_name and name in self._by_name:
                 stored = next(iter(self._by_name[former].values()))
-                raise Unsure(stored, f"another stored step is called {name!r} too: give each a name of its own")
+                raise Unsure(stored, f"another recorded step is also named {name!r}. Give each step a name of its own")
             if former in self._by_name:
                 self._by_name[name] = self._by_name.pop(former)
 
@@ -64,14 +64,16 @@ class NumberedSteps:
             if step is None or step.state != "done" or len(set(done)) > 1:
                 raise Unsure(
                     next(iter(steps.values())),
-                    "several branches use this name, and release 0.2.0 has not stored which use was whose",
+                    "several branches use this name, and release 0.2.0 did not record which call belongs to which "
+                    "branch",
                 )
         if any((one.own or one.pool) and not one.serves for one in list(self._tree.others)):
             return step
         if not as_then and step is None and call.kind == "transaction" and number < max(steps):
             raise Unsure(
                 steps[min(later for later in steps if later > number)],
-                "the use of this name before it was rolled back, and release 0.2.0 has not stored the error",
+                "the previous transaction with this name was rolled back, and release 0.2.0 did not record its "
+                "error, so it cannot be replayed",
             )
         if step is not None and step.state == "begun" and step.failures and step.place < self._last_place:
             call.handled = True  # the handler went on after the error
@@ -101,4 +103,8 @@ class NumberedSteps:
 def refuse_under_time_limit(call: Call, timers: Iterable[Call]) -> None:
     """Raise Unsure if the new *call* comes before stored steps, and one of the open *timers* may have cancelled it."""
     if any(one.branch in upwards(call.receiver) for one in timers):
-        raise Unsure(call.stored, "release 0.2.0 went on without it, and has not stored whether its time limit fired")
+        raise Unsure(
+            call.stored,
+            "release 0.2.0 continued without this step, and did not record whether the timeout around it expired, so "
+            "it cannot be replayed",
+        )

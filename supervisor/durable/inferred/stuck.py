@@ -110,14 +110,23 @@ class Stuck(CatchUp):
             last = failed.get((call.lineage, call.family))
             repeats = last is not None and (last.turn + 1, last.digest) == (call.turn, call.digest)
             if repeats and wanted.origin.branch == call.lineage.name and not self._journal.must_repeat:
-                raise Unsure(wanted.step, f"{self._missed()}, which had failed, and which the handler had given up")
+                raise Unsure(
+                    wanted.step,
+                    f"{self._missed()}, retrying a failed step that the handler had given up on. Keep the old error "
+                    "handling for jobs that are in progress",
+                )
         if not self._journal.skips:
             self._journal.skip()
             reason = self._missed()
             if self._journal.must_repeat and not self.may_go_another_way():
                 raise Unsure(
                     wanted.step,
-                    f"{reason}, although the code is the same. Whatever decides the handler's way has to come from a "
-                    "step: the time, random values, and what it reads from outside",
+                    f"{reason}, although the code is the same. The handler must be deterministic: get the time, "
+                    "random values and all external data from steps",
                 )
-            log.warning("step.skipped", step=wanted.step.name, reason=reason, did="goes on, as after a change of code")
+            log.warning(
+                "step.skipped",
+                step=wanted.step.name,
+                reason=reason,
+                did="skips the step, assuming that the code was changed",
+            )

@@ -45,9 +45,9 @@ _CHANGED: Final = '{"changed":'
 _STOP: Final = "stop"
 _NO_YIELD: Final = "generator didn't yield"
 KEEP_VALUE: Final = (
-    "Keep what the block reads in the step's value: make it a function of the connection, and write "
-    "value = job.step_transaction(name, function, *args). Or set tx.value in the block of tx = "
-    "job.step_transaction(name)"
+    "Return the data as the step's result instead: make the block a function that takes the connection, and write "
+    "value = job.step_transaction(name, function, *args). Or write tx = job.step_transaction(name), and set tx.value "
+    "in the block"
 )
 
 patch = Patch(__name__)
@@ -184,10 +184,11 @@ class TransactionBlock(Unwatched):
             return
         if name == JUMP:
             reason = (
-                "its block was left by return, break or continue, but later runs skip it: move that behind the block"
+                "its block was left by return, break or continue, but a replay skips the block. Move that statement "
+                "after the block"
             )
         else:
-            reason = f"its block has changed {name!r}, which is used after it, but later runs skip the block"
+            reason = f"its block has changed {name!r}, which is used afterwards, but a replay skips the block"
         self._steps.refuse(self._call.label, f"{reason}. {KEEP_VALUE}")
 
     def _read_value(self) -> None:
@@ -230,7 +231,9 @@ class TransactionBlock(Unwatched):
         try:
             return ANYTHING.encode(self.value, field="its value", max_bytes=MAX_STEP_BYTES, nul=True)
         except Unstorable as error:
-            self._steps.refuse(self._call.label, f"its value cannot be stored, so it was rolled back: {error}")
+            self._steps.refuse(
+                self._call.label, f"its result cannot be stored, so its transaction was rolled back: {error}"
+            )
 
     def _mark(self) -> str | None:
         return " ".join([_STOP, *self._changes]) if self._changes else None
@@ -262,11 +265,11 @@ def misses_block(error: BaseException) -> bool:
 def lost_variable(steps: StepCaller, error: BaseException) -> InvalidStep:
     """The error that explains such an *error*."""
     if isinstance(error, NameError):
-        reason = f"its block ran in an earlier run, so the variables that it sets are missing ({error}). {KEEP_VALUE}"
+        reason = f"a replay skips its block, so the variables that the block sets are missing ({error}). {KEEP_VALUE}"
     else:
         reason = (
-            "later runs leave its block at the first use of the connection, and the context manager around it cannot "
-            "be left there. Let that only pass the connection on, and the result of __exit__ back"
+            "a replay exits its block at the first use of the connection, and the context manager around it does not "
+            "allow that. Make the context manager only pass on the connection and return the result of __exit__"
         )
     lost = InvalidStep(steps.run.job.kind, steps.skipped_block or "", reason)
     lost.__cause__ = error

@@ -182,7 +182,7 @@ class Call:
     def unanswered(self, job: ClaimedJob, reason: str) -> InvalidStep:
         """The error for a step whose value a person has to give."""
         command = f"supervisor jobs answer {job.id} {quoted(self.label)} --value JSON"
-        return InvalidStep(job.kind, self.label, f"{reason}. To give the value: {command}")
+        return InvalidStep(job.kind, self.label, f"{reason}. To supply the step's result yourself, run: {command}")
 
 
 class OrderedEvent(Call):

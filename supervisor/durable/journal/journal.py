@@ -164,8 +164,8 @@ class Journal:
         if taken is not None and (entry is None or entry.origin.digest != call.digest):
             raise Unsure(
                 taken,
-                "its item has several steps of this name, and they now come in another order. Give each its own item, "
-                "such as `item=(order, article)`",
+                "this step is called several times for the same item, and the replay makes those calls in a "
+                "different order. Give each call its own item, such as `item=(order, article)`",
             )
         if entry is not None and entry.item is not None and call.item is not None:
             if not call.waits and call.digest.partition(".")[0] != entry.origin.digest.partition(".")[0]:
@@ -196,8 +196,13 @@ class Journal:
     def _note_other_arguments(self, entry: Entry) -> None:
         """Name and item decide. Whether the data of the item has changed, or it stands for two things, shows later."""
         if not self._with_other_arguments and entry.step.state == "done" and entry.origin.code == self._code:
-            remedy = "if this is another piece of work, give it an item of its own"
-            log.warning("step.other_arguments", step=label_of(entry.step), did="gives its stored value", remedy=remedy)
+            remedy = "if this call is meant to do different work, give it its own item"
+            log.warning(
+                "step.other_arguments",
+                step=label_of(entry.step),
+                did="returns the step's recorded result",
+                remedy=remedy,
+            )
         self._with_other_arguments[entry.name, entry.item, entry.origin.digest] = entry.step
 
     def entry_of(self, call: Call) -> Entry | None:
@@ -256,9 +261,10 @@ class Journal:
         if differs and call.is_action and origin.code == self._code and not is_retried:
             raise Unsure(
                 step,
-                "it now gets other arguments than in an earlier run. In a loop, give it `item=`. Take the time and "
-                "random values from `job`. If the code was changed, raise the handler's `version`. If the job was "
-                "corrected, restore its arguments, or preview a retry from this step with `--dry-run --from`",
+                "the replay calls this step with different arguments than the recorded call. In a loop, pass "
+                "`item=`. Get the time and random values from `job`. If the code was changed, raise the handler's "
+                "`version`. If the job was edited, restore its arguments, or preview a retry from this step with "
+                "`--dry-run --from`",
             )
         return True
 
@@ -274,8 +280,8 @@ class Journal:
             if (other := self._by_origin.setdefault(key, one)) is not one:
                 raise Unsure(
                     one.step,
-                    f"it is stored beside {label_of(other.step)!r}, and both are now called {key[1]!r}, so it is "
-                    "unknown which use is which. Give each of them a name of its own",
+                    f"the job has recorded both this step and {label_of(other.step)!r}, and `formerly=` renames both "
+                    f"to {key[1]!r}, so their results cannot be told apart. Give each step a name of its own",
                 )
             if one.name != key[1]:
                 del self._by_origin[one.origin.branch, one.name, one.origin.turn]
@@ -296,14 +302,17 @@ class Journal:
         elif are_other_places(call.digest, entry.origin.digest) and not self.keeps("changed_gather"):
             raise Unsure(
                 entry.step,
-                "it now has another number of jobs, or release 0.3.0 has stored them in another order, so their "
-                "results would go to the wrong places. Read a list that may change inside of a step",
+                "the number of child jobs has changed since the step was recorded, or release 0.3.0 recorded them in "
+                "a different order, so their results would be returned in the wrong places. If the list can change, "
+                "read it in a step",
             )
 
     def _give(self, call: Call, step: StoredStep) -> bool:
         if step.kind != call.kind:
             raise Unsure(
-                step, f"it is stored as another sort of step ({step.kind}, now {call.kind}): rename the new one"
+                step,
+                f"this name was recorded for a different type of step (recorded: {step.kind}, now: {call.kind}). "
+                "Rename the new step",
             )
         call.step, call.has_row = step, True
         self.taken.add((step.name, step.number))

@@ -39,8 +39,8 @@ def misuse_of(function: Callable[..., Any], name: str, kind: str) -> str | None:
     """Why *function* cannot be a step of a workflow, and what to write instead. None if it can."""
     if getattr(function, "__name__", None) == "<lambda>":
         return (
-            "a lambda has no return type, so its result could not be restored. Give the function itself. For keyword "
-            f"arguments, write job.step({name!r}, functools.partial(function, key=value))"
+            "a lambda has no return type, so its result could not be restored in a replay. Pass the function itself. "
+            f"For keyword arguments, write job.step({name!r}, functools.partial(function, key=value))"
         )
     if kind == "transaction" and "Session" in str([*inspected(function).parameters.values()][:1]):
         return (

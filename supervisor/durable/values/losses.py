@@ -35,8 +35,9 @@ def first_type_change(value: Any, read: Any, path: str = "the value") -> str | N
         return f"{path} is an ORM object. {PLAIN_DATA}"
     if kind is not other and (kind, other) != (int, float):
         return (
-            f"{path} is of type {kind.__name__}, and would come back as {other.__name__}. Name its type in the "
-            "function's return annotation, or convert it. Wrap a library's function in one of your own for that"
+            f"{path} is of type {kind.__name__}, and would come back as {other.__name__} in a replay. Declare its "
+            "type in the function's return annotation, or convert the value. If the function is from a library, wrap "
+            "it in one of your own"
         )
     parts: Iterable[tuple[Any, Any, str]] = ()
     if (fields := _fields(value)) is not None:
@@ -56,7 +57,10 @@ def _losses(value: Any, read: Any, path: str) -> Iterator[str]:
         return
     if hasattr(type(value), "get_secret_value"):
         if type(read) is not type(value) or read.get_secret_value() != value.get_secret_value():
-            yield f"{path} is a secret, which is written as asterisks: read it outside of steps, or return its text"
+            yield (
+                f"{path} is a secret, which would be stored as asterisks. Read the secret outside of steps, or return "
+                "its text"
+            )
     elif (fields := _fields(value)) is not None:
         yield from _in_fields(value, fields, read, path)
     elif isinstance(value, list | tuple) and isinstance(read, list | tuple):
@@ -77,14 +81,23 @@ def _in_fields(value: Any, fields: list[str], read: Any, path: str) -> Iterator[
     elif type(read) is not type(value):
         if _fields(read) is not None and isinstance(value, type(read)):
             given, declared = type(value).__name__, type(read).__name__
-            yield f"{path} is a {given}, and would come back as a {declared}: name {given} in the return type"
+            yield (
+                f"{path} is a {given}, and would come back as a {declared} in a replay. Add {given} to the return "
+                "annotation"
+            )
     else:
         for name in fields:
             one, other = getattr(value, name, None), getattr(read, name, None)
             if _is_left_out(value, name) and one != other:
-                yield f"{path}.{name} is not written or not read, and would get its default: make it an ordinary field"
+                yield (
+                    f"{path}.{name} is excluded from serialization or from __init__, so a replay would get its "
+                    "default. Make it an ordinary field"
+                )
             elif type(one) in _SCALARS and type(other) in _SCALARS and one != other and one == one:
-                yield f"{path}.{name} would come back with another value: see its aliases, serializers and validators"
+                yield (
+                    f"{path}.{name} would have a different value in a replay. Check its aliases, serializers and "
+                    "validators"
+                )
             else:
                 yield from _losses(one, other, f"{path}.{name}")
 

@@ -38,8 +38,8 @@ def not_kept(refuse: Refuse, what: str) -> NoReturn:
     if _probing.get():
         raise NotKept(what)
     refuse(
-        f"{what} could not be kept for later runs: "
-        "catch the error inside the step's function, and return what the handler needs"
+        f"{what} is not available in a replay. To avoid this, catch the error inside the step's function, and return "
+        "what the handler needs"
     )
 
 

@@ -36,7 +36,10 @@ from supervisor.durable.values.stored_values import Full, ValueReader, ValueWrit
 from supervisor.model.steps import FROM_TEXT
 
 MAX_BYTES: Final = 64 * 1024
-ONLY_TEXT: Final = 'release 0.2.0 has stored only the text of its error: retry this job with `replay="inferred"`'
+ONLY_TEXT: Final = (
+    "release 0.2.0 recorded only the text of this step's error, which strict replay cannot restore. Declare the "
+    'handler with `replay="inferred"` (see docs/legacy-steps.md), and retry the job'
+)
 FromText = Callable[[str, Refuse], BaseException]
 
 _FORMAT: Final = 1
@@ -86,14 +89,14 @@ def decode(text: str, refuse: Refuse, from_text: FromText = _no_guess) -> BaseEx
         with probing():
             stored = json.loads(_ESCAPED.sub(lambda match: chr(int(match[1], 16)), text), strict=False)
             if stored["format"] != _FORMAT:
-                raise NotKept("the step's error, which a newer release has stored,")
+                raise NotKept("the step's error, which was recorded by a newer release,")
             if "lost" in stored:
                 raise NotKept(stored["lost"])
             return _Decoder(stored, refuse, from_text).error()
     except NotKept as lost:
         what = str(lost)
     except Exception as broken:
-        what = f"the step's error (making it again raised {type(broken).__name__})"
+        what = f"the step's error (rebuilding it raised {type(broken).__name__})"
     not_kept(refuse, what)
 
 
