@@ -475,7 +475,7 @@ def test_a_handler_with_branches_that_takes_another_way_stops_before_any_effect(
         await job.sleep("rest", DAY)
 
     assert "step 'refund'" in stage.play(order).error("step")
-    assert "but to 'ship'" in stage.error("step")
+    assert "but the code now calls 'ship'" in stage.error("step")
     assert sorted(stage.effects) == ["a", "b", "refund"]
 
 

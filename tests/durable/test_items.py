@@ -218,7 +218,7 @@ def test_orders_that_share_an_item_do_not_get_each_others_values(stage, way, beg
 
     stage.play(orders, replay="strict")
     if (way, begun) == ("strict loop", "one"):
-        assert "Give each its own item" in stage.error("step")
+        assert "Give each call its own item" in stage.error("step")
     else:
         assert (stage.result, sorted(stage.effects)) == ({one: one for one in "abc"}, list("abc"))
 

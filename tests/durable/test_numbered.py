@@ -71,7 +71,7 @@ def test_values_that_branches_may_have_got_in_any_order_stop_the_job(stage):
         return await asyncio.gather(one("ann"), one("bob"))
 
     steps = [("look up ann", 1, "step", ""), ("look up bob", 1, "step", ""), ("charge", 1, "step", "bob")]
-    assert "has not stored which use was whose" in handed_over(stage, order, *steps).error("step")
+    assert "did not record which call belongs to which branch" in handed_over(stage, order, *steps).error("step")
     assert stage.effects == []
 
 
@@ -118,7 +118,9 @@ def test_a_step_under_a_time_limit_that_the_job_went_on_without_stops_it(stage):
         except TimeoutError:
             await job.step("fallback", stage.do, "fallback")
 
-    assert "time limit" in handed_over(stage, order, ("fallback", 1, "step", None)).error("step")
+    assert "whether the timeout around it expired" in handed_over(stage, order, ("fallback", 1, "step", None)).error(
+        "step"
+    )
     assert stage.effects == []
 
 

@@ -98,7 +98,7 @@ def test_threads_that_pass_a_plain_lock_in_another_order_repeat_nothing(stage, k
 
 
 def test_if_that_order_changes_the_arguments_of_a_step_the_job_stops(stage):
-    assert "passed a lock in another order" in _threads(stage, threading.Lock(), adds=True).error("step")
+    assert "acquired a lock in a different order" in _threads(stage, threading.Lock(), adds=True).error("step")
     assert stage.effects == ["ann", "bob"]
 
 

@@ -86,7 +86,7 @@ def test_a_value_that_cannot_be_stored_takes_the_writes_back(stage, booked):
         job.step_transaction("seat", lambda conn: conn.execute(BOOK, ["seat"]).connection)
 
     assert (stage.play(order).status, booked()) == ("dead", ["meal"])
-    assert "so it was rolled back" in stage.ran[-1].error
+    assert "so its transaction was rolled back" in stage.ran[-1].error
 
 
 @pytest.mark.parametrize("plain", [False, True])

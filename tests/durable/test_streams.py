@@ -240,7 +240,10 @@ def test_a_task_that_a_failed_try_has_left_behind_cannot_write_into_the_next(sta
 
         return await job.step("write", write, attempts=2, backoff=lambda _: 0)
 
-    assert [one.startswith("this try of step 'write' has ended") for one in stage.play(run).result] == [True, True]
+    assert [one.startswith("this attempt of step 'write' has finished") for one in stage.play(run).result] == [
+        True,
+        True,
+    ]
     assert text(stage) == "fresh"
 
 

@@ -133,7 +133,7 @@ def test_the_job_does_not_end_before_a_branch(stage, replay):
         async with job.transaction():
             pass
 
-    assert "would end the job before this branch" in stage.play(work).error("step")
+    assert "would finish the job while this branch" in stage.play(work).error("step")
 
 
 # ---- time limits
@@ -269,7 +269,11 @@ def test_no_step_follows_from_a_time_limit_of_asyncio(stage):
 
 @pytest.mark.parametrize(
     ("later", "said"),
-    [(["b"], "does not come to it"), (["c", "a", "b"], "but to 'c'"), (["a!", "b"], "other arguments")],
+    [
+        (["b"], "did not reach it"),
+        (["c", "a", "b"], "but the code now calls 'c'"),
+        (["a!", "b"], "different arguments"),
+    ],
 )
 def test_a_run_that_leaves_the_stored_way_stops(stage, later, said):
     async def work(job: Job):

@@ -176,8 +176,8 @@ def taxed():
         (Payment(), Total(1), None),
         (Declined(), Total(1), "the value[0] is a Declined, and would come back as a Payment"),
         (Payment(token="hunter2"), Total(1), "the value[0].token is a secret"),
-        (Payment(note="hunter2"), Total(1), "the value[0].note is not written"),
-        (Payment(), taxed(), "the value[1].gross is not written or not read"),
+        (Payment(note="hunter2"), Total(1), "the value[0].note is excluded from serialization"),
+        (Payment(), taxed(), "the value[1].gross is excluded from serialization or from __init__"),
     ],
 )
 def test_a_value_comes_back_as_it_was_or_stops_the_job(stage, payment, total, said):
@@ -290,7 +290,7 @@ def test_a_transaction_does_not_end_the_job_beside_a_branch_that_the_handler_wai
 
         await asyncio.gather(later(), close())
 
-    assert "would end the job" in stage.play(order).error("step")
+    assert "would finish the job" in stage.play(order).error("step")
 
 
 def test_a_thread_that_waits_at_a_queue_again_in_finally_lets_the_job_leave(stage):

@@ -142,7 +142,7 @@ def test_arguments_that_partial_has_bound_must_be_the_same_in_a_replay_of_a_work
         job.step("create", partial(dict, reference=job.token))
         job.sleep("replay", 60)
 
-    assert "other arguments" in stage.play(create, declare=workflow).error("step")
+    assert "different arguments" in stage.play(create, declare=workflow).error("step")
     stage.play(create, replay="strict").done()
 
 
@@ -256,7 +256,7 @@ def test_a_job_whose_transaction_has_ended_it_before_a_step_is_dead_for_good(sta
     assert "step 'late'" in stage.error("committed")
     [ran] = stage.ran
     assert (ran.status, ran.reason) == ("dead", "committed")
-    assert "has ended the job before it" in ran.error
+    assert "had already finished the job" in ran.error
     assert stage._column("payload") == {"order_id": 7}
 
     assert stage.conn.execute("select supervisor.retry_job(array[%s::bigint])", [stage.id]).fetchall() == []

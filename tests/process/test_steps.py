@@ -91,7 +91,7 @@ def test_a_step_is_tried_again_in_place(db: Database, service: Start) -> None:
 @pytest.mark.parametrize(
     ("how", "reason"),
     [
-        ("nested", "step 'inner' of kind 'd.misused': it is inside of step 'outer', but a step cannot contain others"),
+        ("nested", "step 'inner' of kind 'd.misused': it was called inside step 'outer', but steps cannot be nested"),
         ("value", "step 'value' of kind 'd.misused': the function ran, but what it returned cannot be stored"),
         ("name", "step '' of kind 'd.misused': its name must not be empty"),
     ],

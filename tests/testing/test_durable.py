@@ -143,7 +143,7 @@ def test_a_misused_step_and_a_transaction_without_a_database() -> None:
         job.step("outer", outer)
 
     assert run(misused, "").reason == "step"
-    assert "a step cannot contain others" in str(run(nested).error)
+    assert "steps cannot be nested" in str(run(nested).error)
     assert "use drain(conn)" in str(run(misused, "pay").error)
 
 

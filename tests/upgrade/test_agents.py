@@ -92,7 +92,7 @@ def test_agents_go_on_where_the_previous_release_left_them(blank_db, tmp_path):
 
     dead = dict(db.rows("select id, last_error from supervisor.jobs where status = 'dead'"))
     assert dead.keys() == {mixed}, dead
-    assert "release 0.2.0 has not stored which use was whose" in dead[mixed]
+    assert "release 0.2.0 did not record which call belongs to which branch" in dead[mixed]
     assert db.value(*unsure) == made
     for job_id, runs in jobs.items():
         notes = Counter(note for (note,) in db.rows("select note from effects where job_id = %s", [job_id]))
