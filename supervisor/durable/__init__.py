@@ -1,1 +1,1 @@
-"""The engine of jobs with many steps. README.md in this folder explains one run, and has a map."""
+"""The workflow engine. README.md in this folder walks through a run and defines the terms used here."""

@@ -1,11 +1,11 @@
-"""All that the engine needs from its surroundings. A worker, a test and `supervisor check` each provide it.
+"""The interfaces that the engine needs from its host: a worker, a test or `supervisor check`.
 
-    HostedRun   one claimed job: what it is, whether it must stop, and how it ends
-    Store       where steps are kept
-    Host        what all runs share
+    HostedRun   one run of a claimed job: the job, whether the run must stop, and its outcome
+    Store       the storage for steps
+    Host        the services that all runs share
 
-Elsewhere: those of a worker (worker/run.py, worker/step_store.py, worker/job_services.py); the stores of tests
-(inline/job_services.py).
+Elsewhere: the worker's implementations (worker/run.py, worker/step_store.py, worker/job_services.py); the stores for
+tests (inline/job_services.py).
 """
 
 from __future__ import annotations
@@ -55,43 +55,43 @@ class HostedRun(Protocol):
         ...
 
     def lost_program(self, error: BaseException) -> bool:
-        """Whether *error* may come from the stop of the service, which has ended a program. The run is then stopped."""
+        """Return whether *error* may be due to a shutdown that killed a subprocess. If so, stop the run."""
         ...
 
     def check_whole(self) -> None:
-        """Raise CancelledError if the work of the run may be incomplete, because its programs were ended."""
+        """Raise CancelledError if the run's subprocesses were killed, because its work may be incomplete."""
         ...
 
 
 class Store(Protocol):
-    """Where the steps of runs are stored. The statements raise LeaseLost if the run has lost its job."""
+    """The storage for steps. Its methods raise LeaseLost if the run has lost the lease on its job."""
 
     streams_live: bool
-    """Whether chunks are stored as they come, on `loop`. Otherwise they are stored with the next step."""
+    """Whether stream chunks are stored as they are written, on `loop`, rather than with the next step."""
     in_test: bool
-    """Whether no worker runs the handler."""
+    """Whether the handler is running outside a worker."""
     skips_time: bool
-    """Whether waits end before their time, as in a test. `job.now()` then moves on with them."""
+    """Whether waits finish early, as in a test. `job.now()` then advances by the skipped time."""
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop | None:
-        """The event loop that other work shares, and that no call may block."""
+        """The event loop shared with other work, which no call may block."""
         ...
 
     async def store(self, run: HostedRun, notes: Sequence[StepNote]) -> None:
-        """Store *notes*, and return when they are stored."""
+        """Store the step updates in *notes*, and return once they are stored."""
         ...
 
     async def load(self, run: HostedRun) -> list[StoredStep]:
-        """The steps that the job has begun."""
+        """Return the job's recorded steps, including unfinished ones."""
         ...
 
     async def wait(self, run: HostedRun, waits: Sequence[Wait]) -> list[WaitAnswer]:
-        """Let *run* wait in just these steps, and learn which are over."""
+        """Make *waits* the only steps that *run* is waiting in, and return which of them have finished."""
         ...
 
     async def start_afresh(self, run: HostedRun, payload: str, headers: Mapping[str, object]) -> None:
-        """Forget the steps of the job, and give it *payload* and further *headers*."""
+        """Delete the job's steps, replace its payload with *payload*, and add *headers*."""
         ...
 
     async def write_streams(self, run: HostedRun, changes: Sequence[StreamChange]) -> None:
@@ -99,26 +99,26 @@ class Store(Protocol):
         ...
 
     async def gather(self, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]) -> None:
-        """Enqueue *jobs* for a stored step, unless that has happened. Call it in each run that waits for them.
+        """Enqueue *jobs* as the children of a recorded step. This is idempotent: call it in every run that waits.
 
         Raises:
-            InvalidStep: The jobs are refused, and none was enqueued.
-            LeaseLost: The run has lost its job.
+            InvalidStep: The jobs were rejected, and none was enqueued.
+            LeaseLost: The run has lost its lease.
         """
         ...
 
     async def gathered(
         self, run: HostedRun, name: str, number: int, ids: Sequence[int] | None = None
     ) -> list[GatheredJob]:
-        """How the jobs of a step have ended, in their order. A step that is done no longer knows its *ids*."""
+        """Return the outcomes of a step's child jobs, in order. Pass *ids* for a done step, which has dropped them."""
         ...
 
     def finish(self, work: Awaitable[T]) -> T:
-        """Await *work* of the conductor for a plain handler. All such work of a run is on one event loop."""
+        """Run the conductor's *work* for a synchronous handler. All such work of one run uses the same event loop."""
         ...
 
     def await_for_thread(self, work: Awaitable[T]) -> T:
-        """Await what the function of a step has returned in a thread."""
+        """Await the awaitable that a step function returned in a thread."""
         ...
 
     def draining(self) -> bool:
@@ -126,28 +126,28 @@ class Store(Protocol):
         ...
 
     def holds(self) -> bool:
-        """Whether the worker certainly holds its leases."""
+        """Whether the worker is certain that its leases are still valid."""
         ...
 
 
 class Commit(AbstractContextManager[Any], AbstractAsyncContextManager[Any], Protocol):
-    """A transaction that yields its connection. Its end commits, and an error rolls back."""
+    """A transaction that yields its connection. It commits on exit, and rolls back on an exception."""
 
     was_sent: bool
-    """Whether its commit was sent, and no answer has said that the run has lost its job."""
+    """Whether the commit was sent, and no reply has reported that the run lost its lease."""
 
 
 class Host(Protocol):
-    """What all runs share."""
+    """The services that all runs share."""
 
     @property
     def steps(self) -> Store:
-        """Where steps are kept."""
+        """The storage for steps."""
         ...
 
     @property
     def handlers(self) -> Mapping[str, Handler[...]]:
-        """The handlers by their kinds. They say which types the results of gathered jobs have."""
+        """The handlers by kind. Their return annotations give the result types of child jobs."""
         ...
 
     @property
@@ -156,27 +156,27 @@ class Host(Protocol):
         ...
 
     def transaction(self, run: HostedRun, note: Callable[[], StepNote], lend: Lend | None) -> Commit:
-        """A transaction whose last statement stores what *note* returns, on a pool's connection or that of *lend*."""
+        """Return a transaction whose last statement stores `note()`, on a pooled connection or one from *lend*."""
         ...
 
     def in_its_thread(self, function: Callable[..., Any], around: Callable[..., Any]) -> Callable[..., Any] | None:
-        """If the async *function* only hands a plain one to a thread: one that calls `around(plain)` there."""
+        """If async *function* only runs a sync function in a thread, return a variant that calls `around(sync)`."""
         ...
 
     def span(self, what: str, name: str, number: int) -> AbstractContextManager[None]:
-        """A block in which *what* (step, find, transaction) is traced."""
+        """Return a tracing span for *what*: "step", "find" or "transaction"."""
         ...
 
     def kill_after(self, run: HostedRun, deadline: float) -> AbstractContextManager[None]:
-        """A block that gets its process killed if it goes on long after *deadline* (monotonic)."""
+        """Return a context manager that gets the process killed if it runs well past *deadline* (monotonic)."""
         ...
 
     def thread_ends(self) -> None:
-        """The caller is the thread of a branch, and is about to end."""
+        """Report that the calling thread, which runs a branch, is about to exit."""
         ...
 
     def open_connections(self) -> Collection[Any]:
-        """The connections of frameworks on which the handler has begun a transaction in this thread."""
+        """Return the framework connections on which the handler has an open transaction in this thread."""
         ...
 
 

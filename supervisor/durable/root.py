@@ -1,8 +1,8 @@
-"""Calls a handler as the root of its branches, and ends its run by the rules of durable jobs if it has used a step.
+"""Calls a handler as the root branch of its run and, if it used steps, finishes the run by the workflow rules.
 
-Always true: for a handler that asks for no step, this only notes its task or thread.
+Always true: for a handler that calls no step, this module only registers its task or thread.
 
-Elsewhere: the rules (branches/ending.py).
+Elsewhere: the rules for finishing a run (branches/ending.py).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _NOBODY: Final = 0  # no thread has this id
 
 
 class Root:
-    """The handler of one run."""
+    """The entry point through which the host calls the handler for one run."""
 
     __slots__ = ("_host", "_run", "_steps", "_tree")
     _tree_class: ClassVar[type[Tree]] = Tree
@@ -43,29 +43,29 @@ class Root:
         return WorkerSteps(Conductor(self._run, self._tree, self._host.steps), self._host)
 
     def _begin(self) -> None:
-        """The handler is about to run."""
+        """Hook: the handler is about to run."""
 
     @property
     def _may_leave_tasks(self) -> bool:
-        """Whether a task that the handler has just made may ask for a step."""
+        """Whether a task that the handler has just created may still call a step."""
         return self._run.handler is not None and self._run.handler.expects_steps
 
     def _expect_steps(self) -> None:
-        """The handler has returned, and may have left branches behind."""
+        """Hook: the handler has returned, and may have left branches running."""
 
     @property
     def _reads_first(self) -> bool:
-        """Whether the handler needs its stored steps from its first line on: for `job.version`, or for a new key."""
+        """Whether the recorded steps must be loaded before the handler starts: for `job.version`, or a new key."""
         job, handler = self._run.job, self._run.handler
         return UNDONE_HEADER in job.headers or (job.token > 1 and handler is not None and (handler.version or 1) > 1)
 
     def _reading(self) -> Awaitable[None] | None:
-        """What must be awaited at the end, because a statement is under way."""
+        """Return what to await at the end of the run, if a query is still in flight."""
         return None
 
     @property
     def steps(self) -> WorkerSteps:
-        """The steps of the run. Any thread may be the first to ask."""
+        """The run's step API, created on first use. This is thread-safe."""
         if not self.is_durable:
             with _making:
                 self._steps = self._steps or self._make_steps()
@@ -74,7 +74,7 @@ class Root:
 
     @property
     def is_durable(self) -> bool:
-        """Whether the handler has asked for a step."""
+        """Whether the handler has called a step."""
         return self._steps is not None
 
     async def awaited(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
@@ -114,11 +114,11 @@ class Root:
 
     async def _end(self, steps: WorkerSteps, error: BaseException | None, task: asyncio.Task[Any]) -> Any:
         for _ in range(steps.conductor.unwinding.root_cancels):
-            task.uncancel()  # else a time limit of middleware would take them for its own
+            task.uncancel()  # otherwise a middleware's timeout would mistake these cancellations for its own
         return await ending.end(steps, error)
 
     def called(self, call: Callable[[], Any]) -> Any:
-        """Call a plain handler in the current thread. If that returns an awaitable, so does this."""
+        """Call a synchronous handler in the current thread. If the handler returns an awaitable, so does this."""
         tree, root = self._tree, self._tree.root
         self._begin()
         key = tree.root_key = root.thread = threading.get_ident()
@@ -153,11 +153,11 @@ class Root:
                 running[key] = outer
 
     def let_go(self) -> bool:
-        """The run has succeeded or waits, and its middleware has returned. Cut the cycles among its objects.
+        """Break the run's reference cycles, once it has succeeded or is waiting and its middleware has returned.
 
-        They are then freed at once; the garbage collector needs a tenth of a short job's time for that. Code that has
-        kept the `Job` still reaches all of them, and is refused as too late. While a branch lives, nothing is cut,
-        and this returns False.
+        The objects are then freed immediately. Leaving them to the garbage collector costs a tenth of a short job's
+        time. Code that kept the `Job` can still reach them, and its calls are rejected as too late. If a branch is
+        still alive, this does nothing and returns False.
         """
         if self._tree.others or not (self._steps is None or self._steps.conductor.let_go()):
             return False

@@ -1,11 +1,11 @@
-"""Which steps have really run in one run. That tells whether what its job needs works, and where the job calls it.
+"""Tracks which step functions a run executed, to learn where a job calls its dependency and whether that is available.
 
-A *site* is a place in a handler: a step's function and name. Words with a digit are left out of the name, so that
-"charge:17" and "charge:18" are one site if they call the same function.
+A *site* is a location in a handler, identified by a step's function and name. Words that contain a digit are removed
+from the name, so "charge:17" and "charge:18" are one site if they call the same function.
 
-Always true: a step that returns a stored value is not noted. Any thread of the handler may note calls.
+Always true: a replayed step is not tracked. Any thread of the handler may report calls.
 
-Elsewhere: what follows from them (worker/needs.py).
+Elsewhere: the circuit breaker that uses this information (worker/needs.py).
 """
 
 import re
@@ -19,13 +19,13 @@ from supervisor.model.outcome import Unavailable
 from supervisor.runtime.causes import leaves
 
 BETWEEN_STEPS: Final = ""
-"""The site of all code that is in no step."""
+"""The site of all code outside steps."""
 
 _NUMBER: Final = re.compile(r"\b\w*\d[\w-]*")
 _MOST_CHARS: Final = 200
 
 _Called = tuple[str, str]
-"""The names of a step and of its function. Most runs never need the site that follows from them."""
+"""The names of a step and its function. The site is derived lazily, because most runs never need it."""
 
 
 class StepCalls:
@@ -35,7 +35,7 @@ class StepCalls:
 
     def __init__(self) -> None:
         self.replayed = False
-        """Whether the run has found stored steps, so that an earlier run may have made its calls."""
+        """Whether the run found recorded steps, in which case an earlier run may have made the calls."""
         self._worked: dict[_Called, float] = {}
         self._failed: dict[_Called, tuple[bool, bool]] = {}
         self._last: tuple[_Called | None, float] = (None, 0.0)
@@ -43,10 +43,10 @@ class StepCalls:
     def ended(
         self, name: str, function: Callable[..., Any] | None, began: float, error: BaseException | None = None
     ) -> None:
-        """Note a call that began at *began* (monotonic), and its error if it failed or was cancelled.
+        """Track a call that started at *began* (monotonic), with its error if it failed or was cancelled.
 
         Args:
-            function: That of the step, also if its `find` was called. None for a transaction.
+            function: The step's function, even if its `find` was called instead. None for a transaction.
         """
         called = (name, _name_of(function))
         self._last = (called, time.monotonic())
@@ -58,16 +58,17 @@ class StepCalls:
             self._failed[called] = _telling(error)
 
     def take_worked(self) -> Iterator[tuple[str, float]]:
-        """Yield and forget the sites that have worked, each with the start of such a call."""
+        """Yield and remove the sites that succeeded, each with the start time of a successful call."""
         while self._worked:
             called, began = self._worked.popitem()
             yield _site(called), began
 
     def lacked_at(self, deadline: float) -> str:
-        """The site at which the run has lacked its need. A step that ran beyond the run's *deadline* has done so.
+        """Return the site at which the run found its dependency unavailable.
 
-        The handler may have turned a step's error into another one, and other steps may have been cancelled for it. So
-        this is the latest step whose error says so; if there is none, the latest step that did not succeed.
+        A step that ran past the run's *deadline* is that site. Otherwise it is the latest step whose error indicates an
+        outage or, failing that, the latest unsuccessful step. The last step is not reliable, because the handler may
+        have converted the error, and other steps may have been cancelled because of it.
         """
         last, ended = self._last
         failed = self._failed.copy()
@@ -75,7 +76,7 @@ class StepCalls:
 
 
 def _telling(error: BaseException) -> tuple[bool, bool]:
-    """How surely *error* comes from a provider that is away, as a key to sort by."""
+    """Return a sort key for how strongly *error* indicates an unavailable dependency."""
     away = any(isinstance(one, Unavailable) for one in leaves(error)) or says_away(error)
     return away, isinstance(error, Exception)
 

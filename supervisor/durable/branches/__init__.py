@@ -1,1 +1,1 @@
-"""Which branch runs, which one rests, and how a run ends."""
+"""Schedules the branches of a run, detects when they are idle, and ends the run."""

@@ -1,11 +1,10 @@
-"""Ends the branches of a run that is halted.
+"""Terminates the branches of a halted run.
 
-Tasks are cancelled, all at once, so that none of them sees the end of another one as a value. A thread gets Waiting:
-from the call that it is in, or from its next one.
+All tasks are cancelled at once, so that no task sees the end of another as a result. A thread gets `Waiting` instead.
 
-Always true: a branch that catches this and asks for another step is ended again, and so are those that wait for it.
+Always true: a branch that catches the exception and calls another step is terminated again, as are its ancestors.
 
-Elsewhere: when a run is halted (conductor.py); what it ends with (ending.py).
+Elsewhere: when a run is halted (conductor.py); the run's outcome (ending.py).
 """
 
 from __future__ import annotations
@@ -24,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class Unwinding:
-    """Ends the branches of one run."""
+    """Terminates the branches of one run."""
 
     def __init__(self, run: HostedRun, tree: Tree) -> None:
         self._run = run
@@ -32,25 +31,25 @@ class Unwinding:
         self._late: list[Branch] = []
         self.begun = False
         self.root_cancels = 0
-        """How often it has cancelled the handler's own task."""
+        """How many times the handler's own task has been cancelled by this object."""
 
     def waits(self, branch: Branch) -> None:
-        """Note that *branch* waits in a call."""
+        """Register that *branch* is waiting in a call."""
         if self.begun:
             self._late.append(branch)
 
     @property
     def is_needed(self) -> bool:
-        """Whether there is anything for `cancel_all`."""
+        """Whether `cancel_all` has anything to do."""
         return not self.begun or bool(self._late)
 
     def cancel_all(self, why: BaseException) -> None:
-        """End the branches. *why* is what the run ends with."""
+        """Terminate the branches. *why* is the exception that ends the run."""
         tree, first = self._tree, not self.begun
         chosen = [tree.root, *list(tree.others)] if first else [one for late in self._late for one in upwards(late)]
         self.begun, self._late = True, []
         stopped = self._run.stop_reason is not None
-        # When a run is stopped, its task is cancelled already. A second time would cut its cleaning up short.
+        # A stopped run's task is already cancelled. Cancelling it again would interrupt its cleanup.
         spared = {one for one in chosen if first and stopped and one.task and one.task.cancelling() and not one.call}
         self.let_pass(one for one in chosen if not one.belongs)
         self.free_threads()  # first, so that none of them sees the end of another one
@@ -67,7 +66,7 @@ class Unwinding:
                 self.root_cancels += branch.task.cancel() and branch is tree.root
 
     def let_pass(self, branches: Iterable[Branch]) -> None:
-        """Let those of *branches* go on that wait for their turn to end, or to pass a lock."""
+        """Release those *branches* that are only waiting for their turn to finish or to acquire a lock."""
         for branch in list(branches):
             call = branch.call
             if call is not None and call.kind == "branch" and call.future is not None and not call.future.done():
@@ -79,9 +78,9 @@ class Unwinding:
         return False
 
     def free_threads(self) -> None:
-        """End the threads that wait for others outside of a call. A strict run knows of none."""
+        """Terminate threads that are blocked on other threads outside a call. A strict run tracks none."""
 
 
 def _raised(why: BaseException, *, alone: bool, first: bool) -> BaseException:
-    """What a call raises. Only a handler without branches gets the error itself, and only if that is about its step."""
+    """Choose the exception for a call. Only an unbranched handler gets *why* itself, and only if it is a step error."""
     return why if alone and first and isinstance(why, InvalidStep | InDoubt) else Waiting()

@@ -1,20 +1,19 @@
-"""Decides what happens next in a run. Branches ask, and wait until it is their turn.
+"""The scheduler of a run. Branches submit calls, and the conductor decides when each may continue.
 
-    asked --an earlier run has seen its outcome--> due --its turn--> delivered
-          --else, once the run has caught up--> running or waiting --> ended --stored--> delivered
+    asked --its outcome is recorded--> due --next in sequence--> delivered
+          --otherwise, once the replay has caught up--> running or waiting --> ended --stored--> delivered
 
-One task does all this, one thing at a time, and lets the branches settle after each delivery. So they see the same
-events in the same order in every run. A handler without branches needs that task only to wait.
+A single task does this one event at a time, and lets the branches settle after each delivery. The branches therefore
+see the same events in the same order in every run. An unbranched handler needs that task only for waits.
 
 Always true:
+* Nothing starts until the run has replayed everything that earlier runs saw, and everything that it saw is stored.
+* Nothing starts in a run that is halted, is stopped or may have lost its lease, whatever the handler catches.
+* A message is consumed only if the handler receives it. If its wait is cancelled, it is put back, even once recorded.
+* A run is halted only once. Running steps finish and are recorded, and then the branches are terminated.
 
-* Nothing begins before the run has seen all that earlier runs have seen, and before all that it has seen is stored.
-* Nothing begins in a run that is halted, stopped, or may have lost its lease, whatever its handler catches.
-* A message is taken only if the handler gets it. One whose wait is cancelled goes back, even if it is stored already.
-* A run is halted once. Steps that run go on and are stored. Then its branches are ended.
-
-Elsewhere: matching and order (journal/journal.py); a run that has caught up (progress.py), or cannot
-(replay.py); its end (ending.py).
+Elsewhere: matching and ordering (journal/journal.py); a run that has caught up (progress.py) or is stuck (replay.py);
+the end of a run (ending.py).
 """
 
 from __future__ import annotations
@@ -67,22 +66,22 @@ log = get_logger("worker")
 
 
 class Conductor:
-    """The calls of one run. Use it on the event loop; only `at_once` and `finish` are for threads too."""
+    """Schedules the calls of one run. Use it on the event loop. Only `at_once` and `finish` also work in threads."""
 
     journal: Journal
     loaded = False
     begun_by: int | None = None
-    """The version of the handler that has begun the job, if that is not the present one."""
+    """The version of the handler that started the job, if it differs from the current version."""
     halted: BaseException | None = None
-    """Why nothing begins any more. The run ends with it."""
+    """The exception that halted the run. Once this is set, nothing new starts."""
     closing = False
-    """Whether the handler has returned. Its other branches go on until they rest."""
+    """Whether the handler has returned. Its other branches continue until they are idle."""
     cut = False
-    """Whether steps that run are cancelled too when the run is halted."""
+    """Whether halting the run also cancels running steps."""
     task: asyncio.Task[None] | None = None
     _poked: asyncio.Future[None] | None = None
     latest: StoredStep | None = None
-    """The step of the latest delivery, until `job.now()` has taken its time."""
+    """The most recently delivered step, until `job.now()` has used its timestamp."""
     _keys_class: type[Keys] = Keys
     _warned_at = 0
     _clock = 0  # the `seen` of the latest delivery
@@ -96,9 +95,9 @@ class Conductor:
         self.keys = self._keys_class(run.job)
         self.running: set[Call] = set()
         self.outliving: set[asyncio.Future[Any]] = set()
-        """Functions of cancelled steps that go on in their threads."""
+        """The functions of cancelled steps that are still running in threads."""
         self.failed: list[Call] = []
-        """The calls whose errors the handler has got in this run."""
+        """The calls whose errors were delivered to the handler in this run."""
         self.cancelled: list[Call] = []
         self.unseen: list[Call] = []
         """The calls whose outcomes came too late for this run."""
@@ -106,7 +105,7 @@ class Conductor:
             self._open([])
 
     async def load(self) -> None:
-        """Read the stored steps before the handler asks for one."""
+        """Load the recorded steps before the handler calls its first step."""
         try:
             if not self.loaded:
                 self._open(await self.store.load(self.run))
@@ -145,7 +144,7 @@ class Conductor:
 
     @cached_property
     def pending(self) -> Pending:
-        """The calls that have neither begun nor got their outcome."""
+        """The calls that have neither started nor been delivered."""
         return Pending()
 
     @cached_property
@@ -155,38 +154,38 @@ class Conductor:
 
     @cached_property
     def rest(self) -> Rest:
-        """Waits for branches."""
+        """Detects when the branches are idle."""
         return Rest(self.run, self.tree)
 
     @cached_property
     def unwinding(self) -> Unwinding:
-        """Ends branches."""
+        """Terminates the branches."""
         return Unwinding(self.run, self.tree)
 
     @cached_property
     def progress(self) -> NewWork:
-        """Lets steps and waits begin."""
+        """Starts new steps and waits."""
         return NewWork(self)
 
     @cached_property
     def replay(self) -> CatchUp:
-        """Gets the run to the stored steps that it does not come to by itself."""
+        """Handles a replay that is stuck before a recorded step."""
         return CatchUp(self)
 
     # ---- what branches call
 
     def finish(self, work: Awaitable[T]) -> T:
-        """Await *work* where the conductor runs, while the calling thread waits."""
+        """Run *work* on the conductor's event loop, blocking the calling thread."""
         return self.store.finish(work) if self.tree.loop is None else finish_on(self.tree.loop, work)
 
     @property
     def quiet(self) -> bool:
-        """Whether nothing but the handler itself is under way."""
+        """Whether nothing is in progress except the handler itself."""
         tree = self.tree
         return self.task is None and self.loaded and self.halted is None and not tree.timers and tree.alone
 
     def let_go(self) -> bool:
-        """Cut the cycles of references that lead through this, unless something is still under way."""
+        """Break the reference cycles through this object, unless something is still in progress."""
         if self.task is not None or not self.loaded or self.tree.timers or not self.tree.alone:
             return False
         if self.halted is not None:
@@ -196,7 +195,7 @@ class Conductor:
         return True
 
     def at_once(self, call: Call) -> bool:
-        """Deliver *call* or let it begin, if that needs no order and no statement. Otherwise `ask` for it."""
+        """Fast path: deliver or start *call* if that needs no ordering or query. If this returns False, use `ask`."""
         if not self.quiet or call.receiver is not self.tree.root or self.must_stop() or self.running:
             return False
         journal = self.journal
@@ -220,9 +219,10 @@ class Conductor:
         return True
 
     def announces(self, call: Call) -> bool:
-        """Whether the new *call* is stored before its function runs.
+        """Return whether the new *call* is recorded before its function runs.
 
-        The first step stores the job's version. So after a lost call, new code goes the same way to the same key.
+        The first step always is, because it records the job's version. If the call is lost, newer code then takes the
+        same path and derives the same idempotency key.
         """
         return call.announced or (call.kind == "step" and self.journal.lacks_version)
 
@@ -232,12 +232,12 @@ class Conductor:
         return await self._turn(*calls)
 
     def post(self, event: OrderedEvent) -> None:
-        """Let *event* happen in its turn."""
+        """Queue *event* to be applied in sequence."""
         self.pending.asked.append(event)
         self.poke()
 
     async def end(self, call: Call) -> None:
-        """The function of *call* has ended. Return when its outcome is stored, and it is its turn."""
+        """Report that the function of *call* has finished. Return once its outcome is stored and delivered."""
         if self.quiet and len(self.running) == 1:
             if call.stored.seen is None:
                 self.journal.see(call)
@@ -259,7 +259,7 @@ class Conductor:
         await self._turn(call)
 
     async def pause(self, call: Call, seconds: float) -> None:
-        """A try of *call* has failed. Return when its function may run again, not before *seconds* have passed."""
+        """Back off after a failed attempt of *call*. Return when it may be retried, after at least *seconds*."""
         self.running.discard(call)
         self.waits.pause(call, seconds)
         await self._turn(call)
@@ -299,7 +299,7 @@ class Conductor:
         self.cancel(call)
 
     def cancel(self, call: Call) -> None:
-        """The handler no longer waits for *call*."""
+        """Cancel *call*, because the handler is no longer waiting for it."""
         self.running.discard(call)
         if call.cancelled_at is not None or (call.delivered and isinstance(call, Timer)) or self.tree.over:
             return
@@ -309,7 +309,7 @@ class Conductor:
         step = call.step
         if step is None or call.kind == "branch":
             pass
-        elif self.unwinding.begun or self.run.stop_reason is not None:  # the handler has not cancelled it
+        elif self.unwinding.begun or self.run.stop_reason is not None:  # the engine cancelled it, not the handler
             if call.ran_s is not None:
                 self.notes.add(call)
         elif call.has_row or not call.waits:
@@ -321,27 +321,27 @@ class Conductor:
         self.poke()
 
     def halt(self, why: BaseException, leaves: Outcome | None = None) -> None:
-        """Let nothing begin any more. The run ends with *why*, and with the outcome *leaves* if that is Waiting."""
+        """Stop starting new work. The run ends with *why* or, if that is `Waiting`, with the outcome *leaves*."""
         if self.halted is None:
             self.halted = why.for_job(self.run.job) if isinstance(why, Unsure) else why
             self.run.leaves = leaves
 
     def leave(self, outcome: Outcome) -> bool:
-        """Let the job leave its worker. Always True: something has happened."""
+        """Make the job release its worker. Always returns True, which tells the caller that progress was made."""
         self.halt(Waiting(), outcome)
         return True
 
     def must_stop(self) -> bool:
-        """Whether the run no longer has its job, or is about to lose it."""
+        """Return whether the run has lost its job, or is about to."""
         run = self.run
         if run.task is None and run.stop_reason is None and time.monotonic() >= run.deadline:
-            run.stop("timeout")  # in a test, no timer watches a plain handler
+            run.stop("timeout")  # in a test, no timer enforces a synchronous handler's timeout
         return run.stop_reason is not None or run.lost or run.finished
 
     def poke(self) -> None:
-        """Something has happened."""
+        """Wake the conductor's task, starting it if necessary."""
         if self.task is None:
-            self.task = asyncio.Task(self._conduct())  # past the task factory: it is no branch
+            self.task = asyncio.Task(self._conduct())  # bypass the task factory: this is not a branch
         elif self._poked is not None and not self._poked.done():
             self._poked.set_result(None)
 
@@ -383,7 +383,7 @@ class Conductor:
         await asyncio.wait([self._poked], timeout=seconds)
 
     async def _act(self) -> bool:
-        """Do the next thing. False if there is nothing to do at the moment."""
+        """Perform the next action. Return False if there is nothing to do right now."""
         pending = self.pending
         pending.tidy()
         if self.halted is None and self.must_stop():
@@ -408,11 +408,11 @@ class Conductor:
         return await (self.progress.act() if self.journal.wanted is None else self.replay.act())
 
     async def _repeat(self, first: Call) -> bool:
-        """Deliver *first*, which an earlier run has seen."""
+        """Deliver *first*, whose outcome an earlier run recorded."""
         return await self.hand(first)
 
     def _after_the_end(self) -> bool:
-        """`job.transaction()` has finished the job, so nothing more is stored. Return whether the run is halted."""
+        """Handle calls after `job.transaction()` has finished the job. Return whether the run is now halted."""
         asked, self.pending.asked = self.pending.asked, []
         for call in asked:
             if call.is_action or (isinstance(call, Hold) and call.ready_at == math.inf):
@@ -445,7 +445,7 @@ class Conductor:
         return False
 
     def _look_up(self) -> bool:
-        """Find the stored steps of the calls that have come. True if a branch has only waited for this, and goes on."""
+        """Match newly submitted calls to recorded steps. Return True if that alone let a branch continue."""
         pending, timers, goes_on = self.pending, self.tree.timers, False
         asked, pending.asked = [*timers, *pending.asked], []
         timers.clear()
@@ -463,12 +463,12 @@ class Conductor:
         return goes_on
 
     def _hold(self, call: Hold) -> bool:
-        """Keep the branch of *call* waiting. True if it goes on at once."""
+        """Pause the branch of *call*. Return True if it continues immediately."""
         self.pending.held.append(call)
         return False
 
     async def _release(self) -> bool:
-        """Interrupt branches, or let one go on that `_hold` has kept. Say whether that has happened."""
+        """Interrupt branches, or resume a branch that `_hold` paused. Return whether anything happened."""
         if self.pending.interruptions.land(self.cancel):
             return True
         return (call := self.pending.take_held()) is not None and await self.hand(call)
@@ -476,7 +476,7 @@ class Conductor:
     # ---- outcomes
 
     def deliver(self, call: Call) -> None:
-        """Let the receiver of *call* go on with its outcome."""
+        """Resume the receiver of *call* with its outcome."""
         call.delivered = True
         if (step := call.step) is not None:
             self.latest = step
@@ -497,7 +497,7 @@ class Conductor:
             call.future.set_result(call)
 
     async def hand(self, call: Call) -> bool:
-        """Deliver *call*. Always True: something has happened."""
+        """Deliver *call*. Always returns True, which tells the caller that progress was made."""
         is_message = call.kind == "message" and call.stored.state == "done"
         if is_message and self.closing and self.journal.wanted is None:
             self.cancel(call)  # the handler has ended, and a task that it has left behind must not take this
@@ -508,7 +508,7 @@ class Conductor:
         return True
 
     async def order(self, ended: list[Call], starting: Sequence[Call] = ()) -> bool:
-        """Give the outcomes of *ended* their places, and store them. Then the functions of *starting* may run."""
+        """Sequence and store the outcomes of *ended*, and then let the functions of *starting* run."""
         ended = [call for call in ended if call.cancelled_at is None]
         for call in ended:
             if (step := call.step) is not None and step.seen == CANCELLED and step.state == "done" and not call.waits:
@@ -516,18 +516,18 @@ class Conductor:
             self.journal.see(call)
             self.notes.add(call)
         self.pending.fresh += ended
-        if starting or any(call.is_action for call in ended):  # the others are stored before anything follows from them
+        if starting or any(call.is_action for call in ended):  # ordering events are stored later, before any step
             await self.notes.flush()
         for call in starting:
             if self.halted is not None or self.must_stop():
-                self.pending.ready.append(call)  # so the run goes on to be halted, and that ends its branch
+                self.pending.ready.append(call)  # keeps the conductor going until it halts and ends this branch
             elif call.future is not None and not call.future.done():
                 self.running.add(call)
                 call.future.set_result(call)
         return bool(ended or starting)
 
     def number(self, call: Call) -> None:
-        """Add *call* to the journal, if there is room."""
+        """Add *call* to the journal as a new step, unless the job has reached the step limit."""
         size = self.journal.size
         if size >= WARN_STEPS:
             remedy = "call job.restart(...) periodically, or split the work into child jobs with job.gather"

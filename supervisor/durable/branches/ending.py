@@ -1,16 +1,16 @@
-"""The end of a durable run.
+"""Finishes a run that has used steps.
 
-    the handler returns    its other branches go on until they end or wait. Those that wait are cancelled
-    it raises              steps that run are finished and stored, no other begins, and the branches are cancelled
-    it is stopped          everything is cancelled at once
+    the handler returns    other branches continue until they finish or wait, and the waiting ones are cancelled
+    the handler raises     running steps finish and are recorded, no new step starts, and the branches are cancelled
+    the run is stopped     everything is cancelled immediately
 
-An error of a step that has ended the attempt is marked, so that the next attempt tries the step again. But not if the
-handler has acted on the error: a retry would take the other way too.
+If a step's error failed the attempt, the step is marked so that the next attempt retries it. It is not marked if the
+handler has acted on the error, because the job would then take both the failure path and the success path.
 
-Always true: the run ends only when no step of it runs any more, in a task or in a thread. Until then it keeps its slot
-and its lease, and the parent kills its worker if it outlasts its timeout.
+Always true: the run ends only when none of its steps is still running, in a task or a thread. Until then it keeps its
+slot and its lease, and the parent process kills the worker if the run exceeds its timeout.
 
-Elsewhere: halting a run (conductor.py, cancellation.py); a marked error that was handled after all (inferred/stuck.py).
+Elsewhere: halting a run (conductor.py, cancellation.py); a marked error that was in fact handled (inferred/stuck.py).
 """
 
 from __future__ import annotations
@@ -35,13 +35,13 @@ if TYPE_CHECKING:
 
 _LOOK_S: Final = 0.002
 _OTHERS_S: Final = 1.0
-"""How long a cancelled branch may take that has never asked for a step."""
+"""How long to wait for a cancelled branch that has never called a step."""
 
 log = get_logger("worker")
 
 
 def is_over(steps: WorkerSteps) -> bool:
-    """Whether a handler that has returned has left nothing to do."""
+    """Return whether the handler, which has returned, left nothing to clean up."""
     conductor = steps.conductor
     if (
         not conductor.quiet
@@ -56,7 +56,7 @@ def is_over(steps: WorkerSteps) -> bool:
 
 
 async def end(steps: WorkerSteps, error: BaseException | None) -> BaseException | None:
-    """End the run, whose handler has returned or raised *error*. Return what it ends with; None if it has succeeded."""
+    """Finish the run after its handler returned or raised *error*. Return the exception to raise, or None."""
     conductor, run = steps.conductor, steps.run
     tree = conductor.tree
     tree.root.ended = True
@@ -91,7 +91,7 @@ async def end(steps: WorkerSteps, error: BaseException | None) -> BaseException 
 
 
 async def _until_still(conductor: Conductor) -> None:
-    """Return when nothing of the run goes on."""
+    """Wait until nothing in the run is still executing."""
     tree, since = conductor.tree, time.monotonic()
     if conductor.task is not None or tree.others or conductor.has_work():
         conductor.poke()
@@ -116,14 +116,14 @@ async def _until_still(conductor: Conductor) -> None:
 
 
 def _slow(conductor: Conductor) -> bool:
-    """Whether what is left needs more than a turn of the event loop."""
+    """Return whether the remaining work needs more than one iteration of the event loop."""
     return not any(one.task and (one.awaits is None or one.awaits.done()) for one in list(conductor.tree.others))
 
 
 async def _restart(steps: WorkerSteps) -> BaseException:
     run = steps.run
     assert steps.restarts_with is not None
-    for call in steps.unnoticed_messages():  # they wait again
+    for call in steps.unnoticed_messages():  # put them back for the restarted job
         call.step = call.stored._replace(state="woken", seen=CANCELLED)
         steps.conductor.notes.add(call)
     try:
@@ -136,7 +136,7 @@ async def _restart(steps: WorkerSteps) -> BaseException:
 
 
 async def _mark(steps: WorkerSteps, error: BaseException, *, by_handler: bool) -> None:
-    """Store what the next attempt tries again, after this one has ended with *error*."""
+    """Mark the steps that the next attempt must retry, after this attempt failed with *error*."""
     conductor = steps.conductor
     again = [call for call in conductor.unseen if call.stored.state == "failed" and not call.waits]
     for call in again:
@@ -161,14 +161,14 @@ async def _mark(steps: WorkerSteps, error: BaseException, *, by_handler: bool) -
 
 
 def _unhandled(conductor: Conductor, error: BaseException) -> dict[Call, str]:
-    """The calls that the handler has not acted on, each with its mark. Makes the job dead if a retry cannot help."""
+    """Return the retry marks for calls that the handler has not acted on. Makes the job dead if a retry cannot help."""
     chain = list(with_causes(error, _context_or_cause, members=True))
     failed = [call for call in conductor.failed if call.cancelled_at is None]
     raised = [call for call in failed if any(one is call.error for one in chain)]
     timers = [call for call in failed if isinstance(call, Timer)]
     if timers and any(type(one) is TimeoutError and all(one is not call.error for call in raised) for one in chain):
         raised.append(timers[-1])
-    # If the handler raises an error of its own, any of those that it has got may be the cause.
+    # If the handler raised an error of its own, any step error that it received may be the cause.
     joins = {join for call in raised for branch in upwards(call.receiver) for join in branch.joins}
     causes = [call for call in failed if not raised or call in raised or not _is_caught(call, joins)]
     marks = {
@@ -189,15 +189,15 @@ def _unhandled(conductor: Conductor, error: BaseException) -> dict[Call, str]:
 
 
 def _is_caught(call: Call, joins: set[object]) -> bool:
-    """Whether a branch has caught the error of *call*, which is not the one that has ended the attempt.
+    """Return whether a branch caught the error of *call*, which is not the error that failed the attempt.
 
     Args:
-        joins: The gathers and task groups which that one has passed. They drop or keep the errors of other tasks.
+        joins: The gathers and task groups that the fatal error passed through. They swallow other tasks' errors.
     """
     if call.in_series:
         return False
     for branch in upwards(call.receiver):
-        if not isinstance(branch.error, Exception):  # it has returned, or went on until the run was halted
+        if not isinstance(branch.error, Exception):  # it returned, or continued until the run was halted
             return True
         if not isinstance(call, Timer) and not follows_from(branch.error, call.error):
             return True
@@ -216,7 +216,7 @@ def _context_or_cause(error: BaseException) -> BaseException | None:
 
 
 def acted_on(call: Call, *, by_parents: bool) -> bool:
-    """Whether the branch that got the error of *call* has asked for another step since, or else one of its parents."""
+    """Return whether the branch that received the error of *call*, or an ancestor, has called a step since."""
     branch, seen = call.branch if call.in_series else call.receiver, call.stored.seen or call.stored.place
     while branch is not None and not call.handled:
         if branch.last_place > seen:
@@ -226,14 +226,14 @@ def acted_on(call: Call, *, by_parents: bool) -> bool:
 
 
 def _was_answered(branch: Branch | None, error: BaseException | None) -> bool:
-    """Whether *error* has ended the spawned *branch*, and one that has waited for it has asked for a step since."""
+    """Return whether *error* ended the spawned *branch*, and a branch that awaited it has called a step since."""
     if branch is None or branch.error is None or not follows_from(branch.error, error):
         return False
     return any(waiter.last_place > before or _was_answered(waiter, error) for waiter, before in branch.told)
 
 
 def _has_waited(conductor: Conductor, call: Call) -> bool:
-    """Whether *call* has ended a wait of the job. Waiting anew would go on for ever: each wait resets the attempts."""
+    """Return whether *call* ended a wait. Retrying it automatically would loop forever, as waits reset the attempts."""
     if not isinstance(call, Timer):
         return call.waits
     return any(one.waits and one.is_action and one.cancelled_at == call.stored.seen for one in conductor.cancelled)

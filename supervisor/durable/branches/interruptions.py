@@ -1,15 +1,15 @@
-"""How `job.timeout` and `JobBranch.cancel` reach a branch.
+"""Delivers `job.timeout` and `JobBranch.cancel` to a branch deterministically.
 
-Both are events with a place in the journal. From then on, the first call of the branch that can be ended is ended. Code
-between the calls is never interrupted, so the same call is hit in each run, however fast the branch is.
+Both are journal events. After the event, the branch's first interruptible call is interrupted. Code between calls is
+never interrupted, so every run interrupts the same call, however fast the branch is.
 
-    a wait, or a step before one of its tries   is ended
-    a step that runs in a task                  is cancelled. If it returns all the same, the next call is ended
-    a step that runs in a thread, or whose outcome has its place     is delivered, and the next call is ended
+    a wait, or a step before an attempt         is interrupted
+    a step running in a task                    is cancelled. If it still returns, the next call is interrupted
+    a step running in a thread, or sequenced    is delivered, and the next call is interrupted
 
-Always true: each interruption ends one call at most. Use all this on the event loop.
+Always true: each interruption ends at most one call. Use this module only on the event loop.
 
-Elsewhere: the events (calls/timeout.py, calls/spawn.py); a run that is halted (cancellation.py).
+Elsewhere: the events (calls/timeout.py, calls/spawn.py); a halted run (cancellation.py).
 """
 
 from __future__ import annotations
@@ -23,12 +23,12 @@ from supervisor.durable.journal.call import Call, Hold
 
 
 class Interrupted(BaseException):
-    """For a thread what `asyncio.CancelledError` is for a task."""
+    """The equivalent of `asyncio.CancelledError` for a thread."""
 
 
 @dataclass(eq=False)
 class Interruption:
-    """The wish to end a call of *branch*, since the tick *at*. *tried* are the calls that it has tried to end."""
+    """A request, made at tick *at*, to interrupt *branch*. *tried* lists the calls that it has tried to end."""
 
     branch: Branch
     at: int
@@ -36,12 +36,12 @@ class Interruption:
 
     @property
     def has_landed(self) -> bool:
-        """Whether it has ended a call."""
+        """Whether the interruption has ended a call."""
         return bool(self.tried) and self.tried[-1].cancelled_at is not None
 
 
 class Interruptions:
-    """Those of one run. True while one has not landed.
+    """The interruptions of one run. Truthy while one has not taken effect ("landed") yet.
 
     Attributes:
         tick: Numbers the interruptions and the ends of branches as they happen.
@@ -55,7 +55,7 @@ class Interruptions:
         return bool(self._open and self.waiting())
 
     def waiting(self) -> list[Interruption]:
-        """Those that have not landed, the oldest first."""
+        """Return the interruptions that have not taken effect, oldest first."""
         return [one for one in self._open if not one.has_landed and not one.branch.ended]
 
     def add(self, branch: Branch) -> Interruption:
@@ -71,11 +71,11 @@ class Interruptions:
                 task.uncancel()
 
     def landed_in(self, branch: Branch) -> int:
-        """How many have ended a call of *branch*, and not yet their block."""
+        """Count the interruptions that have ended a call of *branch*, but whose block has not exited yet."""
         return sum(one.branch is branch and one.has_landed for one in self._open)
 
     def land(self, cancel: Callable[[Call], None]) -> bool:
-        """End the calls that can be ended now, and say whether there were any. *cancel* is the conductor's."""
+        """Interrupt every call that allows it now, and return whether there was one. *cancel* is the conductor's."""
         acted = False
         for one in self.waiting():
             branch, call = one.branch, one.branch.call

@@ -1,9 +1,10 @@
-"""Finished work that a retry keeps, although it began after a step that was compensated since.
+"""Detects finished work that a retry would keep, although it started after a step that has since been compensated.
 
-Such work may depend on that step: child jobs may have filled a folder that is gone. Repeating it may be wrong too. So a
-workflow stops before any step runs, and the next retry confirms that the work is kept. Other handlers log a warning.
+The work may depend on that step: for example, child jobs may have filled a folder that is now deleted. But repeating
+the work may be wrong too. A workflow therefore stops before any step runs, and a second retry confirms that the work
+should be kept. Other handlers only log a warning.
 
-Elsewhere: the steps that a retry repeats by itself (db/schema/functions/062_follow_ups_undo.sql, journal/outdated.py).
+Elsewhere: the steps that a retry repeats anyway (db/schema/functions/062_follow_ups_undo.sql, journal/outdated.py).
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ async def check(run: HostedRun, store: Store, journal: Journal) -> None:
         "To run this step and all later steps again, first preview the retry with: "
         f"{preview_retry(job.id, label_of(step))}"
     )
-    # Each death adds another failure handler. So a new id shows that an operator has retried the job since the stop.
+    # Each failure enqueues a new failure handler, so a new id shows that an operator has retried the job since.
     now = [len(undone), json.loads(job.headers).get(FOLLOW_UP_HEADER, {}).get("id")]
     asked = (step.identity or {}).get("asked", now)
     is_confirmed = asked[0] == now[0] and asked[1] != now[1]
@@ -58,7 +59,7 @@ async def check(run: HostedRun, store: Store, journal: Journal) -> None:
 
 
 def _first_kept(journal: Journal, undone: list[StoredStep]) -> tuple[StoredStep, StoredStep] | None:
-    """The first such step, and the compensated one before it. An undo has marked all later steps as out of turn."""
+    """Find the first kept step and the compensated step before it. Compensation marks all later steps out of turn."""
     entries = list(journal.to_come())
     later = [one.step for one in takewhile(lambda one: one.is_out_of_turn, reversed(entries))]
     names: defaultdict[str, set[str]] = defaultdict(set)

@@ -1,7 +1,6 @@
-"""The calls of a run that have neither begun nor got their outcome, sorted by what they wait for.
+"""The calls of a run that have neither started nor been delivered, grouped by what they are waiting for.
 
-Elsewhere: when they go on (conductor.py, replay.py); those whose outcome an earlier run has seen
-(journal/journal.py).
+Elsewhere: when they continue (conductor.py, replay.py); calls with a recorded outcome (journal/journal.py).
 """
 
 from __future__ import annotations
@@ -18,28 +17,28 @@ if TYPE_CHECKING:
 
 
 class Pending:
-    """See the module."""
+    """The queues of pending calls."""
 
     def __init__(self) -> None:
         self.asked: list[Call] = []
-        """Not looked up yet."""
+        """Not yet looked up in the journal."""
         self.loose: list[Call] = []
-        """Without a stored step. They are new, unless the run gets stuck at a step that fits."""
+        """Unmatched. These are new steps, unless the replay gets stuck at a recorded step that fits one of them."""
         self.ready: list[Call] = []
-        """Begun in an earlier run, and without an outcome."""
+        """Started in an earlier run, but without an outcome."""
         self.tentative: list[Call] = []
-        """With an error that has ended an attempt. They are tried again, unless the handler had acted on the error."""
+        """Failed with an error that ended an attempt. They are retried, unless the handler had acted on the error."""
         self.dropped: list[Call] = []
-        """Cancelled by the handler in an earlier run. They get no answer, so that it cancels them again."""
+        """Cancelled by the handler in an earlier run. They are left waiting, so that it cancels them again."""
         self.ended: list[Call] = []
-        """With an outcome that has no place in the order yet."""
+        """Finished, but without a sequence number yet."""
         self.fresh: deque[Call] = deque()
-        """With an outcome that has got its place in this run."""
+        """Finished and sequenced in this run, and awaiting delivery."""
         self.held: list[Hold] = []
-        """Waiting for the ends of branches."""
+        """Waiting for branches to finish."""
         self.interruptions = Interruptions()
         self.stale = False
-        """Whether some of them were cancelled since `tidy`."""
+        """Whether any call has been cancelled since the last `tidy`."""
 
     def __bool__(self) -> bool:
         calls = (self.asked, self.loose, self.ready, self.tentative, self.dropped, self.ended, self.fresh, self.held)
@@ -52,7 +51,7 @@ class Pending:
         return call
 
     def sort(self, call: Call, journal: Journal) -> None:
-        """Put *call* where its stored step says."""
+        """Put *call* into the queue that matches the state of its recorded step."""
         step = call.stored
         if step.again == "next":
             (self.tentative if step.seen else self.ended if step.state == "done" else self.ready).append(call)
@@ -76,7 +75,7 @@ class Pending:
                 self.loose.append(call)
 
     def revive(self) -> None:
-        """Let the dropped calls go on: what had cancelled them has not come again."""
+        """Resume the dropped calls, because the cancellation did not recur in this replay."""
         for call in self.dropped:
             (self.ended if call.stored.state == "done" else self.ready).append(call)
         self.dropped = []

@@ -1,8 +1,8 @@
-"""A run that has caught up with earlier ones: its steps and waits begin, and it ends when nothing can go on.
+"""Advances a run whose replay has caught up: starts new steps and waits, and ends the run when nothing can continue.
 
-Always true: the job leaves its worker only when all branches rest, or when the worker drains.
+Always true: the job releases its worker only when all branches are idle, or when the worker is draining.
 
-Elsewhere: outcomes and their order (conductor.py); a run that does not catch up (replay.py).
+Elsewhere: outcomes and their order (conductor.py); a replay that does not catch up (replay.py).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _NEXT_CALL_S: Final = 1.0
 
 
 class Closed(Waiting):
-    """The handler has returned, and its other branches have ended or wait."""
+    """The handler has returned, and each of its other branches has finished or is waiting."""
 
 
 class NewWork:
@@ -35,7 +35,7 @@ class NewWork:
         self._of = conductor
 
     async def act(self, *, new: bool = True) -> bool:
-        """Let steps and waits begin: those that earlier runs have begun, and with *new* all others too."""
+        """Start the steps and waits that earlier runs left unfinished and, with *new*, all others too."""
         of = self._of
         pending, waits = of.pending, of.waits
         if any(isinstance(call, OrderedEvent) for call in pending.ended):  # first: it may cancel what would begin now
@@ -66,7 +66,7 @@ class NewWork:
         return not (of.running or calls or pending.asked or pending.ended) and await self._rest()
 
     def _awaits_thread(self, expired: list[Timer]) -> bool:
-        """Whether a thread under an *expired* timeout is on its way to a call, which may find its signal there."""
+        """Return whether a thread under an *expired* timeout may be about to wait for a signal that came in time."""
         tree = self._of.tree
         for one in (tree.root, *list(tree.others)) if expired and self._of.rest.quiet_s < _NEXT_CALL_S else ():
             if one.task is None and one.call is None and not one.ended:
@@ -76,7 +76,7 @@ class NewWork:
         return False
 
     def _admit(self, call: Call) -> bool:
-        """Let *call* begin. True if its function may run, once the notes are stored."""
+        """Admit *call*. Return True if its function may run as soon as the buffered updates are stored."""
         of = self._of
         if call.step is None:
             call.announced = of.announces(call)
@@ -89,13 +89,13 @@ class NewWork:
         if (seconds := call.take_up(of.journal.read_at)) > 0:
             of.waits.pause(call, seconds)
             return False
-        # After a death, another branch might get the turn of this call, and so its key. Not if the call is stored.
+        # Record the call first, or after a crash another branch could get its turn and therefore its key.
         if call.announced or call.branch is not of.tree.root or call.has_row:
             of.notes.add(call)
         return True
 
     async def _rest(self) -> bool:
-        """No step runs. If no branch can go on either, end the run."""
+        """With no step running, end the run if no branch can continue either."""
         of = self._of
         waits, closes = of.waits, of.closing and not of.waits.paused
         if not (closes or of.pending.dropped or waits.are_long):
@@ -120,6 +120,6 @@ class NewWork:
 
 
 def _is_too_late(call: Call, expired: list[Timer]) -> bool:
-    """Whether the new *call* would begin an effect under a timeout that is about to interrupt it."""
+    """Return whether the new *call* would start a side effect under a timeout that is about to interrupt it."""
     has_effect = not call.waits or call.jobs is not None
     return has_effect and any(timer.blocks_steps and timer.branch in upwards(call.receiver) for timer in expired)

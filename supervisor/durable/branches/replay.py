@@ -1,13 +1,13 @@
-"""A run whose branches all rest, although none has asked for the step that came next in an earlier run.
+"""Handles a stuck replay: all branches are idle, but none has called the next recorded step.
 
-    a branch that is about to end may lead there                     it ends
-    the step only ordered events, or was cancelled                   it is passed over
-    the handler had acted on an error that is about to be retried    it gets the error again
-    an older step has to run first                                   that one runs
-    the step names its item, or an earlier one was undone            other items, or the repeated steps, go first
-    anything else: the run has left the stored way                   the job stops
+    a branch that is about to finish may lead to the step            let it finish
+    the step only ordered events, or was cancelled                   skip it
+    the handler had acted on an error that is about to be retried    deliver the error again
+    an older step has to run first                                   run that step
+    the step has an item, or an earlier step was compensated         run other items or the repeated steps first
+    anything else: the replay has diverged                           fail the job
 
-Always true: no other new step begins here.
+Always true: no other new step starts here.
 
 Elsewhere: a run that has caught up (progress.py).
 """
@@ -27,17 +27,17 @@ if TYPE_CHECKING:
     from supervisor.durable.journal.journal import Entry
 
 BUSY_S = 600.0
-"""For so long a run waits for a branch that is busy. It may wait at a lock for another one, whose turn is later."""
+"""How long a stuck replay waits for a busy branch, which may be blocked on a lock held by a later branch."""
 
 
 class CatchUp:
-    """Gets one run to the stored steps that it does not come to by itself."""
+    """Tries to lead a stuck replay to the next recorded step."""
 
     def __init__(self, conductor: Conductor) -> None:
         self._of = conductor
 
     async def act(self) -> bool:
-        """Do the next thing. False if the branches need more time. Raises Unsure."""
+        """Perform the next action. Return False if the branches need more time. Raises Unsure."""
         of, wanted = self._of, self._of.journal.wanted
         assert wanted is not None
         if not of.rest.all_rest() and of.rest.quiet_s < BUSY_S:
@@ -57,14 +57,14 @@ class CatchUp:
         )
 
     def may_go_another_way(self) -> bool:
-        """Whether a retry tries a step again whose error the handler has acted on, and leaves out stored steps."""
+        """Return whether a retry may rerun a step whose error was handled, and so omit recorded steps."""
         return False
 
     def _missed(self) -> str:
         wanted, call = self._of.journal.wanted, next(iter(self._of.pending.loose), None)
         assert wanted is not None
         instead = "the replay did not reach it" if call is None else f"the code now calls {call.name!r}"
-        if call is not None and call.family == wanted.name:  # an item may be encrypted, and an error is not
+        if call is not None and call.family == wanted.name:  # items may be encrypted, so errors must not show them
             if wanted.item is not None:
                 instead += " for another item"
             elif call.lineage.name != wanted.origin.branch:
@@ -72,7 +72,7 @@ class CatchUp:
         return f"the job recorded this step next, but {instead}"
 
     async def _end_branches(self, under: str) -> bool:
-        """Let branches end whose end has no place yet, or a later one: those *under* the branch of this name."""
+        """Let the branches below the name *under* finish, if their end is unsequenced or sequenced later."""
         of = self._of
 
         def leads_there(call: Call) -> bool:
@@ -85,7 +85,7 @@ class CatchUp:
         return call is not None and await of.hand(call)
 
     async def _explain(self, wanted: Entry) -> bool | None:
-        """Try what may lead the handler to *wanted*. None if nothing is left to try."""
+        """Try each action that may lead the handler to *wanted*. Return None if nothing is left to try."""
         of = self._of
         pending = of.pending
         if (failed := self._acted_on(wanted)) is not None:
@@ -107,7 +107,7 @@ class CatchUp:
         return await self._go_around(wanted) if wanted.item is not None or wanted.is_out_of_turn else None
 
     def _acted_on(self, wanted: Entry) -> Call | None:
-        """The first call that is about to be retried, and to whose error *wanted* may have been the answer."""
+        """Return the first call due for a retry whose error the handler may have answered by calling *wanted*."""
         failed = self._of.pending.tentative
         if wanted.item is not None or wanted.is_out_of_turn:
             failed = [call for call in failed if (call.stored.seen or 0) < wanted.step.place]
@@ -116,7 +116,7 @@ class CatchUp:
         return min(failed, key=lambda call: call.stored.seen or 0, default=None)
 
     async def _go_around(self, wanted: Entry) -> bool | None:
-        """Let calls go on that need not wait for *wanted*. None if there is none."""
+        """Advance the calls that need not wait for *wanted*. Return None if there are none."""
         of = self._of
         pending, journal = of.pending, of.journal
         if (due := journal.next_due(any_=True)) is not None:
@@ -135,14 +135,14 @@ class CatchUp:
         return await of.progress.act(new=False) if any(call.item is not None for call in under_way) else None
 
     def _may_lack_items(self, wanted: Entry) -> bool:
-        """Whether earlier runs may have ended in the loop of *wanted*. A later step without an item says otherwise."""
+        """Return whether earlier runs may have stopped inside the loop of *wanted*: no itemless step follows it."""
         above = set(lineages_of(wanted.origin.branch))
         later = (one for one in self._of.journal.to_come() if one.had_effect and not one.is_out_of_turn)
         return not any(one.item is None and one.origin.branch in above for one in later)
 
 
 def _is_other_item_of_loop(call: Call, entry: Entry) -> bool:
-    """Whether both are for different items of one loop or pool. A parent may answer an error under any item."""
+    """Return whether both are for different items of one loop or pool. A parent can handle errors under any item."""
     if call.item is None or str(call.item) == entry.item:
         return False
     branch = Origin.of(call.stored).branch
@@ -153,5 +153,5 @@ def _is_other_item_of_loop(call: Call, entry: Entry) -> bool:
 
 
 def _shown(branch: str) -> str:
-    """The name of a *branch* for people, without the digests of items."""
+    """Format the name of *branch* for a message, without the digests of items."""
     return f"branch {unquote(re.sub('~[0-9a-f]+', '', branch[1:]))!r}" if branch else "the handler"

@@ -1,8 +1,8 @@
-"""Whether the branches of a run rest. A branch rests while it is in a call of `job`, and is busy otherwise.
+"""Detects when the branches of a run are idle. A branch is idle ("rests") inside a call of `job`, and busy otherwise.
 
-A busy branch keeps its job in the worker: it may come to a step at any moment.
+A busy branch keeps its job on the worker, because it may call a step at any moment.
 
-Elsewhere: what follows when all rest (progress.py, replay.py).
+Elsewhere: what happens when all branches are idle (progress.py, replay.py).
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from supervisor.durable.journal.call import Call
 from supervisor.runtime.log import get_logger
 
 THREAD_S: Final = 0.25
-"""How long a run waits for a thread to do what it can do at once."""
+"""How long a run waits for a thread to reach its next blocking point."""
 _WARN_S: Final = 10.0
 _TURNS: Final = 4
-"""So many turns of the event loop pass between the end of a task and the return of three nested gathers."""
+"""The event loop iterations between the end of a task and the return of three nested gathers."""
 _MOST_TURNS: Final = 1000
 
 log = get_logger("worker")
 
 
 class Rest:
-    """Waits for the branches of one run."""
+    """Waits for the branches of one run to become idle."""
 
     def __init__(self, run: HostedRun, tree: Tree) -> None:
         self._run = run
@@ -37,19 +37,19 @@ class Rest:
         self._warned = False
 
     def moved(self) -> None:
-        """The journal has moved: wait anew."""
+        """Restart the idle clock, because the journal has advanced."""
         self._since = time.monotonic()
 
     @property
     def quiet_s(self) -> float:
-        """For how long the journal has not moved."""
+        """The seconds since the journal last advanced."""
         return time.monotonic() - self._since
 
     async def settle(self, *, replays: bool) -> None:
-        """Let the tasks do what they can do at once.
+        """Yield to the event loop until the tasks stop making progress.
 
-        A handler without branches has done so when it waits in a call. But a run that *replays* may expect a step from
-        a task that it does not know yet.
+        An unbranched handler has settled once it waits in a call. But a run that *replays* may be expecting a step from
+        a task that it does not know about yet.
         """
         tree, quiet = self._tree, 0
         for _ in range(_MOST_TURNS):
@@ -62,14 +62,14 @@ class Rest:
                 return
 
     async def thread_reacts(self, call: Call) -> None:
-        """Do the same for the thread that has got *call*. So the branch whose wait was over first wins a race."""
+        """Let the thread that received *call* settle, so that the branch whose wait finished first wins a race."""
         branch, until = call.receiver, time.monotonic() + THREAD_S
         if branch is not None and branch.task is None and any(one.is_spawned for one in list(self._tree.others)):
             while branch.call is None and not branch.ended and time.monotonic() < until:  # noqa: ASYNC110
                 await asyncio.sleep(0.001)
 
     def all_rest(self, *, sleeps: bool = True, timers: bool = True) -> bool:
-        """Whether all branches rest. The arguments are for a run that knows the *sleeps* and *timers* of asyncio."""
+        """Return whether all branches are idle. Only inferred replay uses *sleeps* and *timers*."""
         for branch in (self._tree.root, *list(self._tree.others)):
             future = None if branch.call is None else branch.call.future
             if not branch.ended and (branch.call is None or (future is not None and future.cancelled())):
@@ -83,12 +83,12 @@ class Rest:
         return False
 
     def is_too_soon(self, call: Call) -> bool:
-        """Whether the outcome of *call* is held back, although it is its turn."""
+        """Return whether to delay the outcome of *call*, although it is next in sequence."""
         return False
 
     @property
     def back_in_s(self) -> float:
-        """When a job that leaves its worker now has to come back at the latest."""
+        """The maximum delay before a job that releases its worker now must run again."""
         return math.inf
 
     def _warn(self, where: str) -> None:

@@ -1,11 +1,11 @@
-"""The branches of a run: the handler itself, and the tasks and threads that it has started outside of steps.
+"""The branches of a run: the handler itself, and the tasks and threads that it starts outside of steps.
 
-A branch is named after its parent, its function and an ordinal: `/charge_one#2/remind#1`. So it has the same name in
-each run, whatever the order in which the branches come to their steps.
+A branch name consists of the parent's name, the function and an ordinal: `/charge_one#2/remind#1`. It is therefore the
+same in every run, regardless of the order in which the branches reach their steps.
 
 Always true: no two branches of a run have the same lineage.
 
-Elsewhere: how branches are noticed (calls/spawn.py, inferred/watch.py); whether one can go on by itself (rest.py).
+Elsewhere: how branches are registered (calls/spawn.py, inferred/watch.py); whether a branch is idle (rest.py).
 """
 
 from __future__ import annotations
@@ -37,14 +37,14 @@ def here() -> asyncio.Task[Any] | int:
 
 
 def upwards(branch: Branch | None) -> Iterator[Branch]:
-    """*branch*, its parent, and so on up to the handler."""
+    """Yield *branch* and its ancestors, up to the handler."""
     while branch is not None:
         yield branch
         branch = branch.parent
 
 
 def lineages_of(name: str) -> Iterator[str]:
-    """The *name* of a branch, that of its parent, and so on up to the handler."""
+    """Yield the branch *name* and the names of its ancestors, up to the handler."""
     yield name
     while name:
         name = name.rpartition("/")[0]
@@ -57,7 +57,7 @@ def functions_of(name: str) -> str:
 
 
 class Lineage:
-    """The name under which a branch stores its steps, and how often it has used each name of a step or a branch."""
+    """The name under which a branch records its steps, and its counters for each step name and branch name."""
 
     __slots__ = ("calls", "name", "uses")
 
@@ -67,7 +67,7 @@ class Lineage:
         self.calls = 0
 
     def use(self, name: str) -> int:
-        """Count a use of *name*, and return which one it is."""
+        """Count a use of *name*, and return its number."""
         turn = self.uses[name] = self.uses.get(name, 0) + 1
         return turn
 
@@ -76,49 +76,49 @@ class Branch:
     """A task or a thread of a handler."""
 
     awaits: Any = None
-    """The future for which its task is suspended."""
+    """The future on which the branch's task is suspended."""
     coroutine: Any = None
     function: object = None
     """What its thread calls."""
     task: asyncio.Task[Any] | None = None
     thread: int | None = None
     pool: Executor | None = None
-    """The pool in which it runs, or waits for a thread."""
+    """The executor in which the branch runs or is queued."""
     work: Future[Any] | None = None
-    """What that pool has returned for it."""
+    """The future that the executor returned for the branch."""
     call: Call | None = None
     """The call in which it waits, or whose function it runs."""
     durable = False
-    """Whether it, or a branch that it has started, has asked for a step or a wait."""
+    """Whether this branch or a descendant has called a step or a wait."""
     error: BaseException | None = None
     """What its function has raised."""
     joins: frozenset[object] = frozenset()
-    """By what others have waited for that error. The branches of one `wait_all` or task group share this."""
+    """The waits that received this error. The branches of one `wait_all` or task group share the same wait."""
     told: tuple[tuple[Branch, int], ...] = ()
-    """The branches that have got that error through `job`, each with its `last_place` at that time."""
+    """The branches that received this error through `job`, each with its `last_place` at that moment."""
     background = False
-    """Whether it has been busy for so long that the run no longer waits for it to rest."""
+    """Whether the branch has been busy for so long that the run no longer waits for it to become idle."""
     serves = False
     """Whether a library has started it, and it makes calls of a series (inferred/series.py)."""
     is_stranger = False
-    """Whether it is only known while it is in a call."""
+    """Whether the run knows of the branch only while it is inside a call."""
     label = ""
     """The name of its function."""
     ordinal = 1
-    """Which start of its function it is for its parent."""
+    """How many times the parent has started this function, including this branch."""
     is_spawned = False
     """Whether `job.spawn` has started it."""
     latest: Call | None = None
-    """The last call of such a branch."""
+    """The most recent call of a spawned branch."""
     ended = False
     began_at = ended_at = 0
-    """By the count of `Tree.moves`."""
+    """Values of the counter `Tree.moves`."""
     last_place = 0
-    """The place of the latest step that it has asked for."""
+    """The `place` of the latest step that the branch has called."""
     in_time_at: int | None = None
-    """How many calls it had made when it last kept a time limit, in a run that had caught up."""
+    """The branch's call count when it last finished within a timeout, in a run that had caught up."""
     keys: dict[str, str] | None = None
-    """The keys that it has taken for steps that come next, by their names."""
+    """The idempotency keys that the branch has taken for upcoming steps, by step name."""
 
     def __init__(self, tree: Tree, parent: Branch | None, lineage: Lineage, *, own: bool) -> None:
         self.tree = tree
@@ -129,20 +129,20 @@ class Branch:
 
     @property
     def is_awaited(self) -> bool:
-        """Whether another branch waits for its end, and not through `job`."""
+        """Whether another branch is waiting for this one without going through `job`."""
         return False
 
     def drops_error(self, joins: set[object]) -> bool:
-        """Whether nobody has got its error, or only one of these *joins*, which have raised another one."""
+        """Return whether the branch's error went unobserved, or only reached *joins*, which raised another error."""
         return not self.joins or not self.joins.isdisjoint(joins)
 
     @property
     def belongs(self) -> bool:
-        """Whether it ends with the run."""
+        """Whether the branch is terminated when the run ends."""
         return self.durable
 
     def becomes_durable(self) -> None:
-        """Note that it has asked for a step or a wait."""
+        """Mark the branch and its ancestors as having called a step or a wait."""
         self.background = False
         branch: Branch | None = self
         while branch is not None and not branch.durable:
@@ -151,7 +151,7 @@ class Branch:
 
 
 class Tree:
-    """The branches of one run. It is made for each run that has a `Job`, so it is small until a step is asked for.
+    """The branches of one run. Every run with a `Job` has a tree, so it stays cheap until a step is called.
 
     Args:
         package: The top package of the handler's module.
@@ -165,9 +165,9 @@ class Tree:
     root_key: asyncio.Task[Any] | int | None = None
     """The task or the thread of the handler, once that has begun."""
     renames: dict[str, str] | None = None
-    """The family of each name that is not its own family (`family_of`)."""
+    """Maps each renamed step name to its family (`family_of`)."""
     moves = 0
-    """Grows whenever a branch begins, goes on or ends."""
+    """Incremented whenever a branch starts, resumes or finishes."""
     strayed = True
     """Whether any branch may have awaited something unknown to the journal."""
     has_branched = False
@@ -184,20 +184,20 @@ class Tree:
         self.others: dict[Branch, None] = {}
         """The other branches that have not ended."""
         self.timers: dict[Timer, None] = {}
-        """The time limits that the handler has set, until the conductor takes them over."""
+        """The timeouts that the handler has set, until the conductor takes them over."""
         self.unawaited: dict[int, Any] = {}
         """The coroutines of steps and waits that have not begun, by their ids (calls/missing_await.py)."""
         self.asking: set[int] = set()
-        """The threads that wait for the conductor. They rest only once it has their call."""
+        """The threads that are calling the conductor. They count as idle only once it has received their call."""
         self.spare: dict[str, Lineage] = {}  # of branches that have ended or not begun, by the name of that branch
 
     def spawn(self, parent: Branch, label: str, mark: str = "", *, own: bool = True, ordinal: int = 0) -> Branch:
-        """Note that *parent* starts a branch.
+        """Register a branch that *parent* starts.
 
         Args:
-            label: A slash, and its name or that of its function.
-            mark: Tells it from its siblings, if they do not start in a fixed order.
-            ordinal: Which use of both it is, if the caller has counted that.
+            label: A slash followed by the name of the branch or its function.
+            mark: Distinguishes the branch from its siblings, if they do not start in a fixed order.
+            ordinal: The occurrence number of this label and mark, if the caller has already counted it.
         """
         ordinal = ordinal or parent.lineage.use(f" {label}{mark}")
         name = f"{parent.lineage.name}{label}{mark}#{ordinal}"
@@ -212,7 +212,7 @@ class Tree:
         return branch
 
     def ended(self, branch: Branch) -> None:
-        """Note that *branch* has ended. Any thread may call this."""
+        """Mark *branch* as finished. Any thread may call this."""
         branch.ended = True
         branch.awaits = branch.coroutine = branch.function = branch.work = None
         if branch.durable:
@@ -222,7 +222,7 @@ class Tree:
 
     @property
     def has_cut_threads(self) -> bool:
-        """Whether a thread is known to work for a step that was cut short."""
+        """Whether a thread is known to be still working for an interrupted step."""
         return False
 
     @property
@@ -236,14 +236,14 @@ class Tree:
         return not self.others or not any(branch.own or branch.pool for branch in list(self.others))
 
     def family_of(self, name: str) -> str:
-        """The name under which steps *name* are counted and matched in this run.
+        """Return the name under which steps called *name* are counted and matched in this run.
 
-        Steps that once had the same name are one family. It has the present name of the first of them.
+        Steps that once shared a name form a *family*, which takes the current name of its first step.
         """
         return self.renames.get(name, name) if self.renames else name
 
     def suspends(self, future: Any) -> None:
-        """A task awaits *future* outside of a call, while none has `strayed`."""
+        """Hook: a task awaits *future* outside a call. Not called once `strayed` is set."""
 
     def holder(self, name: str) -> Branch | None:
         """The living branch that has the lineage *name*."""
@@ -252,7 +252,7 @@ class Tree:
 
 @coroutine
 def follow(branch: Branch, coro: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
-    """Await *coro* for *branch*, and note each time that it goes on, and what it awaits then."""
+    """Await *coro* for *branch*, tracking each time that it resumes and the future that it then awaits."""
     tree = branch.tree
     go_on: Callable[[Any], Any] = coro.send
     sent: Any = None

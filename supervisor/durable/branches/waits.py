@@ -1,13 +1,14 @@
-"""What a run waits for: times, signals, messages, gathered jobs, time limits, and pauses between tries.
+"""The open waits of a run: sleeps, signals, messages, child jobs, timeouts, and backoff between step attempts.
 
-While other branches keep the job in its worker, these waits end in place: the database is asked when a time has come,
-and a few times a second for all others.
+While other branches keep the job on its worker, waits finish in place. The database is queried when a sleep is due, and
+polled a few times a second for the other waits.
 
-Always true: waits that are over are reported in the order in which they ended, however late the job looks. Nothing
-is reported behind a message: the handler may cancel what is left, once it has seen that one. A timeout is reported only
-when the handler has got everything that arrived before it, also for waits that begin late.
+Always true: finished waits are reported in the order in which they finished, however late the job checks. Nothing is
+reported after a message in the same batch, because the handler may cancel the other waits once it sees the message. A
+timeout is reported only after the handler has received everything that arrived before it, even for waits that start
+late.
 
-Elsewhere: when the job leaves its worker (progress.py); the statements (db/schema/functions/057_steps.sql).
+Elsewhere: when the job releases its worker (progress.py); the SQL (db/schema/functions/057_steps.sql).
 """
 
 from __future__ import annotations
@@ -28,10 +29,10 @@ if TYPE_CHECKING:
     from supervisor.durable.journal.notes import Notes
 
 IN_PLACE_S: Final = 5.0
-"""A job stays in its worker for a pause of up to this length."""
+"""A job keeps its worker during a backoff of up to this length."""
 
 _SINCE_EARLIER_RUN_S: Final = 3600.0
-"""Stands for the time that a wait has lasted in earlier runs. Then all branches had come to rest."""
+"""The assumed duration of a wait that started in an earlier run: long enough for all branches to be idle."""
 _LOOK_S: Final = 0.2
 _PASSED: Final = "TimeoutError: the timeout expired"
 
@@ -47,7 +48,7 @@ class Waits:
         self.open: dict[Call, None] = {}
         self.timers: dict[Timer, None] = {}
         self.paused: dict[Call, None] = {}
-        self._known: list[tuple[Call, WaitAnswer]] = []  # those that were over when the journal was read
+        self._known: list[tuple[Call, WaitAnswer]] = []  # already finished when the journal was loaded
         self._unlinked: list[Call] = []
         self._look_at = math.inf
         self._told: set[Call] = set()  # the database wakes the job for these
@@ -56,7 +57,7 @@ class Waits:
         return bool(self.open or self.timers or self.paused)
 
     def add(self, call: Call) -> None:
-        """Let *call* wait, or go on waiting."""
+        """Start or resume the wait *call*."""
         step = call.step
         if step is not None and step.state in ("waiting", "woken") and step.left_s is not None:
             call.due = self._journal.read_at + step.left_s
@@ -81,41 +82,41 @@ class Waits:
         self._look_at = 0.0
 
     def pause(self, call: Call, seconds: float) -> None:
-        """Let the step *call* wait before its next try."""
+        """Make the step *call* back off before its next attempt."""
         call.due, call.pause_s = time.monotonic() + seconds, seconds
         self.paused[call] = None
         self._notes.add(call)
 
     def discard(self, call: Call) -> None:
-        """Wait no longer for *call*."""
+        """Stop waiting for *call*."""
         for calls in (self.open, cast("dict[Call, None]", self.timers), self.paused):
             calls.pop(call, None)
 
     @property
     def next_at(self) -> float:
-        """When something may be over (monotonic)."""
+        """The earliest time at which a wait may finish (monotonic)."""
         return min([self._look_at if self.open else math.inf, *(call.due for call in (*self.timers, *self.paused))])
 
     def pauses_over(self) -> list[Call]:
-        """Remove and return the steps whose pause is over."""
+        """Remove and return the steps whose backoff has elapsed."""
         over = [call for call in self.paused if call.due <= time.monotonic()]
         for call in over:
             del self.paused[call]
         return over
 
     def expired(self) -> list[Timer]:
-        """The timeouts whose time has passed."""
+        """Return the timeouts that have expired."""
         now = time.monotonic()
         return [timer for timer in self.timers if timer.due <= now]
 
     async def over(self, expired: list[Timer], *, timers_only: bool = False) -> list[Call]:
-        """Remove and return the waits that are over, each with its outcome in `step`. *expired* are the timers."""
+        """Remove and return the finished waits, each with its outcome in `step`. *expired* lists the timeouts."""
         found: list[tuple[Call, WaitAnswer]] = []
         now = time.monotonic()
         if self.open and not timers_only:
             found, self._known = self._known, []
             if expired or (found and any(call.kind == "message" for call in self.open)):
-                found, self._look_at = [], 0.0  # something may have come first, and only a look offers a message
+                found, self._look_at = [], 0.0  # another wait may have been first, and messages need a query
             if self._look_at <= now and not found:
                 found = await self._look([*self.open, *(call for call in self.timers if call in self._told)])
         found += [(timer, WaitAnswer("failed", None, now - timer.due, None)) for timer in expired]
@@ -126,7 +127,7 @@ class Waits:
                 self._look_at = 0.0
                 break
             least = rank
-            if call.kind == "message" and over and call.branch.is_spawned:  # it may have lost a race to those
+            if call.kind == "message" and over and call.branch.is_spawned:  # it may have lost a race against those
                 self._look_at = 0.0
                 break
             state, value = answer.ends or "", answer.value
@@ -141,12 +142,12 @@ class Waits:
                 call.ends(state, value, ran_s, _PASSED if isinstance(call, Timer) else None)
                 over.append(call)
             if call.kind == "message":
-                self._look_at = 0.0  # for those behind it, and for other waits for its topic
+                self._look_at = 0.0  # check again for the remaining waits, including others on this topic
                 break
         return over
 
     async def _look(self, calls: list[Call]) -> list[tuple[Call, WaitAnswer]]:
-        await self._notes.flush()  # gathered jobs are written to the row of their step
+        await self._notes.flush()  # child jobs are linked to their step's row, which must exist
         while self._unlinked:
             call = self._unlinked.pop(0)
             if call in self.open:
@@ -167,12 +168,12 @@ class Waits:
 
     @property
     def are_long(self) -> bool:
-        """Whether they are worth leaving the worker for."""
+        """Whether the waits are long enough to justify releasing the worker."""
         soon = time.monotonic() + IN_PLACE_S
         return bool(self.open or self.paused) and not self.expired() and all(call.due > soon for call in self.paused)
 
     async def hand_over(self) -> bool:
-        """Make sure that the database wakes the job for just these waits. False if it had to be told first."""
+        """Ensure that the database will wake the job for these waits. Return False if they had to be sent first."""
         timers = [call for call in self.timers if call.outlasts_run]
         calls = [*self.open, *timers]
         if self._told.issuperset(calls):
@@ -185,7 +186,7 @@ class Waits:
         return False
 
     def outcome(self, back_in_s: float = math.inf) -> Outcome:
-        """How a run ends that leaves these waits to the database. It comes back after *back_in_s* at the latest."""
+        """Return the outcome of a run that suspends in these waits. The job resumes within *back_in_s* at most."""
         timed = [*self.paused] if self.open else [*self.paused, *self.timers]
         seconds = min([back_in_s, *(call.due - time.monotonic() for call in timed)])
         delay = None if seconds == math.inf else math.ceil(max(0.0, seconds) * 10) / 10
@@ -193,12 +194,12 @@ class Waits:
 
 
 def _rank(call: Call, answer: WaitAnswer) -> int:
-    """0 if something has arrived, 1 if the time of a wait has passed, 2 if that of a block has."""
+    """Return 0 if something arrived, 1 if a sleep or a wait's timeout elapsed, and 2 if a block timed out."""
     return 2 if isinstance(call, Timer) else int(call.kind == "sleep" or answer.ends == "failed")
 
 
 def _ago_s(call: Call, answer: WaitAnswer, *, by_arrival: bool) -> float:
-    """How long ago a wait ended. With *by_arrival*, its signal or last result counts, even if that came earlier."""
+    """Return how long ago a wait finished. With *by_arrival*, count from its signal or last result, even if earlier."""
     if by_arrival and call.kind in ("signal", "jobs") and answer.ends == "done":
         return max(answer.ago_s or 0.0, -(answer.left_s or 0.0))
     return answer.ago_s or 0.0

@@ -1,1 +1,1 @@
-"""What a handler can call: one file for each sort of step."""
+"""The step API that handlers call, with one module for each type of step."""

@@ -1,6 +1,6 @@
-"""The calls for branches and time limits: `job.spawn`, `wait_all`, `wait_first` and `timeout`.
+"""The calls for branches and timeouts: `job.spawn`, `wait_all`, `wait_first` and `timeout`.
 
-Elsewhere: how they work (spawn.py, timeout.py).
+Elsewhere: their implementation (spawn.py, timeout.py).
 """
 
 import math
@@ -21,13 +21,13 @@ from supervisor.model.steps import MAX_STEP_NAME_BYTES, MAX_STEPS
 
 
 class Branching(StepCaller):
-    """See the module."""
+    """The part of the step API for branches and timeouts."""
 
     _spawns: Spawns | None = None
 
     @property
     def spawns(self) -> Spawns:
-        """The branches that `job.spawn` has started. Any thread may be the first to ask."""
+        """The branches that `job.spawn` has started. Creating this on first use is thread-safe."""
         return self._spawns or vars(self).setdefault("_spawns", Spawns(self))
 
     def spawn(
@@ -42,11 +42,11 @@ class Branching(StepCaller):
         return self.spawns.spawn(name, partial(function, *args), item, mark, most)
 
     def wait_all(self, branches: Iterable[object], *, return_exceptions: bool) -> Any:
-        """Go on when all *branches* have ended, and give their results."""
+        """Wait until all *branches* have finished, and return their results."""
         return self.spawns.join("wait_all", branches, AllWithErrors if return_exceptions else All)
 
     def wait_first(self, branches: Iterable[object]) -> Any:
-        """Go on when one of *branches* has ended, and give that."""
+        """Wait until one of *branches* has finished, and return that branch."""
         return self.spawns.join("wait_first", branches, First)
 
     def timeout(self, duration: Seconds, item: Item | None) -> LimitedBlock:
@@ -66,15 +66,15 @@ class Branching(StepCaller):
         return super()._stranger(name, key)
 
     def unread_error(self) -> BaseException | None:
-        """The error of a spawned branch for which nothing has waited."""
+        """Return the error of a spawned branch that nothing has awaited."""
         return None if self._spawns is None else self._spawns.unread_error()
 
     def unnoticed_messages(self) -> list[Call]:
-        """The messages that came to a branch at which the handler has not looked since."""
+        """Return the messages that branches received, but that the handler never collected."""
         return [] if self._spawns is None else self._spawns.unread_messages()
 
     def _check_branches_ended(self) -> None:
-        """Raise unless the spawned branches let the job end now."""
+        """Raise if a spawned branch is still running or has an unread error, so the job cannot finish yet."""
         if (unread := self.unread_error()) is not None:
             raise unread
         for one in () if self._spawns is None else self._spawns.all:

@@ -1,9 +1,9 @@
-"""What all calls of a run share: their names and keys, their branches, and how they are carried out.
+"""The machinery shared by all calls of a run: names, idempotency keys, the calling branch, and execution.
 
-Each call is written once, as a generator (`Procedure`). It yields what has to be awaited or called: `on_loop` does that
-for code on the event loop, `in_thread` for code in a thread.
+Each call is written once, as a generator (`Procedure`) that yields whatever must be awaited or called. `on_loop` drives
+the generator for async code, and `in_thread` drives it for code in a thread.
 
-Elsewhere: the calls (steps.py); when one may go on (branches/conductor.py).
+Elsewhere: the calls themselves (steps.py); their scheduling (branches/conductor.py).
 """
 
 from __future__ import annotations
@@ -44,14 +44,14 @@ _JSON_TYPE: Final = re.compile(r"'(dict|list|str)'|not (dict|list|str)\b")
 T = TypeVar("T")
 
 _BREATH: Final = 200
-"""A run that only reads its steps lets other jobs use the event loop after so many."""
+"""A replay yields the event loop to other jobs after this many calls."""
 
 
 log = get_logger("worker")
 
 
 class UserCall:
-    """What a procedure yields to have a function of the user called, in the task or the thread of its branch."""
+    """Yielded by a procedure to have a user function called in the task or thread of its branch."""
 
     __slots__ = ()
 
@@ -65,11 +65,11 @@ class UserCall:
 
 
 class StepCaller:
-    """Makes the calls of one run."""
+    """The base class that creates and executes the calls of one run."""
 
     _cut_off: str | None = None
     untyped: tuple[str, str] | None = None
-    """The latest step whose function has no return type, and has given a dict, list or str; and that function."""
+    """The latest step that returned a dict, list or str without a return annotation, and its function's name."""
 
     def __init__(self, conductor: Conductor, host: Host) -> None:
         self.conductor = conductor
@@ -80,20 +80,20 @@ class StepCaller:
         self._tree = conductor.tree
         self.unawaited = Unawaited(self.conductor)
         self.restarts_with: str | None = None
-        """The payload with which the job is to start afresh."""
+        """The payload with which the job will restart."""
         self.skipped_block: str | None = None
-        """The latest transaction whose block did not run, because an earlier run had committed it."""
+        """The latest transaction whose block was skipped, because an earlier run had committed it."""
         self.incurable: list[tuple[BaseException, str]] = []
-        """Errors that each retry would raise again, and what a person can do about them."""
-        self._names: set[str] = set()  # those that are checked
+        """Errors that every retry would raise again, each with advice for the operator."""
+        self._names: set[str] = set()  # the names that have been validated
         self._keys = conductor.keys
         self._uses: dict[tuple[object, str | None], int] = {}
-        self._first_users: dict[str, str] = {}  # for each name of a renamed step, the first step that has given it
+        self._first_users: dict[str, str] = {}  # for each name of a renamed step, the first step that declared it
 
     # ---- names and keys
 
     def renamed(self, name: str, formerly: str | Sequence[str]) -> None:
-        """Let the steps *name* get what is stored under the names *formerly*."""
+        """Make calls of *name* match the steps that were recorded under the names in *formerly*."""
         self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
         formers = self._keys.formers.setdefault(name, [])
         for former in formerly if isinstance(formerly, list | tuple) else [cast("str", formerly)]:
@@ -107,7 +107,7 @@ class StepCaller:
         self._join_family(name)
 
     def _join_family(self, name: str) -> None:
-        """Let steps that once had one name take their turns together, as they did then."""
+        """Make steps that once shared a name share one turn counter, as they did before the rename."""
         names, renames = self._keys.names_of(name), self._tree.renames or {}
         users = [self._first_users.setdefault(one, one if one in self._names else name) for one in names]
         family = users[0]
@@ -124,7 +124,7 @@ class StepCaller:
         self._tree.renames = renames
 
     def key(self, name: str | None, item: Item | None = None) -> str:
-        """A key that names a step of this job for ever: the one that runs, or the next one of this name and item."""
+        """Return the idempotency key of the running step, or of the next step with this name and item."""
         inside, plain = inside_step.get(), self._item(name or "step_key", item)
         if isinstance(inside, Call) and name in (None, inside.name) and plain in (None, inside.item):
             return self.key_of(inside)
@@ -141,14 +141,14 @@ class StepCaller:
         return key
 
     def key_of(self, call: Call) -> str:
-        """The key of *call*, which has its stored step."""
+        """Return the idempotency key of *call*, which must already have its step."""
         return self._keys.of(call.stored, call.name)
 
     def _item(self, name: str, item: Item | None) -> int | str | None:
         return None if item is None else cast("int | str", self._checked(name, check_item, item))
 
     def _count(self, name: object, item: int | str | None) -> int:
-        """Count a use of *name* for *item* in any branch, and return which one it is."""
+        """Count a use of *name* for *item* across all branches, and return its number."""
         counted = name, item_text(item)
         with _COUNTING:
             use = self._uses[counted] = self._uses.get(counted, 0) + 1
@@ -164,18 +164,18 @@ class StepCaller:
             yield asyncio.sleep(0)
 
     def error_of(self, call: Call) -> BaseException:
-        """What the failed *call* raises: the error itself in the run in which it happened, later one like it."""
+        """Return the exception of the failed *call*: the original in the run that raised it, a copy in a replay."""
         if call.error is None:
             refuse = partial(self.refuse, call.label)
             call.error = stored_errors.decode(call.stored.value or refuse(stored_errors.ONLY_TEXT), refuse)
         return call.error
 
     def made_anew(self, retried: list[Call]) -> list[Call]:
-        """The calls that the next attempt forgets, if it tries those of *retried* again."""
+        """Return the calls whose records are discarded when the next attempt retries the calls in *retried*."""
         return []
 
     def explained(self, error: BaseException, *, by_handler: bool) -> BaseException:
-        """What the run ends with, after *error* has ended it."""
+        """Return the exception that the run fails with: *error*, possibly with a hint added."""
         is_of_type = type(error) in (AttributeError, TypeError) and _JSON_TYPE.search(str(error))
         if self.untyped is not None and is_of_type and not self.in_workflow:
             hint = "Step {!r} returns plain JSON, because {} has no return type: give it a function with one"
@@ -187,7 +187,7 @@ class StepCaller:
     def new_call(
         self, name: str, kind: str, args: tuple[Any, ...] = (), function: Any = None, item: Item | None = None
     ) -> Call:
-        """Check and count a call of the present branch."""
+        """Validate, create and number a call in the current branch."""
         if type(name) is not str or name not in self._names:
             self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
             if name in (TIMER, BRANCH_END):
@@ -214,7 +214,7 @@ class StepCaller:
         return call
 
     def _check_keys_above(self, branch: Branch, name: str, item: int | str | None) -> None:
-        """Refuse a step for which a parent has taken a key. Only an item makes that the key of this step."""
+        """Reject a step whose key an ancestor branch took. Without an item, that key would not be this step's."""
         taken = [one.keys for one in upwards(branch.parent) if one.keys]
         is_own = item is not None and any(f"{name}\0{item}" in keys for keys in taken)
         if not is_own and any(one.partition("\0")[0] == name for keys in taken for one in list(keys)):
@@ -228,7 +228,7 @@ class StepCaller:
         return digest_of_data(self.run.job.id, args, key)
 
     def branch_for(self, name: str) -> Branch:
-        """The branch of the caller, who asks for *name*. Refuses a place at which no call may be made."""
+        """Return the branch that is calling *name*. Rejects the call if steps are not allowed at this point."""
         self._check_place(name)
         return self._branch(name)
 
@@ -256,7 +256,7 @@ class StepCaller:
             raise asyncio.CancelledError if asyncio._get_running_loop() else Waiting
 
     def _branch(self, name: str) -> Branch:
-        """The branch that the caller is in, who asks for the step *name*."""
+        """Return the branch that is calling the step *name*."""
         tree = self._tree
         key = (threading.get_ident() == tree.loop_thread and asyncio.current_task(tree.loop)) or here()
         branch = running.get(key) or running.get(threading.get_ident())
@@ -267,7 +267,7 @@ class StepCaller:
         return self._stranger(name, key)
 
     def _stranger(self, name: str, key: object) -> Branch:
-        """The branch of the task or thread *key*, which the run does not know."""
+        """Handle a call from the task or thread *key*, which is not a known branch of the run."""
         line = f"job.wait_all([job.spawn({name!r}, function, one) for one in items])"
         is_async = self._tree.loop is not None
         self.refuse(
@@ -278,12 +278,12 @@ class StepCaller:
         )
 
     def _cancelled(self, call: Call) -> None:
-        """The task that waits for *call* was cancelled. That may end the attempt, but no call may follow from it."""
+        """Handle the cancellation of the task that awaits *call*. The attempt may fail, but no call may follow."""
         if not call.interrupted and self.conductor.halted is None and self.run.stop_reason is None:
             self._cut_off = call.label
 
     def _receives(self, call: Call) -> None:
-        """A branch begins to wait for *call*."""
+        """Hook: a branch starts waiting for *call*."""
 
     def refuse(self, name: str, reason: str) -> NoReturn:
         """Halt the run, and raise InvalidStep."""
@@ -292,17 +292,17 @@ class StepCaller:
         raise error
 
     def reject(self, name: str, reason: str) -> NoReturn:
-        """Refuse a call that release 0.2.0 has refused too, where its handler could go on."""
+        """Like `refuse`, for misuse that release 0.2.0 rejected with an error that the handler could catch."""
         if self.may_catch():
             raise InvalidStep(self.run.job.kind, name, reason)
         self.refuse(name, reason)
 
     def may_catch(self) -> bool:
-        """Whether the handler gets InDoubt or InvalidStep like any other error."""
+        """Return whether the handler can catch InDoubt and InvalidStep like any other error."""
         return self._keys.by_number or compatibility.keeps("caught_refusal", self.run.job.kind)
 
     def commits_early(self, call: Call) -> bool:
-        """Whether a block in the function of *call* commits at its own end. No release ran strict handlers so."""
+        """Return whether a transaction block inside *call* commits on exit. It never has in a strict handler."""
         return False
 
     def _checked(self, name: str, check: Callable[..., Any], *args: Any, **options: Any) -> Any:
@@ -326,7 +326,7 @@ class StepCaller:
         return self._tree.root_key is None and self.run.handler is not None and self.run.handler.is_async
 
     def at_conductor(self, change: Callable[[], T]) -> T:
-        """Call *change* on the event loop of the conductor. A thread waits for that."""
+        """Call *change* on the conductor's event loop. If the caller is a thread, it blocks until that is done."""
 
         async def there() -> T:
             return change()
@@ -334,7 +334,7 @@ class StepCaller:
         return change() if self.is_on_loop() else self.conductor.finish(there())
 
     def carry_out(self, call: Call, procedure: Procedure) -> Any:
-        """Carry out *procedure* in a thread. On the event loop, return a coroutine that does."""
+        """Execute *procedure* if called in a thread. On the event loop, return a coroutine that executes it."""
         if not self.is_on_loop():
             return self.in_thread(call, procedure)
         coroutine = self.on_loop(call, procedure)
@@ -342,13 +342,13 @@ class StepCaller:
         return coroutine
 
     def on_loop(self, call: Call, procedure: Procedure) -> Coroutine[Any, Any, Any]:
-        """Carry out *procedure* in the current task."""
+        """Return a coroutine that executes *procedure* in the task that awaits it."""
         coroutine: Any = drive_async(self._received(call, procedure), _awaitable)
         coroutine.__name__, coroutine.__qualname__ = "step", call.name  # for the names of branches, and for warnings
         return coroutine  # type: ignore[no-any-return]
 
     def in_thread(self, call: Call, procedure: Procedure) -> Any:
-        """Carry out *procedure* in the current thread."""
+        """Execute *procedure* in the current thread."""
         if self.is_on_loop():
             self.refuse(call.name, "this would block the event loop: in an async handler, write `async with`")
         if asyncio._get_running_loop() is not None and self._is_wrapped_async():
@@ -363,7 +363,7 @@ class StepCaller:
         return self.run.handler is not None and inspect.iscoroutinefunction(inspect.unwrap(self.run.handler.fn))
 
     def _received(self, call: Call, procedure: Procedure) -> Procedure:
-        """Carry out *procedure* for the branch that awaits *call*."""
+        """Execute *procedure* on behalf of the branch that awaits *call*."""
         self.unawaited.begun(call)
         receiver = call.receiver = self._branch(call.name)
         receiver.becomes_durable()
@@ -376,12 +376,12 @@ class StepCaller:
             self._cancelled(receiver.call or call)
             raise
         except Exception as error:
-            if call in self.conductor.running:  # it is not the step's own error, and the run must not wait for that
+            if call in self.conductor.running:  # an engine error, not the step's: the run must not wait for the step
                 self.conductor.running.discard(call)
                 self.conductor.halt(error)
             raise
         finally:
-            if call not in self.conductor.running:  # else the block of a transaction runs now
+            if call not in self.conductor.running:  # otherwise a transaction block is about to run
                 receiver.call = None
                 if receiver.is_stranger:
                     self._tree.others.pop(receiver, None)

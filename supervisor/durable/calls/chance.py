@@ -1,10 +1,10 @@
-"""Time and chance: `job.now()`, `job.uuid()` and `job.random()` give the same values in each run.
+"""Deterministic time and randomness: `job.now()`, `job.uuid()` and `job.random()` return the same values on replay.
 
-    uuid, random   are computed from the job, the branch or the item, and a count. Nothing is stored
-    now            right after a step or a wait: the time that is stored with that. Otherwise an event of the journal,
-                   which is stored before the next step begins
+    uuid, random   derived from the job, the branch or item, and a counter. Nothing is recorded
+    now            right after a step or a wait, the time recorded with it. Otherwise a journal event of its own,
+                   which is stored before the next step starts
 
-Elsewhere: the clock of a job (`Journal.now`).
+Elsewhere: the job's clock (`Journal.now`).
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ _FLOAT: Final = 2**53
 
 
 class Chance(StepCaller):
-    """See the module."""
+    """The part of the step API for the current time and random values."""
 
     def now(self, item: Item | None) -> Any:
-        """The time at which the job first came here."""
+        """Return the time at which the job first reached this call."""
         call = self.new_call(NOW, "branch", item=item)
         return self.carry_out(call, self._time(call))
 
@@ -40,20 +40,20 @@ class Chance(StepCaller):
         return datetime.fromtimestamp(at, UTC)
 
     def _time_of_latest(self, call: Call) -> float | None:
-        """The time of the outcome that a handler without branches has just got, unless *call* needs one of its own."""
+        """Reuse the time of the outcome just delivered to an unbranched handler. None if *call* needs its own."""
         conductor = self.conductor
         step, conductor.latest = conductor.latest, None
         alone = self._tree.alone and not self._tree.has_branched
         if step is None or step.kind == "branch" or call.item is not None or not alone:
             return None
         journal, known = conductor.journal, step.identity or {}
-        # In another run, another item may be the latest.
+        # In a replay, a different item may be the latest.
         if (at := known.get("at")) is None or "item" in known or journal.entry_of(call) is not None:
             return None
         return at if (step.seen or 0) <= journal.read_upto or journal.now() - at < _RIGHT_AFTER_S else None
 
     def uuid(self, item: Item | None) -> UUID:
-        """The next one of the step that runs, or else of *item*, or else of the present branch."""
+        """Return the next UUID of the running step, or else of *item*, or else of the current branch."""
         inside, plain = inside_step.get(), self._item("job.uuid", item)
         if isinstance(inside, Call):
             seed = f"in {self.key_of(inside)} {plain} {self._count(inside.this_try or inside, plain)}"
@@ -65,5 +65,5 @@ class Chance(StepCaller):
         return UUID(self._keys.derived(f"chance {seed}"), version=4)
 
     def random(self, item: Item | None) -> float:
-        """A number from 0 up to 1, from the last bits of the next `uuid`."""
+        """Return a number in [0, 1), taken from the low bits of the next `uuid`."""
         return self.uuid(item).int % _FLOAT / _FLOAT

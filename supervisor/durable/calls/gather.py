@@ -1,19 +1,19 @@
-"""What `job.gather` accepts, what it stores as its value, and what it returns.
+"""Validates the child jobs of `job.gather`, and encodes and decodes their results.
 
-    check --> Store.gather --the jobs have ended--> Store.gathered --> outcome --> the step's value
-    the step's value, in this run and in later ones --> whole --> value --> the results, or JobsFailed
+    check --> Store.gather --the jobs finish--> Store.gathered --> outcome --> the step's value
+    the step's value, in this run and in replays --> whole --> value --> the results, or JobsFailed
 
-The step's value is one of these:
+The step's value has one of these forms:
 
     [[kind, result], ...]                       done
-    {"apart": [[id, kind], ...]}                done, with more than 16 MiB of results. They stay in their own rows for
-                                                as long as the job has the step, and `whole` reads them in each run
+    {"apart": [[id, kind], ...]}                done, with more than 16 MiB of results. They stay in the children's
+                                                rows for as long as the step exists, and `whole` reads them in each run
     {"failed": [FailedJob, ...], "total": n}    failed
 
-Always true: a result is what the job's handler has returned. One that is not known is a failure, never None. Whatever
-can be refused is refused before a job is enqueued, so `outcome` never fails.
+Always true: a result is what the child's handler returned. An unknown result is a failure, never None. All validation
+happens before any child is enqueued, so `outcome` never fails.
 
-Elsewhere: enqueueing the jobs and reading their ends (worker/gather_store.py); how a job keeps its result
+Elsewhere: enqueueing the children and reading their outcomes (worker/gather_store.py); how a job stores its result
 (worker/run.py).
 """
 
@@ -49,7 +49,7 @@ _NO_RESULT: Final = (
 
 
 def check(run: HostedRun, name: str, jobs: Sequence[NewJob]) -> None:
-    """Raise InvalidStep for what can be refused without the database."""
+    """Run the checks that need no database. Raises InvalidStep."""
     if any(not isinstance(job, NewJob) for job in jobs):
         raise InvalidStep(run.job.kind, name, "gather takes jobs that are not enqueued yet: handler.new_job(...)")
     if len(jobs) > MAX_GATHERED:
@@ -79,13 +79,13 @@ def as_own(run: HostedRun, name: str, jobs: Sequence[NewJob]) -> list[NewJob]:
 
 
 def same_kind(one: str, other: str) -> bool:
-    """Whether these are names of one handler."""
+    """Return whether both kinds refer to the same handler."""
     handlers = registry()
     return one == other or (one in handlers and handlers[one] is handlers.get(other))
 
 
 def outcome(run: HostedRun, name: str, jobs: Sequence[NewJob], ended: Sequence[GatheredJob]) -> tuple[str, str]:
-    """The state, done or failed, and the value of a step whose *jobs* have *ended*."""
+    """Return the state ("done" or "failed") and the value of a step whose child *jobs* have all finished."""
     # The handler's code may have changed since it enqueued them. So *jobs* only fills in kinds that are not on record.
     asked = [job.kind for job in jobs] if len(jobs) == len(ended) else [""] * len(ended)
     ended = [_with_kind(one, one.kind or kind) for one, kind in zip(ended, asked, strict=True)]
@@ -99,10 +99,10 @@ def outcome(run: HostedRun, name: str, jobs: Sequence[NewJob], ended: Sequence[G
 
 
 async def whole(store: Store, run: HostedRun, name: str, number: int, text: str) -> str:
-    """Return the stored value *text* with the results in it. Almost always they are, and nothing is awaited.
+    """Return the recorded value *text* with the results inlined. Usually they already are, and no query is needed.
 
     Raises:
-        InvalidStep: Somebody has deleted a result.
+        InvalidStep: A child's result was deleted.
     """
     if not text.startswith(_APART):
         return text
@@ -118,7 +118,7 @@ async def whole(store: Store, run: HostedRun, name: str, number: int, text: str)
 
 
 def value(run: HostedRun, name: str, state: str, text: str, handlers: Mapping[str, Handler[...]]) -> list[Any]:
-    """The results in *text*, which `whole` has returned. Each has the type of its handler, if that is in *handlers*.
+    """Decode the *text* from `whole`. Each result gets its handler's return type, if the handler is in *handlers*.
 
     Raises:
         JobsFailed: The step has failed.
@@ -141,7 +141,7 @@ def value(run: HostedRun, name: str, state: str, text: str, handlers: Mapping[st
 
 
 def _with_kind(job: GatheredJob, kind: str) -> GatheredJob:
-    """Return *job* as one of *kind*. If its handler can only return None, that is its result even if none is stored."""
+    """Return *job* with its *kind* set. If its handler only returns None, a missing result counts as None."""
     if job.status == "done" and job.value is None:
         handler = registry().get(kind)
         if handler is not None and returns_nothing(handler.fn, each=handler.batch is not None):
@@ -161,7 +161,7 @@ def _failed(ended: Sequence[GatheredJob]) -> list[FailedJob]:
 
 
 def _cut(error: str, chars: int) -> str:
-    """*error* with at most *chars* characters. Its start is kept, because handlers read its first line."""
+    """Truncate *error* to *chars* characters. The start is kept, because handlers read the first line."""
     return error if len(error) <= chars else error[: max(0, chars - len(_CUT))] + _CUT[:chars]
 
 

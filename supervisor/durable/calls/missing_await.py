@@ -1,10 +1,10 @@
-"""Notices a step or a wait whose `await` is missing.
+"""Detects a step or wait that was called without `await`.
 
-Its coroutine never begins. That shows when the branch that asked for it throws it away, or when the handler returns.
+Such a coroutine never starts. This is detected when the calling branch discards it, or when the handler returns.
 
-Always true: a coroutine that was left behind by an error or a cancellation does not count.
+Always true: a coroutine that was abandoned because of an error or a cancellation is not reported.
 
-Elsewhere: a task that is cancelled before it begins (inferred/branch_tasks.py).
+Elsewhere: a task that is cancelled before it starts (inferred/branch_tasks.py).
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 
 class Unawaited:
-    """The coroutines of one run's calls, until they begin."""
+    """Tracks the coroutines of a run's calls until they start."""
 
     def __init__(self, conductor: Conductor) -> None:
         self._of = conductor
@@ -31,12 +31,12 @@ class Unawaited:
         self.thrown_away: Call | None = None
 
     def add(self, call: Call, coroutine: Coroutine[Any, Any, Any]) -> None:
-        """Note that *coroutine* is handed out for *call*."""
+        """Track *coroutine*, which is being returned to the handler for *call*."""
         call.coroutine_id = key = id(coroutine)
         self._open[key] = (call, self._upsets, weakref.ref(coroutine, partial(self._gone, key)))
 
     def begun(self, call: Call) -> None:
-        """Note that the coroutine of *call* has begun."""
+        """Stop tracking the coroutine of *call*, which has started."""
         self._open.pop(call.coroutine_id, None)
 
     @property
@@ -49,7 +49,7 @@ class Unawaited:
             self.thrown_away = self.thrown_away or call
 
     def error(self, *, at_the_end: bool = False) -> InvalidStep | None:
-        """The error for a missing `await`, if there is one. *at_the_end* counts the coroutines that are kept, too."""
+        """Return the error for a missing `await`, if any. With *at_the_end*, undiscarded coroutines count too."""
         call = self.thrown_away
         if call is None and at_the_end and self._open:
             call = next((one for one, upsets, _ in list(self._open.values()) if upsets == self._upsets), None)

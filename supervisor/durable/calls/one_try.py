@@ -1,8 +1,8 @@
-"""One try of a step's function, with the end of the transaction that it has begun.
+"""One attempt of a step's function, including the commit or rollback of any transaction that it opened.
 
-Always true: the transaction ends in the thread or the task of the function, before anything else runs there.
+Always true: the transaction ends in the function's own thread or task, before anything else runs there.
 
-Elsewhere: the transaction (transaction.py); tries, time limits and threads (step.py).
+Elsewhere: the transaction (transaction.py); retries, timeouts and threads (step.py).
 """
 
 from __future__ import annotations
@@ -32,17 +32,17 @@ QUERY_CANCELED: Final = "57014"
 
 
 class Try(Writes):
-    """Calls a function of the step, and commits its value together with its writes."""
+    """Calls a step's function once, and commits its result together with its writes."""
 
     encode: Callable[[object], tuple[str, Any]]
-    """Returns the text of a value, and what is read back from it. Raises Unstorable."""
+    """Returns a value's JSON text, and the value decoded from that text. Raises Unstorable."""
     finds = False
     """Whether the function is the step's `find`."""
     value: Any = None
-    """What is committed, as it is read back."""
+    """The committed result, after a round trip through JSON."""
 
     def plain(self, function: Callable[..., Any], *args: Any) -> Any:
-        """Call a function that is not `async def`."""
+        """Call a synchronous function."""
         self.place = (threading.get_ident(), False)
         try:
             value = function(*args) if self.call.kind == "step" else self._with_connection(function, args)
@@ -110,7 +110,7 @@ class Try(Writes):
 
     @contextmanager
     def _in_time(self) -> Iterator[None]:
-        """A function that ends after its time limit is not committed."""
+        """Prevent a function that finishes after its timeout from committing."""
         try:
             yield
         except Exception as error:

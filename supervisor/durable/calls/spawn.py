@@ -1,12 +1,12 @@
-"""`job.spawn`, and the waits for its branches.
+"""Implements `job.spawn` and the waits for spawned branches.
 
-    spawn --there is room--> a task or a thread --its function ends--> an event --its turn--> the waits see its end
-    cancel --> an event --its turn--> an interruption
+    spawn --below the limit--> a task or thread --it finishes--> an event --delivered--> waiters see the result
+    cancel --> an event --delivered--> an interruption
 
-Always true: a handler learns of the end of a branch only in the order of the journal. All state here is changed on the
-event loop of the conductor.
+Always true: a handler observes the end of a branch only in journal order. All state in this module is modified on the
+conductor's event loop.
 
-Elsewhere: how a branch is interrupted (branches/interruptions.py); those that are left (branches/ending.py).
+Elsewhere: interrupting a branch (branches/interruptions.py); branches that outlive the handler (branches/ending.py).
 """
 
 from __future__ import annotations
@@ -32,18 +32,18 @@ _ENDS, _IS_CANCELLED, _LINES_UP = 1, 2, 3
 
 
 class _BranchEvent(OrderedEvent):
-    """A branch ends, is cancelled, or lines up for its start. The *turn* says which."""
+    """A branch finishes, is cancelled, or joins the queue to start. *turn* encodes which of the three."""
 
     def __init__(self, branch: Branch, turn: int, fire: Callable[[], None]) -> None:
         super().__init__(branch, BRANCH_END, "branch")
         self.turn, self._fire = turn, fire
 
     def count(self) -> None:
-        """Take no turn: how far the branch has come may differ between runs."""
+        """Assign no turn, because the branch's progress may differ between runs."""
         self.lineage = self.branch.lineage
 
     def fire(self) -> None:
-        """Let it happen."""
+        """Apply the event."""
         self._fire()
 
 
@@ -51,7 +51,7 @@ class SpawnedBranch:
     """One branch. `JobBranch` in model/branches.py describes it for users."""
 
     ended_at = math.inf
-    """When it was the turn of its end, by `Interruptions.tick`."""
+    """The `Interruptions.tick` at which the end of the branch was delivered."""
     value: Any = None
     is_cancelled = False
     _started = False
@@ -70,14 +70,14 @@ class SpawnedBranch:
         return f"<branch {self.name!r}>"
 
     def result(self) -> Any:
-        """Wait for its end, and give what came of it."""
+        """Wait for the branch to finish, and return its result or raise its error."""
         return self.of.join(self.name, [self], _Join)
 
     def __await__(self) -> Generator[Any, None, Any]:
         return (yield from self.result().__await__())
 
     def cancel(self) -> None:
-        """Interrupt it."""
+        """Interrupt the branch."""
         self.of.steps.at_conductor(self.ask_to_stop)
 
     def ask_to_stop(self) -> None:
@@ -98,9 +98,9 @@ class SpawnedBranch:
     # ---- its task or thread
 
     def start(self) -> None:
-        """Let it run."""
+        """Start the branch's task or thread."""
         branch = self.branch
-        if self._is_task:  # past the task factory: it must not begin before `spawn` has returned
+        if self._is_task:  # bypass the task factory: the task must not start before `spawn` has returned
             branch.coroutine = self._awaited()
             branch.task = task = asyncio.Task(self._in_task(), name=self.name, context=self._context)
             running[task] = branch
@@ -149,7 +149,7 @@ class SpawnedBranch:
             steps.at_conductor(self._returned)
 
     def _returned(self) -> None:
-        """Its function has ended. Others learn of that when it is its turn."""
+        """Handle the end of the branch's function. Other branches observe it when the event is delivered."""
         branch, conductor = self.branch, self.of.steps.conductor
         branch.tree.ended(branch)
         if conductor.halted is not None:
@@ -175,7 +175,7 @@ class _Join(Hold):
 
     @property
     def ready_at(self) -> float:
-        """When the first has failed, or the last has ended."""
+        """The tick at which the first member failed, or else at which the last one finished."""
         last = max((one.ended_at for one in self.members), default=0)
         return min([last, *(one.ended_at for one in self.members if self._raises(one.branch.error))])
 
@@ -192,7 +192,7 @@ class _Join(Hold):
         return [one.value if one.branch.error is None else one.branch.error for one in self.members]
 
     def outcome(self) -> Any:
-        """What the handler gets."""
+        """Return the value that the handler receives."""
         return self._results()[0]
 
 
@@ -216,11 +216,11 @@ class First(_Join):
 
     @property
     def ready_at(self) -> float:
-        """When the first has ended."""
+        """The tick at which the first member finished."""
         return self.outcome().ended_at
 
     def outcome(self) -> SpawnedBranch:
-        """That one."""
+        """Return the member that finished first."""
         return min(self.members, key=lambda one: one.ended_at)
 
 
@@ -242,7 +242,7 @@ class Spawns:
         self._pools: defaultdict[tuple[Branch | None, str], _Pool] = defaultdict(_Pool)
 
     def spawn(self, name: str, work: Callable[[], Any], item: object, mark: str, limit: float) -> SpawnedBranch:
-        """Start *work* as a branch of the caller, as soon as there is room. *mark* stands for *item* in its name."""
+        """Start *work* as a child branch once *limit* allows it. *mark* represents *item* in the branch name."""
         parent = self.steps.branch_for(name)
         branch = parent.tree.spawn(parent, "/" + quote(name, safe=""), mark)
         del parent.tree.others[branch]  # until it starts
@@ -260,14 +260,14 @@ class Spawns:
             self.all.append(spawned)
             if item is None or limit == math.inf:
                 line_up()
-            else:  # a later run may spawn its items in another order
+            else:  # a replay may spawn the items in a different order
                 self.steps.conductor.post(_BranchEvent(branch, _LINES_UP, line_up))
 
         self.steps.at_conductor(add)
         return spawned
 
     def make_room(self, ended: SpawnedBranch) -> None:
-        """Let another branch take the place of *ended*."""
+        """Free the slot of *ended*, and start a waiting branch in it."""
         pool = self._pools[ended.branch.parent, ended.name]
         pool.running.discard(ended)
         self._fill(pool)
@@ -279,7 +279,7 @@ class Spawns:
                 one.start()
 
     def join(self, name: str, branches: object, how: type[_Join]) -> Any:
-        """Wait for *branches*. *name* is for errors."""
+        """Wait for *branches*. *name* is used in error messages."""
         given = list(branches) if isinstance(branches, Iterable) else [None]
         members = [one for one in given if isinstance(one, SpawnedBranch) and one.of is self]
         if len(members) < len(given) or (how is First and not members):
@@ -294,18 +294,18 @@ class Spawns:
         return self.steps.carry_out(call, procedure())
 
     def cancel_children(self, parent: Branch, since: int = 0) -> None:
-        """Cancel the branches that *parent* has started, from this index of `all` on."""
+        """Cancel the branches that *parent* has started, beginning at index *since* of `all`."""
         for one in self.all[since:]:
             if one.branch.parent is parent:
                 one.ask_to_stop()
 
     def unread_error(self) -> BaseException | None:
-        """The error of a branch whose parent has returned, and has neither waited for it nor cancelled it."""
+        """Return the error of a branch whose parent returned without awaiting or cancelling it."""
         failed = (one.branch for one in self._unread() if one.branch.error is not None and not one.is_cancelled)
         return next((one.error for one in failed if one.parent is not None and one.parent.error is None), None)
 
     def unread_messages(self) -> list[Call]:
-        """The messages that branches have only returned, and for which nothing has waited."""
+        """Return the messages of branches that did nothing but receive them, and that were never awaited."""
         calls = [one.branch.latest for one in self._unread() if one.branch.lineage.calls == 1]
         return [one for one in calls if one and one.kind == "message" and one.delivered and one.stored.state == "done"]
 

@@ -1,13 +1,14 @@
-"""A step that calls a function: its tries, `find`, and what is stored about each.
+"""Runs a step's function: its attempts, its `find`, and what is recorded about each.
 
-    may run --in doubt?--> find --found--> its value
-                             '--> the function --returns--> its value
-                                               --raises---> a pause and another try, or its error
+    may run --in doubt?--> find --found--> the result
+                             '--> the function --returns--> the result
+                                               --raises---> backoff and another attempt, or the error
 
-Always true: a function that has returned is never called again, even if its value cannot be stored, or its step was
-cancelled while it ran in a thread. But if the worker has ended its programs, neither its value nor its error counts.
+Always true: a function that has returned is never called again, even if its result cannot be stored, or the step was
+cancelled while the function ran in a thread. The exception is a run whose subprocesses the worker has killed: then
+neither the result nor the error counts.
 
-Elsewhere: when it may run, and when the handler gets the outcome (branches/conductor.py).
+Elsewhere: when the function may run, and when the handler receives the outcome (branches/conductor.py).
 """
 
 from __future__ import annotations
@@ -63,7 +64,7 @@ class StepFunction:
     backoff: Backoff | BackoffFunction | None
     timeout_s: float | None = None
     outlives: bool = False
-    """Whether the step was cancelled, and its function goes on."""
+    """Whether the step was cancelled, but its function is still running."""
 
     def procedure(self) -> Procedure:
         """Return the step's value, or raise its error."""
@@ -91,7 +92,7 @@ class StepFunction:
             yield conductor.stop_at(call, unfit, note=True)
 
     def _check_compensation(self, compensation: Compensation) -> None:
-        """Let a test of the path without failures show that the compensation could not be called."""
+        """Check that the compensation can be called, so that even a happy-path test catches a mistake."""
         call, job, handler = self.call, self.steps.run.job, self.steps.run.handler
         assert handler is not None
         if missing := sorted({*self.steps.conductor.keys.names_of(call.name)} - {*handler.compensations}):
@@ -106,7 +107,7 @@ class StepFunction:
             self.steps.refuse(call.label, error.reason)
 
     def _try(self) -> Procedure:
-        """Try once. Return when the step is delivered, with its value if it has one, or when it may be tried again."""
+        """Make one attempt. Return the result once the step is delivered, or None when it may be retried."""
         call, conductor = self.call, self.steps.conductor
         if self.steps.in_workflow and (misuse := misuse_of(self.function, call.name, call.kind)) is not None:
             conductor.running.discard(call)
@@ -143,7 +144,7 @@ class StepFunction:
             except InvalidStep as unstorable:
                 if not self.steps.may_catch():
                     yield conductor.stop_at(call, unstorable, note=True)
-                call.error = InvalidStep(*unstorable.args)  # without its cause, which no later run could make again
+                call.error = InvalidStep(*unstorable.args)  # drop the cause, which a replay could not rebuild
                 call.ends("failed", stored_errors.encode(call.error), time.monotonic() - began, unstorable.reason)
                 call.step = call.stored._replace(again=None)
             yield conductor.end(call)
@@ -152,7 +153,7 @@ class StepFunction:
         return None
 
     def _change_key(self, key: str) -> Procedure:
-        """The branch took a key for the step before it was known which stored step that is."""
+        """Replace a key that the branch took before the call was matched to its recorded step."""
         call = self.call
         if not any(type(one) is str and one == call.key for one in self.args):
             reason = (
@@ -164,13 +165,13 @@ class StepFunction:
         call.key = key
 
     def try_ended(self, *, returned: bool) -> None:
-        """The function has *returned* or raised, so it writes to no stream any more."""
+        """Close the attempt's streams, now that the function has *returned* or raised."""
         self.call.this_try = None
         if (streams := self.steps.conductor.notes.streams) is not None:
             streams.try_ended(self.call, returned=returned)
 
     def returned(self, value: object, one: Try) -> Any:
-        """Note that the function has returned *value*, and return that as it is read back. Raises InvalidStep."""
+        """Set *value* as the step's result, and return it after a round trip through JSON. Raises InvalidStep."""
         call, ran_s = self.call, time.monotonic() - one.began
         self.try_ended(returned=True)
         if one.row is not None and one.row.state == "done":
@@ -186,11 +187,11 @@ class StepFunction:
         return value
 
     def _encoded(self, value: object) -> tuple[str, Any]:
-        """The text of *value*, and what is read back from it. Raises Unstorable."""
+        """Return the JSON text of *value*, and the value decoded from that text. Raises Unstorable."""
         if (text := self.form.as_it_is(value)) is not None:
             return text, value
         call, lossy = self.call, None
-        for by_name in (False, True):  # a model may write other fields than it reads
+        for by_name in (False, True):  # a model may serialize under different field names than it parses
             try:
                 text = self.form.encode(value, field="its value", max_bytes=call.max_bytes, nul=True, by_name=by_name)
                 read = self.form.decode(text)
@@ -208,7 +209,7 @@ class StepFunction:
         raise refusal
 
     def _ends_the_run(self, error: BaseException, *, finding: bool) -> bool:
-        """Whether the handler must not get *error*, because in memory it would not."""
+        """Return whether *error* must bypass the handler, which would never see it in an uninterrupted run."""
         if isinstance(error, InDoubt | InvalidStep):
             return error is self.steps.conductor.halted or not self.steps.may_catch()
         return finding
@@ -219,11 +220,11 @@ class StepFunction:
         self.steps.calls.ended(call.name, self.function, began, error)
         self.try_ended(returned=False)
         yield from one.stop_if_unsure(error)
-        if counts and self.steps.run.lost_program(error):  # the handler must not take this for the step's outcome
+        if counts and self.steps.run.lost_program(error):  # the handler must not see this as the step's outcome
             yield conductor.give_up(call)
             raise asyncio.CancelledError from error
         call.step = call.stored._replace(failures=call.stored.failures + counts)
-        # The other side may still be working on a call that was not answered in time.
+        # After a timeout, the remote service may still be processing the request.
         least_s = call.find_after if call.find_after is not None and not finding and _timed_out(error) else 0.0
         if counts and (tried := call.stored.failures % self.attempts):
             call.ends("begun", None, ran_s, text)
@@ -240,7 +241,7 @@ class StepFunction:
 
 @dataclass(slots=True)
 class Invocation(UserCall):
-    """Call the user's function for a step: *what* is its kind, or "find" to learn whether it has happened."""
+    """A call of the user's function for a step. *what* is the step's kind, or "find" for its `find` function."""
 
     of: StepFunction
     what: str
@@ -264,7 +265,7 @@ class Invocation(UserCall):
             self.of.steps.run.check_whole()
 
     async def on_loop(self) -> Any:
-        """Call it in the task of its branch. A plain function gets a thread."""
+        """Call the function in the task of its branch. A synchronous function runs in a thread."""
         call, function = self.of.call, self.function
         outer = inside_step.set(call)
         try:
@@ -284,7 +285,7 @@ class Invocation(UserCall):
         return self.one.of_async(self.function, *self.of.args)
 
     def _guard(self, of_django: Collection[Any]) -> step_writes.StepWrites | nullcontext[None]:
-        """Refuse writes in the transactions around the step: the job's, and those on the connections *of_django*."""
+        """Reject writes to a transaction that encloses the step: the job's own, or one on *of_django*."""
         run = self.of.steps.run
         if run.ends_on is None and not of_django:
             return _NO_BLOCK
@@ -299,7 +300,7 @@ class Invocation(UserCall):
 
     @contextmanager
     def _limited(self, seconds: float) -> Iterator[None]:
-        """The try has *seconds*. Nothing interrupts a plain function, so its value counts however late it comes."""
+        """Limit the attempt to *seconds*. A sync function cannot be interrupted, so even a late result counts."""
         call, run = self.of.call, self.of.steps.run
         call.limit_at = time.monotonic() + seconds
         try:
@@ -313,7 +314,7 @@ class Invocation(UserCall):
             raise too_late(call, seconds, stopped) from stopped  # by job.raise_if_cancelled()
 
     async def _in_time(self, work: Awaitable[Any]) -> Any:
-        """Await *work*, and cancel it when the time of the try is used up."""
+        """Await *work*, and cancel it when the attempt times out."""
         if (seconds := self.of.timeout_s) is None:
             return await work
         limit = asyncio.timeout(self.of.call.limit_at - time.monotonic())
@@ -327,8 +328,8 @@ class Invocation(UserCall):
             raise too_late(self.of.call, seconds, stopped) from stopped
 
     async def _in_task(self) -> Any:
-        """A library may call a plain function of the user in a thread. Then that goes on, as in `_in_executor`."""
-        work = asyncio.Task(self._coroutine())  # past the task factory: it is no branch
+        """Run a library's step in a task. If that runs user code in a thread, it outlives a cancellation."""
+        work = asyncio.Task(self._coroutine())  # bypass the task factory: this is not a branch
         try:
             return await asyncio.shield(work)
         except asyncio.CancelledError:
@@ -348,7 +349,7 @@ class Invocation(UserCall):
         return await self._in_time(self.one.awaited(value)) if inspect.isawaitable(value) else value
 
     def _unless_ended(self) -> Any:
-        """Call it, unless its step was cancelled while it waited for a thread."""
+        """Call the function, unless the step was cancelled while it was queued for a thread."""
         if self.of.call.cancelled_at is not None or self.of.steps.run.stop_reason is not None:
             raise Waiting
         value = self.one.plain(self.function, *self.of.args)
@@ -361,7 +362,7 @@ class Invocation(UserCall):
         work.add_done_callback(self._outlived)
 
     def _outlived(self, work: asyncio.Future[Any]) -> None:
-        """The function of a cancelled step has ended. If it has returned, no later run may call it again."""
+        """Record the late result of a cancelled step's function, so that no replay calls the function again."""
         conductor = self.of.steps.conductor
         conductor.outliving.discard(work)
         if work.cancelled() or work.exception() is not None or self.what == "find":
@@ -371,24 +372,24 @@ class Invocation(UserCall):
             value.close()
             self.of.try_ended(returned=False)
             return
-        with suppress(InvalidStep):  # the step says so, and the run that needs the value stops at it
+        with suppress(InvalidStep):  # the step is marked, and the run that needs the result stops there
             self.of.returned(value, self.one)
         conductor.notes.add(self.of.call)
         conductor.poke()
 
 
 def too_late(call: Call, seconds: float, stopped: BaseException | None) -> StepTimeout:
-    """The error of a try that was *stopped*. Its traceback leads to the line at which the function was."""
+    """Return the timeout error for a *stopped* attempt. Its traceback ends at the line that the function was on."""
     trace = link = None if stopped is None else stopped.__traceback__
     while link is not None and link.tb_next is not None:
         if link.tb_next.tb_next is None and link.tb_next.tb_frame.f_code is follow.__code__:
-            link.tb_next = None  # that has only passed the cancellation on
+            link.tb_next = None  # this frame only forwarded the cancellation
         link = link.tb_next
     return StepTimeout(call.label, seconds).with_traceback(trace)
 
 
 def is_out_of_time() -> bool:
-    """Whether the caller is in the function or the block of a step whose `timeout` has passed."""
+    """Return whether the caller is inside a step whose `timeout` has expired."""
     step = inside_step.get()
     return isinstance(step, Call) and step.is_overdue()
 
@@ -404,7 +405,7 @@ def _timed_out(error: BaseException) -> bool:
 
 
 def _wait_s(backoff: Backoff | BackoffFunction | None, failures: int) -> float:
-    """The wait after so many failures of a step."""
+    """Return the backoff in seconds after this many failures of a step."""
     if backoff is not None and not isinstance(backoff, Backoff):
         seconds, problem = evaluate(backoff, failures)
         if seconds is not None:

@@ -1,13 +1,12 @@
-"""What a handler calls: steps, waits and keys. `Job` (model/job.py) describes them for users.
+"""The step API behind `Job`: steps, waits and idempotency keys. model/job.py documents it for users.
 
 Always true:
+* Whatever a call returns or raises has been recorded first. A value has also been decoded again, so the first run sees
+  exactly what a replay will see.
+* A handler sees no error that an uninterrupted run would not see, except InvalidStep and InDoubt. These fail the job
+  even if the handler catches them.
 
-* What a call returns or raises was stored before. A value was also read back, so the first run gets the same as later
-  ones.
-* A handler sees no error that it would not see in memory, except InvalidStep and InDoubt. These end the job even if the
-  handler catches them.
-
-Elsewhere: when a call may go on (branches/conductor.py); transactions (transaction.py).
+Elsewhere: the scheduling of calls (branches/conductor.py); transactions (transaction.py).
 """
 
 from __future__ import annotations
@@ -73,8 +72,8 @@ class WorkerSteps(Branching, Chance):
         *,
         kind: str = "step",
     ) -> Any:
-        """Run *function* once, or give what came of it in an earlier run."""
-        if not callable(function):  # a coroutine, as of step("charge", charge(order))
+        """Run *function* once, or return its recorded outcome."""
+        if not callable(function):  # typically a coroutine, from step("charge", charge(order))
             self.reject(name, "pass the function and its arguments, without calling it: step(name, function, *args)")
         if type(attempts) is not int or attempts != 1:
             self._checked(name, check_int, "attempts", attempts, 1, MAX_TRIES)
@@ -98,11 +97,11 @@ class WorkerSteps(Branching, Chance):
         return self.carry_out(call, tries.procedure())
 
     def undo(self, finished: EndedStep, as_step: Callable[[str], Any]) -> Any:
-        """Take back a step of the job that this one follows."""
+        """Compensate a step of the job for which this failure handler runs."""
         return undo.undo(self, finished, as_step)
 
     def transaction(self, name: str, timeout: Seconds | None = None, item: Item | None = None) -> StepTransaction:
-        """Refuse a block: only a guess could tell what a later run misses by skipping it."""
+        """Reject the `with` form: a replay skips the block, and could only guess what else the block did."""
         self.refuse(
             name,
             "step_transaction cannot be used as a `with` block in a workflow or strict handler. Pass a function: "
@@ -110,14 +109,14 @@ class WorkerSteps(Branching, Chance):
         )
 
     def sleep(self, name: str, duration: Seconds, item: Item | None = None) -> Any:
-        """Go on after *duration*."""
+        """Wait for *duration*."""
         for_s = self._checked(name, check_timeout, "duration", duration, MAX_DELAY_S)
         call = self.new_call(name, "sleep", item=item)
         call.for_s = for_s
         return self.carry_out(call, self._wait(call))
 
     def sleep_until(self, name: str, when: datetime, item: Item | None = None) -> Any:
-        """Go on at *when*."""
+        """Wait until *when*."""
         offset = getattr(when, "utcoffset", None)
         if offset is None or offset() is None:
             self.reject(name, "the time must be a datetime with a time zone, such as datetime.now(UTC)")
@@ -127,12 +126,12 @@ class WorkerSteps(Branching, Chance):
         return self.carry_out(call, self._wait(call))
 
     def wait_for(self, signal: str, timeout: Seconds | None, item: Item | None = None) -> Any:
-        """Go on when *signal* was sent, and give its value."""
+        """Wait for *signal*, and return its value."""
         [call] = self._signals([signal], timeout, item)
         return self.carry_out(call, self._wait(call))
 
     def wait_for_first(self, signals: Sequence[str], timeout: Seconds | None, item: Item | None = None) -> Any:
-        """Go on when one of *signals* was sent, and give its name and value."""
+        """Wait for the first of *signals*, and return its name and value."""
         names = [] if isinstance(signals, str | bytes) else list(signals)
         if not 0 < len(names) <= MAX_SIGNALS:
             self.refuse("wait_for_first", f"pass a list of 1 to {MAX_SIGNALS} signal names")
@@ -148,14 +147,14 @@ class WorkerSteps(Branching, Chance):
         return calls
 
     def receive(self, topic: str, timeout: Seconds | None, item: Item | None = None) -> Any:
-        """Take the next message of *topic*, and give its value."""
+        """Receive the next message on *topic*, and return its value."""
         call = self.new_call(topic, "message", item=item)
         if timeout is not None:
             call.for_s = self._checked(topic, check_timeout, "timeout", timeout, MAX_DELAY_S)
         return self.carry_out(call, self._wait(call))
 
     def receive_until(self, topic: str, condition: Any, timeout: Seconds | None, item: Item | None) -> Any:
-        """Take messages of *topic* until *condition* holds for their values, and give these."""
+        """Receive messages on *topic* until *condition* is true of their values, and return the values."""
         if not callable(condition) or inspect.iscoroutinefunction(condition):
             self.refuse(topic, "the condition must be a synchronous function that takes the list of messages")
         for_s = None if timeout is None else self._checked(topic, check_timeout, "timeout", timeout, MAX_DELAY_S)
@@ -163,7 +162,7 @@ class WorkerSteps(Branching, Chance):
         return self.carry_out(start, self._until(start, topic, condition, for_s))
 
     def gather(self, name: str, jobs: Sequence[NewJob], item: Item | None = None) -> Any:
-        """Run *jobs* and give their results."""
+        """Run *jobs* as child jobs, and return their results."""
         jobs = list(jobs)
         try:
             gather.check(self.run, name, jobs)
@@ -176,14 +175,14 @@ class WorkerSteps(Branching, Chance):
         return self.carry_out(call, self._gather(call))
 
     def restart(self, arguments: Mapping[str, object]) -> NoReturn:
-        """End the handler. The job then forgets its steps, and starts afresh with *arguments*."""
+        """Exit the handler. The job then discards its steps, and starts again with *arguments*."""
         self._check_place("restart")
         assert self.run.handler is not None
         self.restarts_with = self._checked("restart", self.run.handler.from_payload, arguments).sealed().payload_json
         raise Afresh
 
     def stream(self, name: str) -> StreamPart:
-        """What the present try of a step writes to the stream *name*."""
+        """Return the writer for the stream *name* in the current step attempt."""
         call = inside_step.get()
         if not isinstance(call, Call) or call.kind != "step" or call.branch.tree is not self._tree:
             remedy = (
@@ -195,7 +194,7 @@ class WorkerSteps(Branching, Chance):
         return self.conductor.notes.opened_streams().writer(call, name, self.refuse)
 
     def series(self, *, for_parent: bool) -> Series:
-        """Refuse: only a guess says what the tasks of a library wait for."""
+        """Reject a series: a strict replay cannot know what a library's tasks are waiting for."""
         self.refuse(
             "agent",
             "an agent runs steps in its own tasks, which strict replay does not support. Declare its handler with "
@@ -203,17 +202,17 @@ class WorkerSteps(Branching, Chance):
         )
 
     def version(self) -> int:
-        """The version of the handler that has begun the job."""
+        """Return the version of the handler that started the job."""
         assert self.run.handler is not None
         own = self.run.handler.version or 1
         if own > 1 and not self.conductor.loaded:
             self.refuse("version", "job.version was read before the handler started. Read it inside the handler")
         return self.conductor.begun_by or own
 
-    # ---- the end of the job in a transaction of the handler
+    # ---- finishing the job in the handler's own transaction
 
     async def others_ended(self) -> None:
-        """Return when no other branch has a step that runs, or is about to."""
+        """Wait until no other branch is running a step or is about to start one."""
         while self._others_go_on() and self.conductor.halted is None:  # noqa: ASYNC110 - they may be in threads
             await asyncio.sleep(_LOOK_S)
 
@@ -231,7 +230,7 @@ class WorkerSteps(Branching, Chance):
         return coming and not (conductor.loaded and conductor.journal.wanted)
 
     def check_end(self) -> None:
-        """Raise unless the job may end now."""
+        """Raise unless the job is allowed to finish now."""
         conductor = self.conductor
         if conductor.halted is not None and self.run.stop_reason is None:
             raise asyncio.CancelledError if self.is_on_loop() and not self._tree.alone else Waiting
@@ -240,7 +239,7 @@ class WorkerSteps(Branching, Chance):
         self._check_branches_ended()
         if not conductor.loaded:
             return
-        # A wait in the background ends with the job. One that the handler waits for does not.
+        # A background wait is cancelled when the job finishes, but a wait that the handler awaits is not.
         awaited = [call for call in conductor.waits.open if call.receiver is not None and call.receiver.is_awaited]
         other = next(iter([*conductor.running, *conductor.waits.paused, *awaited]), None)
         if other is not None and other is not inside_step.get():

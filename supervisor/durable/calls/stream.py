@@ -1,13 +1,13 @@
-"""What the steps of a run write to streams.
+"""Buffers and stores the chunks that a run's steps write to streams.
 
-    write --> waiting changes --soon, and before any step is stored--> the database
-    the try returns --its step is stored--> its parts are kept        it raises --> they are taken back
-    the try was cancelled, and its thread returns --> they are set aside, for a later run that takes the step's value
+    write --> buffered changes --soon, and before any step is recorded--> the database
+    the attempt returns --its step is recorded--> its parts are kept        it raises --> they are retracted
+    the attempt was cancelled, but its thread returns --> they are set aside for a replay that uses the result
 
-Always true: changes are stored in their order. A try that has ended writes nothing more, so a thread that it has left
-behind cannot mix its chunks into those of the next try.
+Always true: changes are stored in order. A finished attempt can write nothing more, so a thread that it left running
+cannot mix its chunks into those of the next attempt.
 
-Elsewhere: parts that are open when their run ends (db/schema/functions/057_steps_streams.sql); reading
+Elsewhere: parts that are still open when their run ends (db/schema/functions/057_steps_streams.sql); reading streams
 (client/streams.py).
 """
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from supervisor.durable.journal.call import Call
 
 trying: Final[ContextVar[object]] = ContextVar("trying", default=None)
-"""The `Call.this_try` of the try that the caller was started in."""
+"""The `Call.this_try` of the attempt in which the caller was started."""
 
 Refuse = Callable[[str, str], NoReturn]
 """Halts the run, and raises InvalidStep for a step and a reason."""
@@ -39,7 +39,7 @@ Refuse = Callable[[str, str], NoReturn]
 _MOST: Final = 2000
 _MOST_CHARS: Final = 4 * 1024 * 1024
 _APART_S: Final = 0.01
-"""Between two statements of a run, so that many runs can share the connection for steps."""
+"""The minimum interval between a run's writes, so that many runs can share the connection for steps."""
 _ENDED: Final = (
     "this attempt of step {!r} has finished, so it can no longer write to a stream. Make the step's function wait "
     "for the tasks and threads that write"
@@ -47,13 +47,13 @@ _ENDED: Final = (
 
 
 class StreamPart:
-    """What one try of a step writes to one stream. See `StreamWriter` in model/streams.py."""
+    """The output of one step attempt to one stream. See `StreamWriter` in model/streams.py."""
 
     def __init__(self, streams: Streams, call: Call, first: StreamChange, refuse: Refuse) -> None:
         self.call = call
         self.refuse = refuse
         self.next = first
-        """Its next chunk, without the value."""
+        """A template for the next chunk, without its value."""
         self.size = 0
         self._streams = streams
 
@@ -63,7 +63,7 @@ class StreamPart:
 
 
 class Streams:
-    """The streams of one run. Any thread may use it; only `flush` is for the event loop."""
+    """The streams of one run. This is thread-safe, except that `flush` must run on the event loop."""
 
     def __init__(self, run: HostedRun, store: Store) -> None:
         self._run = run
@@ -79,7 +79,7 @@ class Streams:
         self._following: asyncio.Task[None] | None = None
 
     def writer(self, call: Call, name: str, refuse: Refuse) -> StreamPart:
-        """The part that the caller's try of *call* writes to the stream *name*."""
+        """Return the writer for the stream *name* in the caller's attempt of *call*."""
         with self._lock:
             if call.this_try is None or call.this_try is not trying.get():
                 raise RuntimeError(_ENDED.format(call.label))
@@ -114,24 +114,24 @@ class Streams:
             parts = [part for part in self._open.pop(call, {}).values() if part.size]
             if not returned:
                 self._end(parts, "taken_back")
-            elif call.stored.seen == CANCELLED:  # the handler has gone on without it
+            elif call.stored.seen == CANCELLED:  # the handler has continued without this step
                 self._end(parts, "set_aside")
             elif parts:
                 self._returned[call] = parts
 
     def stored(self, done: Iterable[Call]) -> None:
-        """The steps of these calls are stored as done."""
+        """Keep the output of these calls, whose steps are now recorded as done."""
         with self._lock:
             for call in done:
                 self._end(self._returned.pop(call, ()), "kept")
 
     def withdraw(self, name: str, number: int) -> None:
-        """Take back what a stored step has written, in whichever run."""
+        """Retract the output of a recorded step, whichever run wrote it."""
         with self._lock:
             self._add(StreamChange("withdrawn", None, None, name, number))
 
     def restore(self, call: Call) -> None:
-        """Keep what the step of *call* has set aside in an earlier run."""
+        """Restore the output that an earlier run set aside for the step of *call*."""
         with self._lock:
             self._add(StreamChange("restored", None, None, call.stored.name, call.stored.number))
 
@@ -147,7 +147,7 @@ class Streams:
             self._store.loop.call_soon_threadsafe(self._begin_to_follow)
 
     def _begin_to_follow(self) -> None:
-        self._following = asyncio.Task(self._follow())  # past the task factory: it is no branch
+        self._following = asyncio.Task(self._follow())  # bypass the task factory: this is not a branch
 
     async def _follow(self) -> None:
         """Store the changes as they come."""
@@ -155,7 +155,7 @@ class Streams:
             try:
                 await self.flush()
             except SupervisorError:
-                return  # the changes still wait, so the next step that is stored gets this error, and ends the run
+                return  # the changes stay buffered, so storing the next step raises this error and ends the run
             await asyncio.sleep(_APART_S)
             with self._lock:
                 if not self._waiting or self._run.finished:
@@ -163,18 +163,19 @@ class Streams:
                     return
 
     async def flush(self) -> None:
-        """Return when the changes up to now are stored. Raises as `Store.store` does."""
+        """Wait until all changes so far are stored. Raises the same errors as `Store.store`."""
         goal = self._sent + len(self._waiting)
         while self._sent < goal and not self._run.finished:
             if self._sending is None or self._sending.done():
-                self._sending = asyncio.Task(self._send())  # a cancellation would cost all runs their connection
+                self._sending = asyncio.Task(self._send())  # cancelling a write would break the shared connection
             if (error := await asyncio.shield(self._sending)) is not None:
                 raise error
 
     async def flush_before_commit(self, call: Call) -> None:
-        """Do what `flush` does, if the open transaction of *call* has written chunks.
+        """Flush if *call*, whose transaction is open, has written chunks.
 
-        A test has one connection. What another branch is sending there waits for this very transaction.
+        A test has only one connection. If another branch is already sending on it, that write is blocked by this
+        transaction, so waiting for it would deadlock.
         """
         if call in self._open and (self._store.streams_live or self._sending is None or self._sending.done()):
             await self.flush()

@@ -1,9 +1,9 @@
-"""`job.timeout`: a time limit that also counts while the job waits outside of a worker.
+"""Implements `job.timeout`, which keeps counting while the job waits without a worker.
 
-Always true: the block raises TimeoutError only if one of its calls was interrupted. So its end needs no place in the
-journal.
+Always true: the block raises TimeoutError only if one of its calls was interrupted, so leaving the block needs no
+journal event.
 
-Elsewhere: which call is interrupted (branches/interruptions.py); when the time has passed (branches/waits.py).
+Elsewhere: which call is interrupted (branches/interruptions.py); detecting expiry (branches/waits.py).
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class _Limit(Timer):
         self.interruption = self._interruptions.add(self.branch)
 
     def close(self) -> bool:
-        """Its block has ended. Return whether this limit has interrupted that, and nothing around it has."""
+        """Close the timeout. Return whether it interrupted its block, and nothing enclosing the block did."""
         if self.interruption is None:
             return False
         self._interruptions.remove(self.interruption)
@@ -39,7 +39,7 @@ class _Limit(Timer):
 
 
 class LimitedBlock:
-    """See `Job.timeout`. *use* counts the limits for its *item*."""
+    """See `Job.timeout`. *use* numbers the timeouts for *item*."""
 
     _limit: _Limit | None = None
 

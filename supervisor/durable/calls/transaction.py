@@ -1,12 +1,12 @@
-"""The transaction of a step: what a try writes commits together with the step, so it happens exactly once.
+"""A step's transaction: an attempt's writes commit together with the step's record, so they happen exactly once.
 
-    the first block of the try begins it --> further blocks are savepoints --> the function returns --> commit
-                                                                               the function raises --> rollback
+    the attempt's first block opens it --> later blocks are savepoints --> the function returns --> commit
+                                                                           the function raises --> rollback
 
-A block in another thread or event loop than the function cannot wait for that, because other jobs use the thread too.
-It commits at its own end, with the mark that the function must not be called again.
+A block in a different thread or event loop than the function cannot stay open, because other jobs share that thread. It
+commits on exit, and marks the step so that the function is not called again.
 
-Always true: if it is unknown whether the commit went through, the run ends, and the next one reads the answer.
+Always true: if the outcome of the commit is unknown, the run ends, and the next run reads it from the database.
 
 Elsewhere: calling the function (step.py); the connection (`Host.transaction`).
 """
@@ -39,29 +39,29 @@ _IN_FAILED_TRANSACTION: Final = "25P02"
 
 
 def blocking(procedure: Procedure) -> Any:
-    """Carry out a procedure of `Writes` on a sync connection, where it yields what is done already."""
+    """Execute a `Writes` procedure on a sync connection, where everything that it yields is already complete."""
     return drive(procedure, lambda done: done)
 
 
 def awaiting(procedure: Procedure) -> Any:
-    """Return the coroutine that does so on an async connection."""
+    """Return a coroutine that executes a `Writes` procedure on an async connection."""
     return drive_async(procedure, lambda work: work)
 
 
 class Writes:
-    """What one try of *call* writes in the database of the queue. Most tries write nothing there."""
+    """The writes of one attempt of *call* to the queue's database. Most attempts have none."""
 
     conn: Any = None
     """The connection, while the transaction is open."""
     waits = False
-    """Whether its first block has ended, and it waits for the function."""
+    """Whether the first block has exited, and the transaction is waiting for the function to return."""
     place: tuple[int, bool] | None = None
     """The thread in which the function runs, and whether it is async."""
     row: StoredStep | None = None
-    """What is stored with the commit, from its start on. None again if the database has refused it."""
+    """The row that is committed with the writes. Set when the commit starts, and reset if the database rejects it."""
     committed = False
     after: tuple[Callable[[], Any], ...] = ()
-    """What is to be called after the commit."""
+    """The callbacks to run after the commit."""
     _open: Commit | None = None
     _kind = (True, False)  # whether the connection is the worker's, and whether it is async
     _no_connection: BaseException | None = None
@@ -73,7 +73,7 @@ class Writes:
         self._steps = steps
 
     def keep_result(self) -> None:
-        """The function has set the result of the job. Store that with the step: later runs do not call it."""
+        """Record the job result that the function has set with the step, because a replay skips the function."""
         if (step := self.call.stored).identity is not None and self.run.result is not None:
             self.call.step = step._replace(identity=step.identity | {"result": self.run.result})
 
@@ -85,7 +85,7 @@ class Writes:
         return self.waits
 
     def is_open(self, lend: Lend | None, *, is_async: bool) -> bool:
-        """Whether a block is a part of the open transaction. Raises InvalidStep if it cannot commit with the step."""
+        """Return whether a new block joins the open transaction. Raises InvalidStep if it cannot join."""
         if self.call.this_try is not self:
             self._steps.refuse(
                 self.call.label,
@@ -117,14 +117,14 @@ class Writes:
         """The row of the step with the JSON text *value*."""
         conductor = self._steps.conductor
         row = self.call.stored._replace(state="done", value=value, again=again)
-        is_next = conductor.quiet and conductor.notes.streams is None  # else the conductor stores it again, in its turn
+        is_next = conductor.quiet and conductor.notes.streams is None  # otherwise it is stored again, in sequence
         if not is_next:
             return row
         identity = None if row.identity is None else row.identity | {"at": conductor.journal.now()}
         return row._replace(seen=conductor.journal.next_count(), identity=identity)
 
     def roll_back(self, error: BaseException) -> Any:
-        """Roll back because of *error*, and return whether that only asked for it. On an async connection, await it."""
+        """Roll back, and return whether *error* was only a request to roll back. Await it on an async connection."""
         return self.leave(self._take(), error)
 
     def leave(self, block: Any, error: BaseException | None) -> Any:
@@ -138,7 +138,7 @@ class Writes:
         return transaction
 
     def commit(self, row: Callable[[], StoredStep]) -> Procedure:
-        """Commit, with the *row* of the step. Whatever raises, the transaction is over."""
+        """Commit together with the step's *row*. The transaction is over afterwards, even if this raises."""
         has_waited, transaction, before, self._row = self.waits, self._take(), self.row, row
         try:
             yield self.leave(transaction, None)
@@ -159,13 +159,13 @@ class Writes:
 
     def _note(self) -> StepNote:
         job, self.row = self.run.job, self._row()
-        if self.call.this_try is not self or self.call.cancelled_at is not None:  # its thread has outlived the try
+        if self.call.this_try is not self or self.call.cancelled_at is not None:  # the thread outlived its attempt
             raise asyncio.CancelledError
         ran_s = time.monotonic() - self.began if self.row.state == "done" else None
         return StepNote(job.id, job.token, self.row, None, ran_s, None)
 
     def stop_if_unsure(self, error: BaseException) -> Procedure:
-        """The try has ended with *error*. End the run, unless that is certain to be the outcome of the step."""
+        """End the run unless *error*, which ended the attempt, is certain to be the step's outcome."""
         conductor = self._steps.conductor
         if self.row is not None and isinstance(error, asyncio.CancelledError):
             conductor.halt(Waiting(), Outcome(JobEvent.SNOOZED, None, 0.0))
@@ -174,7 +174,7 @@ class Writes:
 
 
 def writes_of_caller(run: HostedRun) -> Writes | None:
-    """Those of the try that the caller is in. None outside of the steps of *run*."""
+    """Return the `Writes` of the caller's attempt, or None outside the steps of *run*."""
     call, started_in = inside_step.get(), trying.get()
     writes = (
         started_in if isinstance(started_in, Writes) and started_in.call is call else getattr(call, "this_try", None)
@@ -183,7 +183,7 @@ def writes_of_caller(run: HostedRun) -> Writes | None:
 
 
 class StepBlock(InStep):
-    """What `job.transaction()`, `job_session` and `job_atomic` are in a step."""
+    """Implements `job.transaction()`, `job_session` and `job_atomic` inside a step."""
 
     def __init__(self, writes: Writes, lend: Lend | None = None) -> None:
         self._writes = writes
@@ -198,7 +198,7 @@ class StepBlock(InStep):
         return None
 
     def has_committed(self) -> None:
-        """Whatever raises from now on, the writes are committed."""
+        """Mark the writes as committed, regardless of any later exception."""
         self._writes.committed = True
 
     def __enter__(self) -> Any:

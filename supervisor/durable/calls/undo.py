@@ -1,8 +1,8 @@
-"""`job.undo`: a step of a follow-up that takes back a step of the job that has ended.
+"""Implements `job.undo`: a step in a failure handler that compensates a step of the failed or cancelled job.
 
-    the function runs, as a step --> a transaction of the follow-up marks the other job's step as undone
+    the function runs as a step --> a transaction of the failure handler marks the original step as undone
 
-Always true: the other job does not run in between. If it is retried, it waits until its follow-up is done.
+Always true: the original job does not run in between. If it is retried, it waits until its failure handler is done.
 
 Elsewhere: what a retry repeats (db/schema/functions/062_follow_ups_undo.sql).
 """
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 
 def undo(steps: WorkerSteps, finished: EndedStep, as_step: Callable[[str], Any]) -> Any:
-    """Call *as_step* with a name, and note that *finished* is undone. On the event loop, return a coroutine."""
+    """Call *as_step* with a step name, then mark *finished* as undone. On the event loop, return a coroutine."""
     if not isinstance(finished, EndedStep):
         steps.refuse("undo", "the first argument must be one of `ended.steps`: undo(step, function, *args)")
     headers = json.loads(steps.run.job.headers)
@@ -37,9 +37,9 @@ def undo(steps: WorkerSteps, finished: EndedStep, as_step: Callable[[str], Any])
     label = finished.label.encode()[: MAX_STEP_NAME_BYTES - len("undone ")].decode(errors="ignore").rstrip()
     answer = as_step(f"undo {label}")
     ended_id = headers.get(FOLLOWS_HEADER)
-    if ended_id is None:  # a test or a person has added this job
+    if ended_id is None:  # a test or an operator enqueued this job directly
         return answer
-    schema = steps.host.schema or DEFAULT_SCHEMA  # the check of a release has none, and sends nothing
+    schema = steps.host.schema or DEFAULT_SCHEMA  # `supervisor check` has no schema, and runs no query
     note = step_undone(schema, ended_id, steps.run.job.id, finished.name, finished.number)
 
     def as_transaction(write: Callable[[Any], object]) -> Any:

@@ -1,1 +1,1 @@
-"""All that is guessed about a handler that is not strict."""
+"""Inferred replay: the heuristics and monkey patches for handlers that are not strict."""

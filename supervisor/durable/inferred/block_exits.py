@@ -1,4 +1,4 @@
-"""What the bytecode says at the end of a `with` block: whether it is left by a jump, and which variables matter.
+"""Analyses the bytecode at the end of a `with` block: whether a jump leaves it, and which variables are still live.
 
 Elsewhere: why that matters (skipped_block.py).
 """
@@ -15,12 +15,12 @@ _MOST_COMPARED: Final = 40
 
 
 def has_jumped(frame: FrameType) -> bool:
-    """Whether *frame*, which is leaving a block without an error, goes on elsewhere than after a skipped block."""
+    """Return whether *frame*, which is exiting a block normally, continues somewhere other than right after it."""
     return _jumps(frame.f_code, frame.f_lasti)
 
 
 def used_since(frame: FrameType, offset: int) -> set[str]:
-    """The variables that the code of *frame* names between *offset* and its present place."""
+    """Return the variables that the code of *frame* uses between *offset* and the current instruction."""
     steps = dis.get_instructions(frame.f_code)
     return {name for one in steps if offset < one.offset < frame.f_lasti for name, _ in _uses(one)}
 
@@ -77,7 +77,7 @@ def _jumps(code: CodeType, offset: int) -> bool:
 
 
 def _way(steps: list[dis.Instruction], places: dict[int, int], index: int) -> list[Any]:
-    """What the instructions from *index* on do, up to the first decision."""
+    """Summarize the instructions from *index* up to the first conditional jump."""
     way: list[Any] = []
     for _ in steps:
         one = steps[index]

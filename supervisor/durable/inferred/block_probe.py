@@ -1,4 +1,4 @@
-"""The block by which transaction_block.py is probed. Each new worker parses this file for that, so it is small."""
+"""The sample block for the probe in transaction_block.py. Every new worker parses this file, so keep it small."""
 
 from collections.abc import Callable
 from contextlib import nullcontext

@@ -1,12 +1,12 @@
-"""The `timeout` of a `step_transaction` block.
+"""Implements the `timeout` of a `step_transaction` block.
 
-    the limit passes --> an async block is cancelled; in a plain one all statements fail, and it sees `job.cancelled`
-    the block ends   --> it is rolled back, and the handler gets StepTimeout
+    the timeout expires --> an async block is cancelled; in a sync block, statements fail and `job.cancelled` is true
+    the block exits     --> it is rolled back, and the handler gets StepTimeout
 
-Always true: a block that ends after its limit is not committed. The limit has ended before a commit or a rollback is
-sent, so it interrupts neither.
+Always true: a block that exits after its timeout is not committed. The timeout is disarmed before a commit or rollback
+is sent, so it interrupts neither.
 
-Elsewhere: the transaction (transaction_block.py); a block that does not end (worker/time_limits.py).
+Elsewhere: the transaction (transaction_block.py); a block that never exits (worker/time_limits.py).
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 
 class BlockLimit:
-    """Gives the block of *call* so many *seconds* from now on. The methods that end it return its error, if any."""
+    """Limits the block of *call* to *seconds* from now. The `end_*` methods return the timeout error, if any."""
 
     _timeout: asyncio.Timeout
 
@@ -41,7 +41,7 @@ class BlockLimit:
         self._open.enter_context(steps.host.kill_after(steps.run, call.limit_at))
 
     async def begin_on_loop(self) -> None:
-        """Cancel the present task at the limit."""
+        """Cancel the current task when the timeout expires."""
         self._timeout = await asyncio.timeout(self._seconds).__aenter__()
 
     async def end_on_loop(self, error: BaseException | None) -> StepTimeout | None:
@@ -52,11 +52,11 @@ class BlockLimit:
         except TimeoutError:
             return self._late(error)
         if isinstance(error, asyncio.CancelledError) and (task := asyncio.current_task()) and task.cancelling():
-            return None  # by others
+            return None  # something else cancelled the task
         return self._late(error) if self._timeout.expired() or self._call.is_overdue() else None
 
     def begin_in_thread(self, conn: Any) -> None:
-        """Cancel the statements on *conn* from the limit on."""
+        """Cancel all statements on *conn* once the timeout expires."""
         self._open.enter_context(cancelled_when(conn, self._call.is_overdue, after_s=self._seconds))
 
     def end_in_thread(self, error: BaseException | None) -> StepTimeout | None:
@@ -65,7 +65,7 @@ class BlockLimit:
         return self._late(error) if self._call.is_overdue() else None
 
     def _late(self, error: BaseException | None) -> StepTimeout | None:
-        """The error for a block that has ended after its limit. None if it keeps its own."""
+        """Return the timeout error for a block that exited late, or None if the block's own error takes precedence."""
         cancelled = isinstance(error, asyncio.CancelledError) and self._run.stop_reason is None
         if error is not None and not cancelled and sqlstate(error) != QUERY_CANCELED:
             return None

@@ -1,13 +1,13 @@
-"""Ends the threads of a halted run that wait for each other: at a queue, an event or a future.
+"""Terminates threads of a halted run that are blocked on each other, at a queue, an event or a future.
 
-Changes: raises an exception in such a thread by `PyThreadState_SetAsyncExc`, and takes it from the waiters of its
-`Condition`.
+Changes: raises an exception in the blocked thread with `PyThreadState_SetAsyncExc`, and removes the thread from the
+waiters of its `Condition`.
 
-For: handlers with steps that are not strict.
+For: handlers that use steps and are not strict.
 
-Why: the thread that would wake it has ended, because the job leaves its worker.
+Why: the thread that would wake it has exited, because the job is releasing its worker.
 
-Without it: such a thread holds its job until the job's `timeout`. Use `job.spawn` and `job.wait_all`.
+Without it: a blocked thread keeps its job running until the job's `timeout`. Use `job.spawn` and `job.wait_all`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ patch = Patch(__name__)
 
 
 class InferredUnwinding(Unwinding):
-    """Ends the branches of one run."""
+    """Terminates the branches of one run, including blocked threads."""
 
     def __init__(self, run: HostedRun, tree: Tree) -> None:
         super().__init__(run, tree)
@@ -38,7 +38,7 @@ class InferredUnwinding(Unwinding):
 
     @property
     def has_threads(self) -> bool:
-        """Whether threads are left that it may have to end."""
+        """Whether any threads remain that may have to be terminated."""
         return bool(self._threads())
 
     def _threads(self) -> list[Branch]:
@@ -49,22 +49,22 @@ class InferredUnwinding(Unwinding):
         return [one for one in alive if one.belongs or (one.own and not root.ended)] if had_others and patch.on else []
 
     def free_threads(self) -> None:
-        """End the threads that wait for others without a time limit: those others are being ended."""
+        """Terminate threads that wait for other threads without a timeout, because those are being terminated."""
         states, threads, now = BranchStates(self._tree), self._threads(), time.monotonic()
         for branch in threads:
             if (found := states.condition_of(branch)) is None:
                 continue
-            # Afterwards it may be cleaning up. It is ended again only if no thread is left that could let it go on.
+            # A freed thread may be cleaning up. Interrupt it again only if no remaining thread could wake it.
             again = now > self._freed.get(branch, now) + _CLEANS_UP_S and all(map(states.rests, threads))
             if (again or branch not in self._freed) and _interrupt(branch.thread or 0, *found):
                 self._freed[branch] = now
 
 
 def _interrupt(thread: int, condition: Any, waiter: Any) -> bool:
-    """Raise Waiting in *thread*, in `Condition.wait`. That restores its lock after any error, as after Ctrl-C."""
+    """Raise Waiting in *thread* inside `Condition.wait`, which reacquires its lock on any error, as on Ctrl-C."""
     if not condition.acquire(blocking=False):
         return False
-    try:  # nobody can wake the thread meanwhile, so the error comes at just that place
+    try:  # nothing can wake the thread meanwhile, so the exception is raised exactly there
         if waiter not in condition._waiters:
             return False
         ctypes.pythonapi.PyThreadState_SetAsyncExc(ctypes.c_ulong(thread), ctypes.py_object(Waiting))

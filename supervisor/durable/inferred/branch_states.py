@@ -1,22 +1,22 @@
-"""Whether a branch rests: it cannot go on until the journal, or another branch of its run, lets it.
+"""Infers whether a branch is idle, meaning that only the journal or another branch of its run can wake it.
 
-A branch rests if it is in a step or a wait, or if it waits for other branches: for their end, or at a lock, an event or
-a queue. It is busy if it computes, sleeps, or waits for the network or for another job. Python does not say what a task
-or a thread waits for, so this reads it from the stack.
+A branch is idle ("rests") inside a step or a wait, or while it waits for other branches: for them to finish, or at a
+lock, an event or a queue. It is busy while it computes, sleeps, or waits for the network or another job. Python does
+not report what a task or thread is waiting for, so this module reads the stack.
 
 Changes: nothing. It reads the stacks of branches, their bytecode, and private fields of futures, locks and pools.
 
-For: handlers with steps that are not strict.
+For: handlers that use steps and are not strict.
 
-Why: a job may leave its worker only when all of its branches wait.
+Why: a job can release its worker only when all of its branches are waiting.
 
-Without it: a branch that waits at a lock, a queue or a task group counts as busy, and keeps its job in the worker for
+Without it: a branch that waits at a lock, a queue or a task group counts as busy, and keeps its job on the worker for
 up to ten minutes.
 
-Always true: whatever is not known to rest is busy. That mistake keeps a job in its worker for a while. The other one
-would leave a branch behind.
+Always true: a branch counts as busy unless it is known to be idle. Erring this way only keeps a job on its worker for a
+while, whereas the opposite error would abandon a branch.
 
-Elsewhere: what follows when all branches rest (branches/progress.py).
+Elsewhere: what happens when all branches are idle (branches/progress.py).
 """
 
 from __future__ import annotations
@@ -49,9 +49,9 @@ _MEETINGS: Final = {
     "asyncio.tasks": ("_wait", "wait", "_cancel_and_wait", "as_completed", "_AsCompletedIterator"),
     "anyio": ("Event", "Lock", "Semaphore", "Condition", "TaskGroup", "TaskHandle", "MemoryObject", "UnreliableObject"),
 }
-"""Where tasks wait for each other: by module or package, how the names of these functions begin."""
+"""The functions in which tasks wait for each other, as name prefixes by module or package."""
 _AMONG_THEMSELVES: Final = ("pydantic_ai", "pydantic_graph")
-"""Libraries whose tasks meet only each other at such places. Others also wait there for the network."""
+"""Libraries whose tasks wait only for each other in those functions. Other libraries also wait for the network."""
 _AT_FUTURES: Final = ("pydantic_ai._agent_graph",)
 """Modules that await a bare future only if another task of theirs completes it."""
 _IN_THREAD: Final = "run_sync_in_worker_thread"
@@ -62,7 +62,7 @@ patch = Patch(__name__)
 
 
 class BranchStates:
-    """The branches of a run at this moment. Use it on the event loop, without an `await` in between."""
+    """A snapshot of the state of a run's branches. Use it on the event loop, and do not keep it across an `await`."""
 
     def __init__(self, tree: Tree) -> None:
         self._tree = tree
@@ -73,13 +73,13 @@ class BranchStates:
         return [one for one in (self._tree.root, *list(self._tree.others)) if not one.ended]
 
     def busy(self) -> Iterator[Branch]:
-        """The branches that do not rest, apart from what libraries do in the background."""
+        """Yield the branches that are not idle, excluding the background work of libraries."""
         for branch in self._all:
             if not branch.background and not self.rests(branch) and (branch.own or branch.is_awaited):
                 yield branch
 
     def rests(self, branch: Branch) -> bool:
-        """Whether *branch* rests."""
+        """Return whether *branch* is idle."""
         if branch.task is None:
             return branch.call is not None or self._thread_rests(branch)
         if branch.awaits is None or branch.awaits.done():
@@ -87,7 +87,7 @@ class BranchStates:
         return branch.call is not None or self._task_rests(branch)
 
     def awaits_busy_threads(self, branch: Branch) -> bool:
-        """Whether the task *branch* waits only for threads that are in no call. Their ends may have no places."""
+        """Return whether the task *branch* waits only for threads outside any call, whose ends may be unsequenced."""
         threads = [one for one in self._all if one.parent is branch and one.pool is not None]
         if not threads or any(one.call is not None for one in threads) or not self._of_the_run(branch.awaits):
             return False
@@ -95,7 +95,7 @@ class BranchStates:
         return not any(isinstance(one, asyncio.Task) and not one.done() for one in awaited)
 
     def may_look(self, branch: Branch) -> bool:
-        """Whether *branch* goes on by itself. Quicker than `rests`: it does not ask for whom a task waits."""
+        """Return whether *branch* can resume on its own. Cheaper than `rests`, as it ignores what a task awaits."""
         if branch.task is None or branch.call is not None:
             return not self.rests(branch)
         if branch.awaits is None or isinstance(branch.awaits, asyncio.Task) or hasattr(branch.awaits, "_children"):
@@ -106,18 +106,18 @@ class BranchStates:
         return not _is_meeting(stack[-1]) and not self._of_the_run(branch.awaits)
 
     def condition_of(self, branch: Branch) -> tuple[threading.Condition, Any] | None:
-        """The condition at which the thread *branch* waits without a time limit, and its own lock there."""
+        """Return the condition on which the thread *branch* waits without a timeout, and its waiter lock."""
         frame = self._frames.get(branch.thread or 0)
         if branch.task is not None or branch.call is not None or frame is None or not self._thread_rests(branch):
             return None
         return (variables_of(frame)["self"], variables_of(frame)["waiter"]) if frame.f_code.co_name == "wait" else None
 
     def leading_to(self, name: str) -> Branch | None:
-        """The branch *name*, or else the one that is to start it."""
+        """Return the branch *name*, or else the ancestor that is going to start it."""
         return next(filter(None, map(self._tree.holder, lineages_of(name))), None)
 
     def queued(self, name: str, *, for_items: bool = True) -> bool:
-        """Whether the branch *name*, or the one that is to start it, waits for its turn at a lock or a pool.
+        """Return whether the branch *name*, or the ancestor that will start it, is queued for a lock or a pool.
 
         Args:
             for_items: Whether waiting at a queue counts too.
@@ -131,23 +131,23 @@ class BranchStates:
         return self.at_plain_lock(branch) or any(one.f_code.co_qualname in places for one in self._stack(branch)[-3:])
 
     def at_plain_lock(self, branch: Branch) -> bool:
-        """Whether the thread *branch* seems to wait for a `threading.Lock`. That has no frame, and names no owner."""
+        """Guess whether the thread *branch* is waiting for a `threading.Lock`, which has no frame and no owner."""
         frame = self._frames.get(branch.thread or 0) if branch.task is None and branch.call is None else None
         if frame is None or is_library(frame.f_globals, self._tree.package):
             return False
         return frame.f_lasti in _lock_calls(frame.f_code)
 
     def goes_to_lock(self, branch: Branch) -> bool:
-        """Whether the thread *branch* has asked for a lock, and neither has it nor waits for it yet."""
+        """Return whether the thread *branch* has requested a lock, but neither holds it nor is blocked on it yet."""
         wrapped = any(one.f_globals.get("__name__") == _LOCKS for one in self._stack(branch))
         return wrapped and not self.rests(branch)
 
     def has_literal(self, branch: Branch, text: str) -> bool:
-        """Whether *text* stands as it is in the code that *branch* runs. Then it was not made from an item."""
+        """Return whether *text* is a literal in the code that *branch* is running, and so not derived from an item."""
         return any(text in frame.f_code.co_consts for frame in self._stack(branch))
 
     def others_have_literal(self, branch: Branch, text: str) -> bool:
-        """Whether `has_literal` holds for a branch beside *branch*."""
+        """Return whether `has_literal` is true for any branch other than *branch*."""
         return any(one.own and one is not branch and self.has_literal(one, text) for one in self._all)
 
     def sleeps(self, branch: Branch) -> bool:
@@ -158,7 +158,7 @@ class BranchStates:
         return bool(stack) and stack[-1].f_code is asyncio.sleep.__code__
 
     def where(self, branch: Branch) -> str:
-        """The line of the application's code at which *branch* is."""
+        """Return the file and line of application code that *branch* is executing."""
         stack = self._stack(branch)
         own = [frame for frame in stack if not is_library(frame.f_globals, self._tree.package)] or stack
         return f"{own[-1].f_code.co_filename}:{own[-1].f_lineno}" if own else branch.lineage.name
@@ -221,7 +221,7 @@ class BranchStates:
 
     @cached_property
     def _held(self) -> set[int]:
-        """The ids of the objects in whose `async with` block a branch is, or that a task in a call may `release`."""
+        """The ids of objects that a branch has entered with `async with`, or that a task in a call may `release`."""
         found = [one for branch in self._all for link in awaited_chain(branch.coroutine) for one in _entered(link)]
         in_calls = (branch for branch in self._all if branch.call is not None and branch.task is not None)
         frames = (frame for branch in in_calls for frame in self._stack(branch))
@@ -242,7 +242,7 @@ class BranchStates:
             return False
         if name == "Condition.wait":
             if any(one.f_code.co_qualname == "Thread.start" for one in self._stack(branch)[-3:]):
-                return False  # the new thread lets it go on. Until then it has this thread's id for Python 3.11
+                return False  # the new thread will wake it, and on Python 3.11 has this thread's id until then
             return local.get("waiter") in local["self"]._waiters  # one that is notified has left this list
         return name in ("Thread.join", "Thread._wait_for_tstate_lock") and local["self"].ident in self._threads
 
@@ -287,7 +287,7 @@ def _lock_calls(code: CodeType) -> frozenset[int]:
 
 
 def _entered(link: Any) -> Iterator[Any]:
-    """The objects in whose `async with` block the coroutine *link* is. Their `__aexit__` is on its stack."""
+    """Yield the objects that the coroutine *link* has entered with `async with`. Their `__aexit__` is on its stack."""
     if (frame := frame_of(link)) is None:
         return
     found = [

@@ -1,14 +1,15 @@
-"""Makes a branch of each task that a handler starts.
+"""Registers each task that a handler starts as a branch.
 
-Changes: the task factory of the event loop; an earlier factory is still called, except for a task that is only a
-`job.receive`. The task of a branch is of a subclass with a fixed hash, and its coroutine is wrapped. The stack says
-who has started it.
+Changes: the event loop's task factory. An existing factory is still called, except for a task that consists only of a
+`job.receive`. A branch's task is an instance of a subclass with a deterministic hash, and its coroutine is wrapped. The
+stack is inspected to see who started the task.
 
 For: handlers that take a `Job` and are not strict.
 
-Why: a later run must know which task had which step, and get the sets of `asyncio.wait` in the same order.
+Why: a replay must know which task recorded which step, and must iterate over the sets from `asyncio.wait` in the same
+order.
 
-Without it: a step in such a task is refused, as in a strict handler.
+Without it: a step in such a task is rejected, as in a strict handler.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ patch = Patch(__name__)
 
 
 class _BranchTask(asyncio.Task[Any]):
-    """A task with a given hash. `asyncio.wait` returns sets, and handlers loop over them."""
+    """A task with a deterministic hash, because `asyncio.wait` returns sets and handlers iterate over them."""
 
     def __init__(self, branch: WatchedBranch, coro: Any, **options: Any) -> None:
         self._fingerprint, self._given = branch.fingerprint, branch.coroutine
@@ -42,14 +43,14 @@ class _BranchTask(asyncio.Task[Any]):
         return self._fingerprint
 
     def get_coro(self) -> Any:
-        """The coroutine of the application. Only while its end waits for its turn, the one around it."""
+        """Return the application's coroutine, or the wrapper while the end of the task awaits delivery."""
         return self._given if super().done() or getattr(self._given, "cr_frame", None) else super().get_coro()
 
     _coro = property(get_coro)  # `get_stack` and `repr` read this
 
 
 class MessageTask(_BranchTask):
-    """A task that is only a `job.receive`. It notes whether anybody has learned that it is done."""
+    """A task that consists only of a `job.receive`. It tracks whether anyone has observed its completion."""
 
     noticed = False
 
@@ -74,7 +75,7 @@ class MessageTask(_BranchTask):
 
 
 def watch_tasks(loop: asyncio.AbstractEventLoop) -> None:
-    """Notice the tasks of *loop*. Call it again if the application may have set a factory of its own since."""
+    """Install the task factory on *loop*. Call this again if the application may have set its own since."""
     factory: Any = loop.get_task_factory()
     if type(factory) is _Tasks or not patch.on:
         return
@@ -83,7 +84,7 @@ def watch_tasks(loop: asyncio.AbstractEventLoop) -> None:
     if eager is None or getattr(factory, "__code__", None) is not eager.__code__:
         loop.set_task_factory(_Tasks(factory))
         return
-    # It stays an eager factory of asyncio: anyio knows those, and starts its own tasks past them.
+    # Keep it an asyncio eager factory: anyio recognizes those, and bypasses them for its own tasks.
     constructor = factory.__closure__[0].cell_contents
     if type(getattr(constructor, "__self__", None)) is not _Tasks:
         tasks = _Tasks(
@@ -107,17 +108,17 @@ class _Tasks:
     def __init__(self, before: Callable[..., Any] | None) -> None:
         self._before = before
         self.only_for_branches = before is None
-        """The worker then makes the task of a job without it."""
+        """Whether the worker can bypass this factory when it creates the task of a job."""
 
     def construct(self, coro: Any, *, loop: asyncio.AbstractEventLoop, **options: Any) -> asyncio.Future[Any]:
-        """The same, with the parameters of `asyncio.Task`."""
+        """Create a task, with the signature of `asyncio.Task`."""
         return self(loop, coro, **options)
 
     def __call__(self, loop: asyncio.AbstractEventLoop, coro: Any, **options: Any) -> asyncio.Future[Any]:
         parent = outside_of_steps()
         if parent is None or not asyncio.iscoroutine(coro):
             return self._make(loop, coro, options)
-        if parent.starts is not None:  # the factory of a library is between two of these
+        if parent.starts is not None:  # a library's factory is sandwiched between two instances of this one
             return self._make(loop, coro, options, parent.starts)
         arguments, among = arguments_of(coro), as_completed_of()
         mark = ("", 0) if among is None else parent.tree.marks.of(parent, coro, among)
@@ -169,7 +170,7 @@ async def _as_branch(branch: WatchedBranch, coro: Coroutine[Any, Any, T]) -> T:
 
 
 async def _in_turn(branch: WatchedBranch) -> None:
-    """Let the task of *branch* end at the same point of the journal in each run."""
+    """Make the task of *branch* finish at the same point in the journal in every run."""
     tree = branch.tree
     if branch.lacks_hash and not tree.blind.sets:
         _note_sets(branch)

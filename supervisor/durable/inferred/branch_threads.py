@@ -1,13 +1,13 @@
-"""Makes a branch of each thread that a handler starts, and of what it gives to a pool of threads.
+"""Registers as a branch each thread that a handler starts, and each function that it submits to a thread pool.
 
-Changes: `Thread.start` and `ThreadPoolExecutor.submit`. The future of a branch is of a subclass with a fixed hash. The
-stack says who has started it.
+Changes: `Thread.start` and `ThreadPoolExecutor.submit`. A branch's future is an instance of a subclass with a
+deterministic hash. The stack is inspected to see who started the thread.
 
 For: handlers that take a `Job` and are not strict.
 
-Why: a later run must know which thread had which step, and Python has no hook for the start of one.
+Why: a replay must know which thread recorded which step, and Python has no hook for the start of a thread.
 
-Without it: a step in such a thread is refused, as in a strict handler.
+Without it: a step in such a thread is rejected, as in a strict handler.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ patch = Patch(__name__)
 
 
 class _BranchFuture(Future[Any]):
-    """For threads what the subclass in branch_tasks.py is for tasks."""
+    """A future with a deterministic hash, like `_BranchTask` in branch_tasks.py."""
 
     fingerprint: int
 
@@ -43,7 +43,7 @@ class _BranchFuture(Future[Any]):
 
 
 def watch_threads() -> None:
-    """Notice threads from now on."""
+    """Install the thread patches."""
     if not patch.apply():
         return
     submit: Callable[..., Future[Any]] = ThreadPoolExecutor.submit
@@ -58,7 +58,7 @@ def watch_threads() -> None:
             step.branch.tree.threads[future] = step
             future.add_done_callback(step.branch.tree.threads.pop)
             return future
-        # A plain handler may have an event loop of its own, whose tasks are no branches.
+        # A synchronous handler may run its own event loop, whose tasks are not branches.
         if (parent := outside_of_steps() or outside_of_steps(threading.get_ident())) is None:
             return submit(pool, function, *args, **options)
         branch = parent.tree.notice(parent, function, args, own=by_application(parent))
@@ -136,7 +136,7 @@ def _in_thread(branch: WatchedBranch, work: Callable[[], T]) -> T:
 
 
 def _thread_in_turn(branch: WatchedBranch) -> None:
-    """Let the thread end in its turn. A task that awaits a thread without steps has a place itself."""
+    """Make the thread finish in sequence. For a thread without steps, the task that awaits it is sequenced instead."""
     tree = branch.tree
     if not branch.has_ordered_end or not (branch.durable or (branch.parent and branch.parent.task is None)):
         return

@@ -1,15 +1,15 @@
-"""For how long a run waits for its branches to rest.
+"""Decides how long a run waits for its branches to become idle.
 
-A branch that is busy outside of a step keeps its job in the worker: it may come to a step at any moment. But some never
-rest, such as a heartbeat that sleeps in a loop. After a while the run goes on without such a branch. If the job leaves
-its worker then, it comes back from time to time, in case the branch was about to do something.
+A branch that is busy outside a step keeps its job on the worker, because it may call a step at any moment. But some
+branches never become idle, such as a heartbeat that sleeps in a loop. After a while the run stops waiting for them. If
+the job then releases its worker, it is resumed periodically, in case the branch was about to do something.
 
-Some ways to look at the clock are not stored, such as `future.result(timeout=)`, or `task.done()` after a sleep. For
-them a later run lets the branch's steps take as long as before, for a minute in all.
+Some ways of observing time are not recorded, such as `future.result(timeout=)`, or `task.done()` after a sleep. To
+reproduce them, a replay makes the branch's steps take as long as they originally did, up to a minute in total.
 
-Always true: a branch is not given up during a sleep or a timer that it had begun when the journal last moved.
+Always true: a branch is not abandoned during a sleep or timer that was already set when the journal last advanced.
 
-Elsewhere: what counts as rest (branch_states.py).
+Elsewhere: what counts as idle (branch_states.py).
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ if TYPE_CHECKING:
     from supervisor.durable.journal.call import Call
 
 SHORT_S = 10.0
-"""For a branch that has never asked for a step, and sleeps or belongs to a library."""
+"""The wait for a branch that has never called a step, and is sleeping or belongs to a library."""
 LONG_S = 600.0
 """For any other branch."""
 
 _BACK_S: Final = (60.0, 3600.0)
 _MOST_HELD_S: Final = 60.0
-"""For how long, in all, a run holds stored outcomes back."""
+"""The maximum total time for which a replay delays recorded outcomes."""
 
 log = get_logger("worker")
 
@@ -48,12 +48,12 @@ class Alarm(NamedTuple):
     is_sleep: bool
 
     def is_set(self, now: float) -> bool:
-        """Whether it is still to go off."""
+        """Return whether the timer is still pending."""
         return self.at > now and not self.handle.cancelled()
 
 
 class InferredRest(Rest):
-    """Waits for the branches of one run. *alarms* are all that they have set, now and later."""
+    """Waits for the branches of one run to become idle. *alarms* is the live list of their timers."""
 
     def __init__(self, run: HostedRun, tree: Tree, alarms: list[Alarm]) -> None:
         super().__init__(run, tree)
@@ -64,13 +64,13 @@ class InferredRest(Rest):
         self._held_s = 0.0
 
     def moved(self) -> None:
-        """The journal has moved: wait anew."""
+        """Restart the idle clock, because the journal has advanced."""
         super().moved()
         self._alarms = None
 
     @property
     def is_out(self) -> bool:
-        """Whether the journal has not moved for long."""
+        """Whether the journal has not advanced for more than `SHORT_S`."""
         return self.quiet_s > SHORT_S
 
     async def thread_passed(self, call: Call) -> None:
@@ -93,9 +93,10 @@ class InferredRest(Rest):
         return awaits_thread(task.get_coro())
 
     def is_too_soon(self, call: Call) -> bool:
-        """Whether the outcome of *call* has to take as long as it did in an earlier run.
+        """Return whether to delay the outcome of *call*, so that it takes as long as it originally did.
 
-        A parent that sleeps, or waits with a time limit, may look whether its branch is done. It must see the same.
+        A parent that sleeps, or waits with a timeout, may check whether its branch is done. It must get the same answer
+        in a replay.
         """
         now = time.monotonic()
         self._held_s += now - (self._held_at or now)
@@ -111,11 +112,11 @@ class InferredRest(Rest):
         return False
 
     def all_rest(self, *, sleeps: bool = True, timers: bool = True, locks: bool = True) -> bool:
-        """Whether all branches rest, apart from those that are given up.
+        """Return whether all branches are idle, apart from those that the run no longer waits for.
 
         Args:
-            sleeps, timers: Whether to wait for these, if they were set when the journal last moved.
-            locks: Whether to wait long for a thread at a `threading.Lock`. Another job may hold that.
+            sleeps, timers: Whether to wait for these, if they were set when the journal last advanced.
+            locks: Whether to keep waiting for a thread blocked on a `threading.Lock`, which another job may hold.
         """
         now = time.monotonic()
         self._alarms = [one for one in (self._all_alarms if self._alarms is None else self._alarms) if one.is_set(now)]
@@ -136,7 +137,7 @@ class InferredRest(Rest):
 
     @property
     def back_in_s(self) -> float:
-        """When a job that leaves now has to come back at the latest, for the branches that were given up."""
+        """The maximum delay before a job that releases its worker must run again, for its abandoned branches."""
         if not any(branch.background for branch in (self._tree.root, *list(self._tree.others))):
             return math.inf
         least, most = _BACK_S

@@ -1,6 +1,6 @@
-"""Who has called a patched function: the application, or a library. The stack says so.
+"""Inspects the stack to tell whether the application or a library called a patched function.
 
-Elsewhere: the patches that ask (branch_tasks.py, branch_threads.py, time_limits.py).
+Elsewhere: the patches that use this (branch_tasks.py, branch_threads.py, time_limits.py).
 """
 
 import sys
@@ -18,7 +18,7 @@ _BETWEEN: Final = _WRAPPERS | {"asyncio", "anyio", "concurrent", "contextlib", "
 
 
 def by_application(branch: Branch) -> bool:
-    """Whether the application's code has called the patch that calls this."""
+    """Return whether the patched function that calls this was called by application code."""
     caller = _up_to_caller(_BETWEEN)[-1]
     if _begins_branch(caller):  # the branch itself is a function of such a package
         return branch.own
@@ -31,13 +31,13 @@ def starts_for_library(package: str) -> bool:
 
 
 def as_completed_of() -> Any:
-    """What `as_completed` was given, if that has called the task factory. Otherwise None."""
+    """Return the argument of `as_completed` if that function called the task factory, and otherwise None."""
     frames = _up_to_caller(_BETWEEN)[:-1]
     return next((one.f_locals.get("fs", ()) for one in frames if one.f_code.co_qualname == "as_completed"), None)
 
 
 def _up_to_caller(between: Collection[str]) -> list[FrameType]:
-    """The frames of the patch and of the packages in *between*, and last that of their caller."""
+    """Return the frames of the patch and of the packages in *between*, followed by their caller's frame."""
     frames = [frame := sys._getframe(2)]
     while frame.f_back is not None and not _begins_branch(frame):
         module = str(frame.f_globals.get("__name__"))

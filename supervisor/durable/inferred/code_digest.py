@@ -1,16 +1,16 @@
-"""Whether the code of a handler is the same as when a step was stored.
+"""Detects whether a handler's code has changed since a step was recorded.
 
-A digest has three parts: of the functions as they are loaded; of the files of the handler's module and of the
-application's modules that it imports; and of the statements in these files. The last one ignores comments, docstrings
-and layout. Release 0.3.0 stores and reads only the first two.
+The digest has three parts: the loaded functions, the files of the handler's module and of the application modules that
+it imports, and the statements in those files. The last part ignores comments, docstrings and formatting. Release 0.3.0
+writes and reads only the first two.
 
-Changes: nothing. It reads the bytecode and the files of these modules.
+Changes: nothing. It reads the bytecode and source files of the handler's module and the application modules it imports.
 
-For: handlers with steps that are not strict, and have no `version`.
+For: handlers that use steps, are not strict, and have no `version`.
 
-Why: a run that leaves the stored way goes on after a deploy, and must stop otherwise.
+Why: a replay that diverges from the recorded steps may continue after a deploy, but must stop if the code is the same.
 
-Without it: the code counts as changed only when the handler's `version` is.
+Without it: the code counts as changed only when the handler's `version` changes.
 
 Elsewhere: what a run may do after a change (journal/journal.py, stuck.py).
 """
@@ -37,7 +37,7 @@ patch = Patch(__name__)
 
 
 def is_same_code(stored: str, code: str) -> bool:
-    """Whether a step with the digest *stored* is of the present *code*."""
+    """Return whether a step with the digest *stored* was recorded by the current *code*."""
     stored = stored.removesuffix(OUT_OF_TURN)
     return code.startswith(stored) or "" != stored[12:] == code[12:18]
 
@@ -68,7 +68,7 @@ def code_of(handler: Callable[..., Any]) -> str:
 
 @lru_cache(256)
 def _statements(source: bytes) -> str:
-    """A digest of what *source* does."""
+    """Return a digest of the statements in *source*, ignoring comments, docstrings and formatting."""
     try:
         tree = ast.parse(source)
     except (SyntaxError, ValueError):  # the file is being edited, and is not what was loaded
@@ -108,7 +108,7 @@ def _file_of(name: str) -> str | None:
 
 
 def _source(path: str | None) -> bytes:
-    """Empty if the module has no source that can be read, as in an archive. Then only its functions count."""
+    """Read a module's source. Empty if it is unreadable, as in an archive, in which case only functions count."""
     try:
         return Path(path).read_bytes() if path is not None and path.endswith(".py") else b""
     except OSError:
@@ -117,7 +117,7 @@ def _source(path: str | None) -> bytes:
 
 @lru_cache(64)
 def _imports(source: bytes, package: str | None) -> list[str]:
-    """What *source* imports, also in its functions. Not each of these names is a module."""
+    """Return the names that *source* imports, including inside functions. Not all of them are modules."""
     try:
         nodes = list(ast.walk(ast.parse(source)))
     except (SyntaxError, ValueError):  # the file is being edited, and is not what was loaded

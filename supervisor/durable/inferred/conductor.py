@@ -1,6 +1,6 @@
-"""The conductor of a run that is not strict: it also orders locks, time limits of asyncio, and the ends of tasks.
+"""The conductor for inferred replay. It also sequences locks, asyncio timeouts and the ends of tasks.
 
-Elsewhere: what it does for all runs (branches/conductor.py).
+Elsewhere: the base class (branches/conductor.py).
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ if TYPE_CHECKING:
 
 
 class InferredConductor(Conductor):
-    """See the module."""
+    """Schedules the calls of a run that is not strict."""
 
     tree: WatchedTree
     journal: InferredJournal
     _keys_class = PoolKeys
-    _recipient: Branch | None = None  # who has got the latest delivery, if that was a message
+    _recipient: Branch | None = None  # the receiver of the latest delivery, if that was a message
 
     def _journal_of(self, steps: Sequence[StoredStep]) -> InferredJournal:
         assert self.run.handler is not None
@@ -48,7 +48,7 @@ class InferredConductor(Conductor):
     def _open(self, rows: Sequence[StoredStep]) -> None:
         super()._open(rows)
         for moment in () if self.calls.replayed or self.tree.early is None else self.tree.early.moments:
-            calls = [*map(BranchEnd, moment.ends), *moment.timers]  # a time limit that fires first would hide an end
+            calls = [*map(BranchEnd, moment.ends), *moment.timers]  # a timeout that fired first would hide an end
             followers = [*map(BranchEnd, moment.followers)]
             self.journal.see_at_once(calls, followers)
             for call in (*calls, *followers):
@@ -56,31 +56,31 @@ class InferredConductor(Conductor):
 
     @cached_property
     def rest(self) -> InferredRest:
-        """Waits for branches."""
+        """Detects when the branches are idle."""
         return InferredRest(self.run, self.tree, self.tree.alarms)
 
     @cached_property
     def unwinding(self) -> InferredUnwinding:
-        """Ends branches."""
+        """Terminates the branches."""
         return InferredUnwinding(self.run, self.tree)
 
     @cached_property
     def replay(self) -> Stuck:
-        """It also guesses why the run does not come to a step."""
+        """Handles a stuck replay, with heuristics for why it has not reached a step."""
         return Stuck(self, self.journal, self.rest, self._at_locks)
 
     def finish(self, work: Awaitable[T]) -> T:
-        """Await *work* for the calling thread, which does not rest meanwhile."""
+        """Run *work* for the calling thread, which does not count as idle meanwhile."""
         self.tree.asking.add(me := threading.get_ident())
         try:
             return super().finish(work)
         finally:
             self.tree.asking.discard(me)
 
-    # ---- locks and time limits
+    # ---- locks and timeouts
 
     def number(self, call: Call) -> None:
-        """Add *call* to the journal, unless a time limit may have kept release 0.2.0 from it."""
+        """Add *call* to the journal, unless a timeout may have made release 0.2.0 skip it."""
         super().number(call)
         if self.journal.has_numbered_left and not self.journal.begun_by_0_2:
             refuse_under_time_limit(call, self.waits.timers)
@@ -96,12 +96,12 @@ class InferredConductor(Conductor):
 
     @property
     def orders_locks(self) -> bool:
-        """Whether a branch has to wait for its turn in front of a lock."""
+        """Whether a branch must wait for its turn before it acquires a lock."""
         catches_up = not self.loaded or self.journal.wanted is not None or bool(self._at_locks)
         return catches_up and self.halted is None and self.orders
 
     def has_work(self) -> bool:
-        """It is also needed while a branch waits in front of a lock."""
+        """Return whether the task is needed, which includes while a branch is queued before a lock."""
         return super().has_work() or (self.halted is None and bool(self._at_locks))
 
     def _hold(self, call: Hold) -> bool:
@@ -120,37 +120,38 @@ class InferredConductor(Conductor):
         return await (super()._release() if passes is None else self.hand(passes))
 
     def _interrupt_tasks(self, interruption: Interruption) -> bool:
-        """Cancel a branch that rests outside of a call, because it waits for tasks that `job` has not started."""
+        """Cancel a branch that is idle outside a call, waiting for tasks that `job.spawn` did not start."""
         branch, states = interruption.branch, BranchStates(self.tree)
         if branch.task is None or branch.call is not None or not states.rests(branch):
             return False
-        if states.awaits_busy_threads(branch):  # in another run they have ended by now
+        if states.awaits_busy_threads(branch):  # in another run, they may have finished by now
             return False
         interruption.tried.append(stand_in := Hold(branch))
         self.cancel(stand_in)
         return branch.task.cancel()
 
     def cancel(self, call: Call) -> None:
-        """The handler no longer waits for *call*."""
+        """Cancel *call*, because the handler is no longer waiting for it."""
         if isinstance(call, AtLock):
             self._at_locks.discard(call)
         super().cancel(call)
 
     async def _repeat(self, first: Call) -> bool:
-        """Deliver *first*, which an earlier run has seen, and all that it has seen at the same moment."""
+        """Deliver *first*, and every other outcome that an earlier run saw at the same moment."""
         call: Call | None = first
         while call is first or (call is not None and call.stored.seen and call.stored.seen == first.stored.seen):
-            if isinstance(call, Timer) and self.begun_by is None:  # a new version keeps the way of old jobs
+            if isinstance(call, Timer) and self.begun_by is None:  # a versioned handler keeps the old path for old jobs
                 self.journal.check_timer(call, self.pending.dropped)
             await self.hand(call)
             call = self.journal.next_due()
         return True
 
     def leave(self, outcome: Outcome) -> bool:
-        """Let the job leave its worker.
+        """Make the job release its worker.
 
-        Nothing shows that a branch was in time if it has made no call since. So store an event that no run asks for. A
-        later run passes over it only when all branches rest, and until then no new time limit fires (stuck.py).
+        If a branch has made no call since it finished within a timeout, nothing records that it was in time. So record
+        an event that no run ever requests. A replay skips that event only when all branches are idle, and until then no
+        new timeout fires (stuck.py).
         """
         tree = self.tree
         if any(one.in_time_at == one.lineage.calls for one in (tree.root, *list(tree.others))):
@@ -161,7 +162,7 @@ class InferredConductor(Conductor):
     # ---- the ends of tasks and threads
 
     async def in_turn(self, call: BranchEnd | Hold) -> None:
-        """Return when it is the turn of a branch to end, or to go on."""
+        """Wait until the branch is next in sequence to finish or to continue."""
         ends = type(call) is BranchEnd and self.loaded
         if not (ends and (self.journal.take_follower(call, self._clock) or self._ends_with_message(call))):
             try:
@@ -170,7 +171,7 @@ class InferredConductor(Conductor):
                 call.branch.call = None
 
     def _ends_with_message(self, end: Call) -> bool:
-        """Give *end* its place at once if its task has just got a message: a cancellation now would lose that."""
+        """Sequence *end* immediately if its task just received a message, which a cancellation would now lose."""
         journal = self.journal
         if end.branch.task is None or end.branch not in upwards(self._recipient) or self.halted is not None:
             return False
@@ -182,7 +183,7 @@ class InferredConductor(Conductor):
         return True
 
     async def hand(self, call: Call) -> bool:
-        """Deliver *call*. A thread gets the time to end, or to take its lock."""
+        """Deliver *call*, and give a thread time to exit or to acquire its lock."""
         await super().hand(call)
         if call.delivered:
             self._recipient = call.receiver if call.kind == "message" and call.stored.state == "done" else None

@@ -1,8 +1,8 @@
-"""Digests of any arguments, by which a call without an item is matched with its stored step.
+"""Digests of arbitrary arguments, used to match a call without an item to its recorded step.
 
-Always true: a digest is the same in every process for equal values. It never contains an address.
+Always true: equal values have the same digest in every process. A digest never depends on a memory address.
 
-Elsewhere: their parts (`Origin` in journal/origin.py); matching (matching.py).
+Elsewhere: the parts of a digest (`Origin` in journal/origin.py); matching (matching.py).
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _PRINTABLE: Final = (str, int, float, bytes, Decimal, UUID, date, time, timedelt
 _FIXED: Final = (*_PRINTABLE, tuple, frozenset)
 _FUTURES: Final = (asyncio.Future, Future)
 _PARTLY: Final = "?"
-"""Ends the digest of arguments among which is an object that shows nothing of itself."""
+"""The suffix of a digest whose arguments include an opaque object."""
 _MOST_VALUES: Final = 5000
 _DEEPEST: Final = 8
 
@@ -39,11 +39,11 @@ _DEEPEST: Final = 8
 def digest_of(
     salt: int, args: tuple[Any, ...], function: Callable[..., Any] | None = None, key: str | None = None
 ) -> str:
-    """The digest of a call of *function* with *args*.
+    """Return the digest of a call of *function* with *args*.
 
     Args:
-        salt: With another one, equal values give another digest.
-        key: The step's own key. It is left out, because it follows from the origin.
+        salt: Makes equal values have different digests for different salts.
+        key: The step's own idempotency key. It is excluded, because it is derived from the origin.
     """
     bound: list[Any] = []
     if _PLAIN.issuperset(map(type, args)):
@@ -66,7 +66,7 @@ def likeness(one: str, other: str) -> int:
 
 
 def item_of(digest: str) -> str:
-    """The part of *digest* that says best which item a step is for, as `step_undone` in SQL reads it."""
+    """Return the part of *digest* that best identifies the step's item. The SQL `step_undone` does the same."""
     return digest.removeprefix(".").partition(".")[0]
 
 
@@ -76,7 +76,7 @@ def is_partial(digest: str) -> bool:
 
 
 def tell_apart(one: str, other: str) -> bool:
-    """Whether two digests agree in everything, or in something that calls with other items would not share."""
+    """Return whether two digests are equal, or share a part that calls for different items would not share."""
     return one == other or any(one.split(".")[: likeness(one, other)])
 
 
@@ -97,7 +97,7 @@ def text_of(value: object) -> str:
 
 
 def _bound(function: Callable[..., Any]) -> list[Any]:
-    """The values that *function* brings along. Lists and sets are left out: steps often collect their results there."""
+    """Return the values bound to *function*, except lists and sets, in which steps often collect results."""
     if isinstance(function, partial):
         return [*function.args, *function.keywords.values(), *_bound(function.func)]
     if isinstance(function, MethodType):
@@ -114,14 +114,14 @@ def _bound(function: Callable[..., Any]) -> list[Any]:
 
 
 class _Writer:
-    """Writes values as text, up to a limit of size.
+    """Renders values as text, up to a size limit.
 
     Args:
-        by_id: An object that has an id is known by that alone.
-        mappings: Whether to read those that are no dicts. That runs their code.
+        by_id: Whether an object with an `id` attribute is identified by that alone.
+        mappings: Whether to read mappings that are not dicts, which runs their code.
 
     Attributes:
-        private: The private data of the values that have shown nothing, such as a URL.
+        private: The private attributes of values that have no public ones, such as a URL.
     """
 
     def __init__(self, *, by_id: bool = True, mappings: bool = True) -> None:
@@ -167,7 +167,7 @@ def _first(pair: tuple[str, Any]) -> str:
 
 
 def _attributes(value: Any, *, by_id: bool) -> dict[str, Any]:
-    """What tells *value* from other objects of its class. No property is read: it might do anything."""
+    """Return the attributes that identify *value*. Properties are not read, because they may have side effects."""
     kind = type(value)
     found = {name: one for name, one in _stored_attributes(value) if not _is_cache(kind, name)}
     if issubclass(kind, BaseModel) or hasattr(kind, "__dataclass_fields__"):

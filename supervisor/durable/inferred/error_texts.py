@@ -1,9 +1,9 @@
-"""Makes an error again from the text that release 0.2.0 kept of it: its class, its message and its causes.
+"""Rebuilds an exception from the text that release 0.2.0 recorded: its class, its message and its causes.
 
-An error that is no more than its message gets its own class. Any other gets a subclass of the same name, whose
-attributes call `refuse`. The text does not say whether an error was a cause or only a context: it becomes both.
+An exception that consists only of its message gets its original class. Any other gets a subclass of the same name,
+whose attributes call `refuse`. The text does not distinguish a cause from a context, so both links are set.
 
-Elsewhere: how the text is made (model/outcome.py); errors that are stored whole (values/stored_errors.py).
+Elsewhere: how the text is produced (model/outcome.py); fully recorded exceptions (values/stored_errors.py).
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ _NO_LITERAL: Final = object()
 
 
 def from_text(last_error: str, refuse: Refuse) -> BaseException:
-    """Return the error of which *last_error* is the text. *refuse* is called for what the text does not tell."""
+    """Rebuild the exception that *last_error* describes. *refuse* is called for anything that the text lacks."""
     head, found, _ = last_error.rpartition(_TRACEBACK)
     first, *causes = (head if found else last_error).split("\n  caused by ")
     headline, found, path = first.rpartition("\n  class: ")
     name, _, message = (headline if found else first).partition(": ")
     kind = _by_path(path) if found else find_class(f"builtins:{name}", BaseException)
-    if kind is None:  # its bases are unknown, and so is which `except` takes it
+    if kind is None:  # without its bases, it is unknown which `except` clause catches it
         not_kept(refuse, f"the class of the step's error ({path if found else name[:100]} is not loaded)")
     if issubclass(kind, BaseExceptionGroup):
         not_kept(refuse, f"the errors in the step's {name}")
@@ -53,7 +53,7 @@ def from_text(last_error: str, refuse: Refuse) -> BaseException:
 
 
 def _by_path(path: str) -> type | None:
-    """The text does not say where the name of the module ends."""
+    """Find a class by dotted *path*, trying each split because the text does not show where the module name ends."""
     names = (f"{path[: dot.start()]}:{path[dot.end() :]}" for dot in re.finditer(r"\.", path))
     return next(filter(None, (find_class(name, BaseException) for name in names)), None)
 
@@ -74,7 +74,7 @@ def _error(kind: Any, message: str, refuse: Refuse) -> BaseException:
 
 
 def _arguments(kind: type, message: str) -> tuple[Any, ...] | None:
-    """Return the arguments that *message* was made of, or None if it does not tell."""
+    """Return the constructor arguments that produced *message*, or None if they are ambiguous."""
     if issubclass(kind, OSError) and (match := _OS_MESSAGE.fullmatch(message)):
         one, two = (None if name is None else _literal(name) for name in match.group(3, 4))
         return (int(match[1]), match[2]) if one is None else (int(match[1]), match[2], one, None, two)

@@ -1,9 +1,9 @@
-"""The branches that end and the time limits that fire before a first run has asked for a step.
+"""Buffers the branch ends and timeouts that occur before a job's first run has called a step.
 
-Nothing orders them, because most such handlers never ask for one. So `asyncio.wait` may return with several at once.
-These are kept as one moment, and a later run gets them at once too.
+They are not sequenced, because most such handlers never call a step. `asyncio.wait` can therefore return several at
+once. They are grouped into one *moment*, and a replay also delivers them together.
 
-Elsewhere: their places (`Journal.see_at_once`); the same stretch of a later run (later_run.py).
+Elsewhere: their sequence numbers (`InferredJournal.see_at_once`); the same phase of a later run (later_run.py).
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ _MOST: Final = 1000
 
 
 class Moment:
-    """What a handler could only see together."""
+    """A group of events that the handler could only observe together."""
 
     def __init__(self) -> None:
         self.ends: list[Branch] = []
@@ -30,7 +30,7 @@ class Moment:
 
 
 class Early:
-    """The moments of one run. What does not fit in is left out."""
+    """The moments of one run. Events beyond the limit are dropped."""
 
     def __init__(self) -> None:
         self.moments: list[Moment] = []
@@ -38,7 +38,7 @@ class Early:
         self._count = 0
 
     def ends(self, branch: Branch, callbacks: list[object]) -> None:
-        """Note that *branch* ends now, and which *callbacks* it has. Call it in the branch's task or thread."""
+        """Register that *branch*, which has these *callbacks*, is finishing. Call it in the branch's task or thread."""
         if not self._has_room():
             return
         if branch.task is None:
@@ -50,7 +50,7 @@ class Early:
         moment.woken.update(one for one in awaiting if isinstance(one, asyncio.Task))
 
     def fires(self, timer: Timer) -> None:
-        """Note that *timer* fires now."""
+        """Register that *timer* is firing."""
         if self._has_room():
             self._moment(turns=1).timers.append(timer)
 
@@ -59,7 +59,7 @@ class Early:
         return self._count <= _MOST
 
     def _moment(self, turns: int) -> Moment:
-        """The open moment, or a new one. It lasts for the *turns* of the loop that `wait` needs to return."""
+        """Return the open moment, or a new one that lasts for the loop iterations (*turns*) that `wait` needs."""
         if self._open is None:
             self._open = Moment()
             self.moments.append(self._open)

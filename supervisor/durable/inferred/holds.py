@@ -1,6 +1,6 @@
-"""Where a branch waits for its turn: at its own end, at a lock, or at the end of a time limit.
+"""The points at which a branch waits for its turn: its own end, a lock, or the end of a timeout block.
 
-Elsewhere: the patches that stop it there (locks.py, time_limits.py).
+Elsewhere: the patches that pause it there (locks.py, time_limits.py).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from supervisor.durable.journal.call import BRANCH_END, Call, Hold, Timer
 from supervisor.durable.journal.journal import Journal
 
 _LOOKS_AHEAD: Final = 500
-"""So many stored steps are read for the branches that may share a semaphore."""
+"""How many recorded steps to scan for branches that may share a semaphore."""
 
 
 class BranchEnd(Call):
@@ -25,7 +25,7 @@ class BranchEnd(Call):
 
 
 class AtLock(Hold):
-    """A branch that waits in front of *lock*."""
+    """A branch that is paused before acquiring *lock*."""
 
     def __init__(self, branch: Branch, lock: object) -> None:
         super().__init__(branch)
@@ -33,7 +33,7 @@ class AtLock(Hold):
 
 
 class Queue:
-    """The branches of one run that wait in front of locks, in the order in which they came."""
+    """The branches of one run that are paused before locks, in order of arrival."""
 
     def __init__(self) -> None:
         self._calls: dict[AtLock, None] = {}
@@ -52,7 +52,7 @@ class Queue:
         self._calls.pop(call, None)
 
     def take_due(self, journal: Journal) -> AtLock | None:
-        """A branch that can pass without taking the place of one that passed before it in earlier runs."""
+        """Remove and return a branch that can proceed without overtaking one that went first in earlier runs."""
         if journal.wanted is None:
             return self.take_any(journal)
         before: set[str] = set()
@@ -72,7 +72,7 @@ class Queue:
         return self._take(next(found, None) or next(iter(self._calls)))
 
     def _above(self, name: str) -> Iterator[AtLock]:
-        """The calls of the branch *name*, and of those that lead to it."""
+        """Yield the queued calls of the branch *name* and its ancestors."""
         return (call for one in lineages_of(name) if (call := self._by_name.get(one)) in self._calls)
 
     def _take(self, call: AtLock) -> AtLock:
@@ -81,7 +81,7 @@ class Queue:
 
 
 class AtLimit(Hold):
-    """A branch that has come to the end of the block of *timer*. Without one, it only waits for the journal."""
+    """A branch at the end of the block of *timer*. Without a timer, it only waits for the journal to load."""
 
     def __init__(self, branch: Branch, timer: Timer | None = None) -> None:
         super().__init__(branch)
@@ -89,6 +89,6 @@ class AtLimit(Hold):
 
     @property
     def is_late(self) -> bool:
-        """Whether the timer is about to fire. That cancels this call. Ask when the timer was looked up."""
+        """Whether the timer is about to fire, which cancels this call. Valid once the timer has been looked up."""
         step = None if self._timer is None else self._timer.step
         return step is not None and step.state == "failed" and bool(step.seen) and step.again != "next"

@@ -1,18 +1,18 @@
-"""Which item a call without arguments is for: a transaction, a sleep, or a wait for a signal.
+"""Infers the item of a call that has no arguments: a transaction, a sleep, or a wait for a signal.
 
-If the workers of a pool get other items in a later run, only their variables tell whose stored step is whose. So such a
-call has a digest of these: in each function of the application that leads to it, the variables of the loops around
-it, what was taken from a queue, and the parameters that may be ids.
+If the workers of a pool get different items in a replay, only their local variables show which recorded step belongs to
+which worker. Such a call therefore gets a digest of variables from each application frame on its stack: the variables
+of enclosing loops, values taken from a queue, and parameters that may be ids.
 
-Changes: nothing. It reads the variables and the bytecode of the functions that have made the call.
+Changes: nothing. It reads the local variables and bytecode of the calling functions.
 
-For: handlers with steps that are not strict.
+For: handlers that use steps and are not strict.
 
-Why: a handler that gives no `item=` does not say what the call is for.
+Why: without `item=`, nothing says which item a call is for.
 
-Without it: the workers of a pool may take each other's waits and transactions. Give these `item=`.
+Without it: the workers of a pool may be matched to each other's waits and transactions. Pass `item=` to those calls.
 
-Always true: this digest only chooses among calls that could take a stored step without it too, or stops the job.
+Always true: this digest only chooses among calls that could match a recorded step anyway, or fails the job.
 
 Elsewhere: digests (journal/origin.py); how they are compared (journal/journal.py).
 """
@@ -53,7 +53,7 @@ def digest_of_item(salt: int, package: str) -> str:
 
 
 def _frames(package: str) -> Iterator[FrameType]:
-    """The frames of the application, up to where the branch has begun."""
+    """Yield the application's frames, up to the start of the branch."""
     frame: FrameType | None = sys._getframe()
     outside = False
     while frame is not None:

@@ -1,12 +1,12 @@
-"""What happens in a run before its handler has asked for a step. Nobody knows yet whether it has any.
+"""Handles events in a later run before the handler has called a step, when it is unknown whether the job has any.
 
-Branches end and time limits fire then too, and the first step may follow from that. So a later run looks for stored
-steps before it lets such a thing happen. A run without stored steps remembers it, for the journal that may follow.
+Branches can finish and timeouts can fire in that phase, and the first step may depend on them. A later run therefore
+checks for recorded steps before it allows such an event. If there are none, it buffers the event for a future journal.
 
-Always true: a handler without steps never gets a conductor. Its first run sends no statement for this, and a later run
-one at most.
+Always true: a handler without steps never gets a conductor. This costs no query in its first run, and at most one in a
+later run.
 
-Elsewhere: where this is asked (branch_tasks.py, branch_threads.py, locks.py, time_limits.py, timers.py).
+Elsewhere: the callers (branch_tasks.py, branch_threads.py, locks.py, time_limits.py, timers.py).
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ log = get_logger("worker")
 
 
 class EarlierRuns:
-    """The runs of a job before *run*. *resume* gives the tree its conductor."""
+    """Checks whether the runs before *run* recorded steps. If so, *resume* is called to create the conductor."""
 
     def __init__(self, run: HostedRun, tree: WatchedTree, store: Store, resume: Callable[[], object]) -> None:
         self._run = run
@@ -38,13 +38,13 @@ class EarlierRuns:
 
     @property
     def unknown(self) -> bool:
-        """Whether they may have stored steps that this run does not know of."""
+        """Whether earlier runs may have recorded steps that this run has not checked for yet."""
         return self._tree.conductor is None and not self._tree.over and not (self._task and self._task.done())
 
     def begin_to_look(self) -> asyncio.Task[None]:
-        """Give the tree its conductor if they have stored steps. Use it on the event loop."""
+        """Start the check, which creates the conductor if there are recorded steps. Call it on the event loop."""
         if self._task is None:
-            self._task = asyncio.Task(self._read())  # past the task factory: it is no branch
+            self._task = asyncio.Task(self._read())  # bypass the task factory: this is not a branch
         return self._task
 
     async def look(self) -> None:
@@ -57,14 +57,14 @@ class EarlierRuns:
         self._store.finish(self.look()) if loop is None else finish_on(loop, self.look())
 
     async def close(self) -> None:
-        """Return when no statement is under way."""
+        """Wait until no query is in flight."""
         if self._task is not None and not self._task.done():
             await asyncio.wait([self._task])
 
     async def _read(self) -> None:
         try:
             steps = await self._store.load(self._run)
-        except Exception as error:  # if the handler has steps, the first one reads them again, and fails alike
+        except Exception as error:  # if the handler has steps, the first one loads them again and fails too
             log.warning("steps.unread", reason=repr(error), did="continues as if the job had no recorded steps")
             return
         if any(step.kind != PAST for step in steps) and not self._tree.over:

@@ -1,17 +1,18 @@
-"""Whether a branch that its handler has left behind is on its way to a step, as far as its code shows.
+"""Predicts from its code whether a branch that outlives its handler is about to call a step.
 
-A handler that has asked for no step ends when it returns, whatever tasks it has left. It must not pay for waiting, so
-only such a branch holds it. One that is overlooked is told at its step that it is too late (calls/steps.py).
+A handler that has called no step finishes when it returns, even if it left tasks running. It must not pay for waiting,
+so only a branch that is predicted to call a step delays it. If the prediction misses a branch, that branch's step is
+rejected as too late (calls/caller.py).
 
-Changes: nothing. It reads the bytecode and the variables of such a branch.
+Changes: nothing. It reads the bytecode and variables of the branch.
 
 For: handlers that take a `Job` and are not strict.
 
-Why: the first step of a job may come from a task that its handler does not wait for.
+Why: a job's first step may be called by a task that the handler does not await.
 
-Without it: that step does not run, and the log says `step.too_late`.
+Without it: that step does not run, and `step.too_late` is logged.
 
-Elsewhere: what then becomes of the branch (branches/ending.py).
+Elsewhere: what happens to the branch afterwards (branches/ending.py).
 """
 
 from __future__ import annotations
@@ -46,7 +47,7 @@ class _Reading(NamedTuple):
 
 
 def heads_for_a_step(branch: Branch) -> bool:
-    """Whether the function of *branch*, or one of the application that it mentions, asks a job for a step."""
+    """Return whether the function of *branch*, or an application function that it mentions, calls a step."""
     if not branch.own or not patch.on:
         return False
     frame = getattr(branch.coroutine, "cr_frame", None)

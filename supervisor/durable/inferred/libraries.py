@@ -1,4 +1,4 @@
-"""Tells the code of libraries from that of the application, by where its file is."""
+"""Distinguishes library code from application code by the location of its file."""
 
 import os
 import sysconfig

@@ -1,13 +1,13 @@
-"""Finds the class of a stored error among the handler's variables, if a function has defined it.
+"""Finds the class of a recorded exception among the handler's variables, if it was defined inside a function.
 
-Changes: nothing. It reads the variables of the functions that have asked for the step.
+Changes: nothing. It reads the local variables of the functions that called the step.
 
-For: handlers with steps that are not strict.
+For: handlers that use steps and are not strict.
 
-Why: runs of one handler side by side each define the class, and each catches only its own.
+Why: concurrent runs of one handler each define their own class, and each run catches only its own.
 
-Without it: the error gets the newest class of that name, which `except` may not catch. Define the class at the top of
-its module.
+Without it: the exception gets the newest class of that name, which `except` may not catch. Define the class at module
+level.
 """
 
 import inspect
@@ -19,7 +19,7 @@ patch = Patch(__name__)
 
 
 def variables_in(module: str) -> Iterator[object]:
-    """The values of the variables of those callers that are functions of *module*."""
+    """Yield the values of the local variables of every calling function that belongs to *module*."""
     frame = inspect.currentframe() if patch.on else None
     while frame := frame and frame.f_back:
         if frame.f_globals.get("__name__") == module:

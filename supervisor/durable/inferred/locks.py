@@ -1,19 +1,20 @@
-"""Lets the branches of a later run pass locks and semaphores in the order of earlier runs.
+"""Makes the branches of a replay acquire locks and semaphores in their original order.
 
-That order need not be stored: a branch that got the lock first has also asked for its next step first. So a branch
-waits in front of the lock until the run has come to that step.
+The order need not be recorded, because the branch that got the lock first also called its next step first. So a branch
+is paused before the lock until the replay has reached that step.
 
 Changes: `acquire` of `asyncio.Lock`, `asyncio.Semaphore` and `threading.Semaphore`. `threading.Lock` cannot be wrapped.
 
-For: handlers with steps that are not strict.
+For: handlers that use steps and are not strict.
 
 Why: Python has no hook for locks.
 
-Without it: branches may pass in another order, and the job may stop for that. Give their steps `item=`.
+Without it: branches may acquire locks in a different order, which can fail the job. Pass `item=` to their steps.
 
-Always true: this only delays a branch, and only until its run has caught up or is stuck. Memory allows that too.
+Always true: this only delays a branch, and only until the replay has caught up or is stuck. The same delay could occur
+in an uninterrupted run.
 
-Elsewhere: a branch that has passed out of turn (stuck.py).
+Elsewhere: a branch that acquired a lock out of order (stuck.py).
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ patch = Patch(__name__)
 
 
 def watch_locks() -> None:
-    """Let branches wait for their turn from now on."""
+    """Install the lock patches."""
     if not patch.apply():
         return
     for kind in (asyncio.Lock, asyncio.Semaphore):
@@ -75,7 +76,7 @@ def _for_threads(acquire: Callable[..., bool]) -> Callable[..., bool]:
 
 
 def _asking() -> WatchedBranch | None:
-    """The branch whose own code asks for a lock, if that may have to wait for other branches."""
+    """Return the calling branch if application code is acquiring the lock, and may have to wait for other branches."""
     branch = outside_of_steps()
     if branch is None or branch.tree.earlier is None or not branch.own or branch.tree.alone:
         return None

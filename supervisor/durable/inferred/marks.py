@@ -1,11 +1,11 @@
-"""The names of the tasks and threads that a handler starts: those of their functions.
+"""Names the tasks and threads that a handler starts after their functions.
 
-`asyncio.as_completed` starts its coroutines in the order of a set, so these are marked by their arguments. If those of
-several look alike, their places in the list tell them apart.
+`asyncio.as_completed` starts its coroutines in set order, so their names also include a digest of their arguments (a
+*mark*). If several have the same mark, their positions in the list distinguish them.
 
 Always true: no code of an argument is run.
 
-Elsewhere: the tasks (branch_tasks.py); a step of a task that cannot be told from others (matching.py).
+Elsewhere: the tasks (branch_tasks.py); steps of tasks that cannot be distinguished (matching.py).
 """
 
 from asyncio import iscoroutine
@@ -17,7 +17,7 @@ from supervisor.durable.branches.tree import Branch
 from supervisor.durable.inferred.digests import mark_of
 
 STRANGER: Final = "/?"
-"""In the name of a branch that was not started in a way that the patches notice."""
+"""Part of the name of a branch that was started in a way that the patches do not detect."""
 
 
 def name_of(function: Any, which: str) -> str:
@@ -42,13 +42,14 @@ def arguments_of(coro: Any) -> list[object]:
 
 @dataclass
 class BlindSpots:
-    """Where the tasks of a run may come in another order than in earlier runs.
+    """The ways in which the order of a run's tasks may differ from earlier runs.
 
     Attributes:
-        marks: Those that tasks with different arguments share, because they came from a set or a generator.
-        sets: Whether `asyncio.wait` may have put several tasks of a foreign factory, which have no fixed hashes, into
-            one of its sets.
-        races: Its callbacks where the first of two such tasks has ended. Each set then has one task.
+        marks: The marks shared by tasks with different arguments, because they came from a set or a generator.
+        sets: Whether a set from `asyncio.wait` may hold several tasks of a third-party factory, whose hashes are not
+            deterministic.
+        races: The callbacks of `asyncio.wait` for which the first of two such tasks has finished. Each set then holds
+            only one task.
     """
 
     marks: set[str] = field(default_factory=set)
@@ -57,7 +58,7 @@ class BlindSpots:
 
 
 class TaskMarks:
-    """Those of one run."""
+    """Assigns marks to the tasks of one run."""
 
     def __init__(self, blind: BlindSpots) -> None:
         self._blind = blind

@@ -1,9 +1,9 @@
-"""Finds the stored step of a call by its arguments, where its branch or its turn differs from an earlier run.
+"""Matches a call to a recorded step by its arguments, when its branch or turn differs from the recording.
 
-A call takes the stored step with its branch, name, turn and digest at once. Any other match is made only when the run
-is stuck (`match_loosely`), because until then the step's own call may still come.
+A call with the same branch, name, turn and digest matches immediately. Any other match is made only when the replay is
+stuck (`match_loosely`), because until then the exact call may still arrive.
 
-Elsewhere: all that needs no guess (journal/journal.py); a run that is stuck (stuck.py).
+Elsewhere: matching without heuristics (journal/journal.py); a stuck replay (stuck.py).
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _ORDINALS: Final = re.compile(r"#\d+")
 
 
 class InferredJournal(Journal):
-    """See the module."""
+    """The journal for inferred replay."""
 
     _without_entry = (FORGOTTEN, None)
 
@@ -40,30 +40,30 @@ class InferredJournal(Journal):
         self._blind = blind
         self._numbered = NumberedSteps(tree, steps) if any(step.origin is None for step in steps) else None
         self.out_of_turn = False
-        """Whether threads have passed a `threading.Lock` in another order than in earlier runs."""
-        self._displaced: set[tuple[str, str]] = set()  # names and digests of steps that calls with others have taken
+        """Whether threads have acquired a `threading.Lock` in a different order than in earlier runs."""
+        self._displaced: set[tuple[str, str]] = set()  # (name, digest) of steps matched despite other arguments
         self._displacing: set[tuple[str, str]] = set()
 
     @property
     def skips(self) -> bool:
-        """Whether this run goes on without a stored step."""
+        """Whether this run has skipped a recorded step."""
         return self._code.endswith(OUT_OF_TURN)
 
     def skip(self) -> None:
-        """Go on without a stored step, and say so in all that are added."""
+        """Register that a recorded step was skipped, and flag all steps that are added from now on."""
         self._code += OUT_OF_TURN
 
     @property
     def has_numbered_left(self) -> bool:
-        """Whether release 0.2.0 has stored steps that this run has not come to."""
+        """Whether this run has not yet reached some steps that release 0.2.0 recorded."""
         return self._numbered is not None and self._numbered.has_left
 
     def claim(self, call: Call) -> bool:
-        """Give *call* its stored step, which may be one of release 0.2.0. Raises Unsure."""
+        """Match *call* to its recorded step, which release 0.2.0 may have recorded. Raises Unsure."""
         if super().claim(call):
             return True
         if self._numbered is not None and self.entry_of(call) is None and self._numbered.count(call):
-            # Runs of one agent side by side could get each other's conversations.
+            # Concurrent runs of one agent could get each other's conversations.
             numbered = self._numbered.claim(call, as_then=self.begun_by_0_2 and not call.in_series)
             return numbered is not None and self._give(call, numbered)
         return False
@@ -90,10 +90,10 @@ class InferredJournal(Journal):
         return super().begin(call, number if self._numbered is None else self._numbered.free_number(call))
 
     def check_timer(self, timer: Call, dropped: list[Call]) -> None:
-        """Raise Unsure if other code has stored that *timer* fired, and may have meant another time limit.
+        """Raise Unsure if older code recorded that *timer* fired, and may have meant a different timeout.
 
         Args:
-            dropped: The calls that the handler has cancelled in earlier runs, and waits for now.
+            dropped: The calls that the handler cancelled in earlier runs, and is waiting for now.
         """
         origin = Origin.of(timer.stored)
         if is_same_code(origin.code, self._code) or any(timer.branch in upwards(call.receiver) for call in dropped):
@@ -106,7 +106,7 @@ class InferredJournal(Journal):
             )
 
     def may_have_had_time(self, timer: Call) -> bool:
-        """Whether an earlier run may have come to *timer*, which has no time left, before its time was up."""
+        """Return whether an earlier run may have reached *timer*, which has no time left, before it expired."""
         name = timer.lineage.name
         if (entry := self._by_origin.get((name, TIMER, timer.turn))) is not None:
             return entry.origin.digest != timer.digest
@@ -146,7 +146,7 @@ class InferredJournal(Journal):
         )
 
     def match_loosely(self, loose: list[Call], entry: Entry) -> bool:
-        """Give *entry*, which the run is stuck at, to one of the *loose* calls; False if none fits. Raises Unsure."""
+        """Match *entry*, where the replay is stuck, to a *loose* call. Return False if none fits. Raises Unsure."""
         origin, (named, own) = entry.origin, _named(loose, entry)
         if own is not None and self._has_name_alone(own, named):
             return self._displace(own, entry)
@@ -172,9 +172,9 @@ class InferredJournal(Journal):
         return self._take(best, entry)
 
     def swapped(self, loose: list[Call], entry: Entry) -> Call | None:
-        """A call whose turn has not come, and whose branch may have the item of *entry*.
+        """Return a call, not yet due for delivery, whose branch may have the item of *entry*.
 
-        If the items of a pool begin with a call that does not show them, their workers take each other's stored steps.
+        If each item of a pool starts with a call that does not identify it, the workers match each other's steps.
         """
         origin, holder = entry.origin, BranchStates(self._tree).leading_to(entry.origin.branch)
         if holder is None or holder is self._tree.root:
@@ -186,13 +186,13 @@ class InferredJournal(Journal):
         alike = [one for one in self._in_line() if one.is_action and one.family in used and not _tells(one.digest)]
         alike = [one for one in alike if one.item is None and one.branch not in upwards(holder)]
         named, own = _named(loose, entry)
-        if own is not None and self._has_name_alone(own, named):  # only a worker beside it can have its item then
+        if own is not None and self._has_name_alone(own, named):  # then only a sibling worker can have its item
             functions = {function_names(branch) for branch in above}
             alike = [one for one in alike if function_names(one.branch) in functions]
         return max(alike, key=lambda one: _kinship(one, origin), default=None)
 
     def _may_have(self, call: Call, entry: Entry) -> bool:
-        """Whether *call* may be the one of *entry*, in another branch or turn. Raises Unsure."""
+        """Return whether *call* may be the call that recorded *entry* in another branch or turn. Raises Unsure."""
         if not tell_apart(call.digest, entry.origin.digest):
             return False
         if is_partial(call.digest) and (call.lineage.name, call.name, call.turn) in self._repeated:
@@ -203,7 +203,7 @@ class InferredJournal(Journal):
             return False
         if not (blank or is_partial(call.digest)) or not states.queued(entry.origin.branch, for_items=False):
             return True
-        # The branch that has stored the step is still to come, and the arguments may not say that this is its item.
+        # The branch that recorded the step is still to come, and the arguments may not identify its item.
         if blank and states.has_literal(call.branch, call.name):
             return False
         raise Unsure(
@@ -214,7 +214,7 @@ class InferredJournal(Journal):
         )
 
     def _is_one_of_several(self, call: Call, entry: Entry, named: list[Call]) -> bool:
-        """Whether only what has changed tells *call* from others. The user has not chosen the arguments of a series."""
+        """Return whether only the changed part sets *call* apart. A library picks the arguments of a series."""
         if not call.in_series or call.digest == entry.origin.digest:
             return False
         arguments = _arguments(call.family, call.digest)
@@ -222,7 +222,7 @@ class InferredJournal(Journal):
         return len(alike) > 1 or len(self._by_arguments[arguments]) > 1
 
     def match_any(self, loose: list[Call]) -> bool:
-        """Give one of the *loose* calls any stored step that fits it, before it counts as new. Raises Unsure."""
+        """Match a *loose* call to any recorded step that fits, before it is treated as new. Raises Unsure."""
         for call in loose:
             own = self.entry_of(call)
             for entry in (
@@ -243,7 +243,7 @@ class InferredJournal(Journal):
 
     @cached_property
     def _repeated(self) -> set[tuple[str, str, int]]:
-        """The branches, names and turns of past steps. A call in such a place is expected to have no stored step."""
+        """The branch, name and turn of each past step. A call at such a position should have no recorded step."""
         return {(Origin.of(one).branch, one.name, Origin.of(one).turn) for one in self.past}
 
     @cached_property
@@ -252,7 +252,7 @@ class InferredJournal(Journal):
         return Counter(name for name, _ in {(one.name, one.origin.branch) for one in self._entries})
 
     def _has_name_alone(self, call: Call, named: list[Call]) -> bool:
-        """Whether only the branch of *call* uses its name. Then the turn says enough, whatever the arguments are."""
+        """Return whether only the branch of *call* uses its name. The turn then suffices, whatever the arguments."""
         if self._users[call.family] > 1 or any(one.lineage is not call.lineage for one in named):
             return False
         if self._tree.alone:
@@ -276,7 +276,7 @@ class InferredJournal(Journal):
         return self._take(call, entry)
 
     def _exchange(self, call: Call, origin: Origin, loose: list[Call]) -> None:
-        """The branch of *call* has the item that another one had before: let it go on as that one."""
+        """Give the branch of *call* the lineage of the branch that had its item in an earlier run."""
         if not origin.branch or call.lineage.name in ("", origin.branch):
             return
         both = (call.branch, self._tree.holder(origin.branch))
@@ -288,7 +288,7 @@ class InferredJournal(Journal):
             one.count()
 
     def see_at_once(self, calls: Sequence[Call], followers: Sequence[Call]) -> None:
-        """Give new events one place in that order. A later run waits for all *calls*, and not for *followers*."""
+        """Give new events the same `seen`. A replay waits for all *calls*, but not for *followers*."""
         for call in calls:
             self._happened(call)
         seen = self.next_count()
@@ -298,18 +298,18 @@ class InferredJournal(Journal):
             call.step = call.stored._replace(seen=seen)
 
     def take_follower(self, call: Call, seen: int) -> bool:
-        """Give *call* its stored step if it is a follower of the events with this *seen*."""
+        """Match *call* to its recorded step if it is a follower of the events with this *seen*."""
         entry = self._by_origin.get((call.lineage.name, call.family, call.turn))
         follows = entry is not None and entry.open and 0 < seen == entry.step.seen and entry.step.place > seen
         return entry is not None and follows and self._take(call, entry)
 
     @property
     def must_repeat(self) -> bool:
-        """Whether this run has to come to each stored step.
+        """Whether this run must reach every recorded step.
 
-        It need not if the code has changed. Nor if all steps came one after the other and returned values: then the
-        journal has given the handler just what it had before, and only its own code can have chosen another way. Nor
-        if an earlier run has gone on without a step, whatever has come of that since.
+        It need not if the code has changed, or if an earlier run has already skipped a step. Nor need it if all steps
+        ran sequentially and succeeded: the handler then received exactly what it did before, so only its own code can
+        have chosen a different path.
         """
         codes = {one.origin.code for one in self._entries}
         if any(code.endswith(OUT_OF_TURN) or not is_same_code(code, self._code) for code in codes):

@@ -1,7 +1,7 @@
-"""Steps that release 0.2.0 has stored. They have no origin: the uses of a name are numbered as they were reached.
+"""Matches the steps that release 0.2.0 recorded. They have no origin, and are numbered per name in order of arrival.
 
-Always true: such a step is given to the call with its number as that release would give it. Release 0.3.0 stops a job
-where this order may have changed. That still holds for a job that was enqueued after 0.3.0 had migrated the database.
+Always true: such a step is matched to the call that release 0.2.0 would have given its number. Release 0.3.0 fails a
+job if that order may have changed, and this still applies to jobs enqueued after 0.3.0 migrated the database.
 
 Elsewhere: all other steps (journal/journal.py).
 """
@@ -42,7 +42,7 @@ class NumberedSteps:
                 self._by_name[name] = self._by_name.pop(former)
 
     def count(self, call: Call) -> bool:
-        """Give *call*, which has no step with an origin, its number. False if it needs none, or has one already."""
+        """Number *call*, which matched no step with an origin. Return False if it needs no number or has one."""
         if call.family not in self._by_name or call in self._numbers:
             return False
         users = self._users[call.family]
@@ -54,7 +54,7 @@ class NumberedSteps:
         return True
 
     def claim(self, call: Call, *, as_then: bool) -> StoredStep | None:
-        """The step that has the number of *call*; None if there is none. Raises Unsure, unless *as_then*."""
+        """Return the step with the number of *call*, or None. Raises Unsure, unless *as_then* asks for 0.2.0 rules."""
         steps, users, number = self._by_name[call.family], self._users[call.family], self._numbers[call]
         step = steps.get(number)
         if step is not None:
@@ -82,18 +82,18 @@ class NumberedSteps:
 
     @property
     def has_left(self) -> bool:
-        """Whether some that are done were not claimed."""
+        """Whether some finished steps have not been matched."""
         return bool(self._left)
 
     def _races(self, call: Call) -> bool:
-        """Whether another branch may have come to the name of *call* before or after it, by chance."""
+        """Return whether another branch may have raced with *call* to use its name."""
         if call.lineage.calls == 1 and not self._tree.strayed and call.branch.task is not None:
             return False  # tasks begin in the order in which they were made
         others = self._users[call.family] - {call.branch}
         return any(not one.ended or one.ended_at > call.branch.began_at for one in others)
 
     def free_number(self, call: Call) -> int | None:
-        """The number of *call*, if a run that died has left it out."""
+        """Return the number of *call*, if a crashed run left that number unused."""
         number = self._numbers.get(call)
         if number is None or (call.name, number) in self._taken or number > max(self._by_name[call.family]):
             return None

@@ -1,6 +1,6 @@
-"""Keys in a pool whose steps name no items. After an undo, its workers may take the repeated items in another order.
+"""Idempotency keys for a pool whose steps have no items, and whose workers may swap items after a compensation.
 
-Always true: a repeated item, known by its arguments, takes its key along, and no other one gets that key.
+Always true: a repeated item, identified by its arguments, keeps its key, and no other item gets that key.
 
 Elsewhere: all other keys (journal/keys.py); the header (`undone_uses` in db/schema/functions/062_follow_ups_undo.sql).
 """
@@ -18,7 +18,7 @@ from supervisor.model.steps import forgotten_uses
 
 
 class PoolKeys(Keys):
-    """See the module."""
+    """Chooses idempotency keys for inferred replay."""
 
     def _repeated(self, use: Use) -> StoredStep | None:
         in_pool = use.item is None and not self.by_number and any(map(self._uses_of, self.names_of(use.name)))
@@ -43,7 +43,7 @@ class PoolKeys(Keys):
 
     @cached_property
     def _other_uses(self) -> dict[str, dict[str, str]]:
-        """What the header lacks: the steps with other names than the undone one, and those with encrypted digests."""
+        """The uses missing from the header: steps named differently from the undone one, or with encrypted digests."""
         past = [one for one in self._past if one.identity] if self._undone else []
         uses = {
             self.of(one, one.name): Use.of(one)

@@ -1,7 +1,7 @@
-"""The names of the workers of a pool.
+"""Lets the workers of a pool swap identities.
 
-They take their items in an order that may differ between runs, so a worker may
-get the item of another one. Then the two exchange their `Lineage`, and each goes on with the stored steps of its item.
+The workers may take their items in a different order in each run, so one worker can get another's item. The two then
+swap their `Lineage`, and each continues with the recorded steps of its item.
 
 Elsewhere: when that happens (matching.py).
 """
@@ -10,7 +10,7 @@ from supervisor.durable.branches.tree import Branch, Lineage, upwards
 
 
 def exchange(branch: Branch, name: str) -> None:
-    """Give *branch* the lineage *name*. The branch that has it, had it or would get it takes that of *branch*."""
+    """Give *branch* the lineage *name*. Its current, former or future holder gets the lineage of *branch*."""
     tree, own = branch.tree, branch.lineage
     if (other := tree.holder(name)) is not None:
         branch.lineage, other.lineage = other.lineage, own
@@ -21,5 +21,5 @@ def exchange(branch: Branch, name: str) -> None:
 
 
 def function_names(branch: Branch) -> tuple[str, ...]:
-    """The names of its function and of those of its parents. The workers of a pool have the same."""
+    """Return the function names of *branch* and its ancestors. These are equal for all workers of a pool."""
     return tuple(one.label for one in upwards(branch))

@@ -1,4 +1,4 @@
-"""Calls a handler that is not strict. This is the only way into this folder.
+"""Calls a handler that is not strict. This is the only entry point into this package.
 
 Elsewhere: the start and the end of each run (durable/root.py).
 """
@@ -17,7 +17,7 @@ from supervisor.durable.root import Root
 
 
 class InferredRoot(Root):
-    """The handler of one run."""
+    """The entry point for one run with inferred replay."""
 
     __slots__ = ()
     _tree_class = WatchedTree
@@ -40,7 +40,7 @@ class InferredRoot(Root):
         return bool(self._tree.others) and self._steps is None
 
     def _expect_steps(self) -> None:
-        """Make the run durable if a branch is on its way to a step."""
+        """Make the run durable if a branch is about to call a step."""
         if self._steps is None and super()._may_leave_tasks and any(map(heads_for_a_step, list(self._tree.others))):
             self._tree.expects_step = True
             _ = self.steps
@@ -49,7 +49,7 @@ class InferredRoot(Root):
         return None if self._tree.earlier is None else self._tree.earlier.close()
 
     def let_go(self) -> bool:
-        """Cut the cycles of references among the objects of the run, if it has no branch left."""
+        """Break the run's reference cycles, if it has no branch left."""
         if is_cut := super().let_go():
             self._tree.conductor = self._tree.earlier = None
         return is_cut

@@ -1,12 +1,11 @@
-"""The steps that a library takes for a branch, such as those of one run of an agent.
+"""A *series* is the steps that a library calls on behalf of a branch, such as those of one agent run.
 
-A library makes its calls in tasks of its own, whose number and names change with its version and with timing. So these
-calls count as those of the branch that has called the library, whichever task makes them.
+A library makes its calls in its own tasks, whose number and names depend on its version and on timing. The calls are
+therefore attributed to the branch that called the library, whichever task makes them.
 
-Always true: the ends of the library's tasks are not stored. What they bring to the branch has come from its steps.
+Always true: the ends of the library's tasks are not recorded. Whatever they return to the branch came from its steps.
 
-Elsewhere: what each method promises (`Series` in model/steps.py); a series whose attempt has failed
-(branches/ending.py).
+Elsewhere: the contract of each method (`Series` in model/steps.py); a series whose attempt failed (branches/ending.py).
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ asking: Final[ContextVar[WorkerSeries | None]] = ContextVar("series", default=No
 
 
 class WorkerSeries:
-    """The calls for *branch*; with *for_parent*, for the nearest branch above it that no library has started."""
+    """The calls for *branch* or, with *for_parent*, for its nearest ancestor that no library started."""
 
     _made: Call
 
@@ -46,7 +45,7 @@ class WorkerSeries:
         self.branch = branch
 
     def adopt(self, call: Call, caller: Branch) -> None:
-        """Take *call*, which *caller* has made for the branch of this series."""
+        """Add *call*, which *caller* made on behalf of this series' branch, to the series."""
         call.in_series, call.max_bytes, self._made = True, MAX_SERIES_STEP_BYTES, call
         helper: Branch | None = caller
         while helper is not None and helper is not self.branch:
@@ -71,20 +70,20 @@ class WorkerSeries:
         return self._name_of(call), value
 
     async def sleep(self, name: str, duration: float) -> None:
-        """Go on after *duration*."""
+        """Wait for *duration*."""
         await self._ask(self._steps.sleep, name, duration)[1]
 
     async def wait_for(self, signal: str, within: timedelta | None) -> Any:
-        """Go on when *signal* was sent, and give its value."""
+        """Wait for *signal*, and return its value."""
         return await self._ask(self._steps.wait_for, signal, within)[1]
 
     async def take_back(self, name: str, number: int) -> None:
-        """Take back what a stored step has written to streams."""
+        """Retract the stream output of a recorded step."""
         streams = self._steps.conductor.notes.opened_streams()
         streams.withdraw(name, number)
         try:
             await streams.flush()
-        except SupervisorError as error:  # in memory, the library would not get this error
+        except SupervisorError as error:  # the library would never see this error without the engine
             self._steps.conductor.halt(error)
 
     @property
@@ -99,7 +98,7 @@ class WorkerSeries:
 
     @property
     def catches_up(self) -> bool:
-        """Whether earlier runs have gone further than this one has yet."""
+        """Whether the run is still replaying recorded steps."""
         conductor = self._steps.conductor
         return conductor.loaded and conductor.journal.wanted is not None
 
@@ -122,7 +121,7 @@ def if_incurable(steps: WorkerSteps, error: BaseException) -> BaseException:
 
 
 def failed_in_a_row(conductor: Conductor, lasts: list[Call]) -> list[Call]:
-    """The calls that only ask and have failed just before one of *lasts*, with that one. A retry makes them anew."""
+    """Return each unbroken run of failed `only_asks` calls that ends in one of *lasts*. A retry repeats them."""
     failed = {(call.lineage, call.nth): call for call in conductor.failed if call.only_asks and call.stored.origin}
     found = []
     for last in lasts:

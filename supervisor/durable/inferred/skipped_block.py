@@ -1,16 +1,16 @@
-"""What a later run misses because it skips the block of a transaction.
+"""Detects what a replay misses when it skips a transaction block.
 
-A variable that the block sets has no value then, and Python raises an error. Two other things would go unnoticed: a
-change of a variable or an object that is there before the block, and a `return`, `break` or `continue` that has left
-the block. The run that commits the block notes these, and a later run that misses one of them stops.
+A variable that the block first assigns is unbound in the replay, so Python raises an error. Two other effects would go
+unnoticed: a change to an existing variable or object, and a `return`, `break` or `continue` out of the block. The run
+that commits the block records these effects, and a replay that misses one of them fails.
 
-Watched are the variables of the function with the block that are read after it, and the objects that its caller has
+The watch covers the enclosing function's variables that are read after the block, and the objects that its caller
 passed to it.
 
-Always true: only names are stored, no values. Without the handler's source code, all variables are compared, and the
-compiled code says which of them matter.
+Always true: only names are recorded, never values. If the handler's source is unavailable, all variables are compared,
+and the bytecode determines which of them matter.
 
-Elsewhere: jumps (block_exits.py); what follows from all this (transaction_block.py).
+Elsewhere: jumps (block_exits.py); how the findings are used (transaction_block.py).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from supervisor.durable.inferred.block_exits import has_jumped, read_after, used
 from supervisor.durable.inferred.digests import state_of
 
 JUMP: Final = "return"
-"""Stands for a jump among the names of variables. No variable has this name."""
+"""Represents a jump in a list of variable names. It is a keyword, so no variable has this name."""
 
 _SCOPES: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 _LOOPS: Final = (ast.For, ast.AsyncFor, ast.While)
@@ -59,12 +59,12 @@ class Unwatched:
 
 
 class BlockWatch:
-    """The variables around one block.
+    """Watches the variables around one block for changes.
 
     Args:
-        frame: The caller of `__enter__`. If that wraps the block for others, their frame is watched.
+        frame: The caller of `__enter__`. If that is only a wrapper, the frame of its caller is watched.
         alone: Whether no other branch can change the variables meanwhile.
-        handler: The code of the handler. Nobody sees its arguments afterwards.
+        handler: The handler's code object. Its arguments are ignored, because no caller sees them afterwards.
     """
 
     def __init__(self, frame: FrameType, *, alone: bool, handler: CodeType | None) -> None:
@@ -92,7 +92,7 @@ class BlockWatch:
         return {name: state_of(_shown(one)) for name, one in self._values().items()}
 
     def changes(self, *, failed: bool = False) -> list[str]:
-        """What the block has done that a later run would miss. Call it while the block is left."""
+        """Return the block's effects that a replay would miss. Call this while the block is exiting."""
         changed = [name for name, state in self._states().items() if state != self._before.get(name)]
         used = {name: one for name, one in self._values().items() if name in self._source.used and name not in changed}
         changed += [name for name, one in used.items() if _is_iterator(one) and _shown(one) is one]
@@ -107,7 +107,7 @@ class BlockWatch:
         return sorted(self._source.assigned & self._source.read_later)
 
     def missed(self, changes: Iterable[str]) -> str | None:
-        """The first of the *changes* of an earlier run that still matters, and that the skipped block has not made."""
+        """Return the first of the recorded *changes* that still matters, and that the skipped block did not make."""
         now = self._states()
         same = {name for name, state in self._before.items() if now.get(name) == state}
         return next((name for name in changes if name in same or (name == JUMP and self._source.jumps)), None)
@@ -130,7 +130,7 @@ def _is_iterator(value: object) -> bool:
 
 
 def _shown(value: Any) -> object:
-    """What is in a queue, or how far an iterator has come. Else *value*: then an iterator has always changed."""
+    """Return a queue's contents or an iterator's position, else *value*. An opaque iterator counts as changed."""
     if isinstance(value, asyncio.Queue | queue.Queue | queue.SimpleQueue):
         return value.qsize(), list(getattr(value, "_queue", getattr(value, "queue", ())))
     if isinstance(value, deque):
@@ -138,7 +138,7 @@ def _shown(value: Any) -> object:
     if not _is_iterator(value):
         return value
     if isinstance(value, io.IOBase) and (value.closed or not value.readable()):
-        return None  # to write is an effect, which later runs are meant to skip
+        return None  # writing is a side effect, which a replay is meant to skip
     if isinstance(value, count):
         return repr(value)
     if hasattr(type(value), "__length_hint__"):
@@ -191,7 +191,7 @@ def _read_first(names: list[ast.Name]) -> list[str]:
 
 
 def _names(nodes: Iterable[ast.AST]) -> Iterator[ast.Name]:
-    """The uses of variables in *nodes*, in the order in which Python comes to them. Inner functions only read."""
+    """Yield the variable uses in *nodes*, in evaluation order. Inner functions count only as reads."""
     for node in nodes:
         if isinstance(node, ast.Name):
             yield node

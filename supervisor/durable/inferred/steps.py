@@ -1,4 +1,4 @@
-"""The calls of a handler that is not strict. Any task or thread may make them, and their items are guessed.
+"""The step API for inferred replay. Any task or thread may call it, and missing items are inferred.
 
 Elsewhere: the calls themselves (calls/steps.py).
 """
@@ -40,7 +40,7 @@ _IN_STEP: Final = "transaction_in_step"
 
 
 class InferredSteps(WorkerSteps):
-    """See the module."""
+    """The steps of one run that is not strict."""
 
     _tree: WatchedTree
     _watched_late = _missed_timeouts = False
@@ -59,7 +59,7 @@ class InferredSteps(WorkerSteps):
         return TransactionBlock(self, self.new_call(name, "transaction", item=item), limit_s)
 
     def series(self, *, for_parent: bool) -> WorkerSeries:
-        """Begin a series of the present branch; with *for_parent*, of the branch that has called the library."""
+        """Start a series for the current branch or, with *for_parent*, for the branch that called the library."""
         return WorkerSeries(self, self._branch("agent"), for_parent=for_parent)
 
     def _call_of(
@@ -77,10 +77,10 @@ class InferredSteps(WorkerSteps):
         return call
 
     def _check_keys_above(self, branch: Branch, name: str, item: int | str | None) -> None:
-        """Released programs may hand a key to a task."""
+        """Allow it: applications written for earlier releases may pass a key to a task."""
 
     def commits_early(self, call: Call) -> bool:
-        """Released programs may read what the block has written on another connection, or close its own."""
+        """Commit early for older applications, which may read the writes on another connection or close theirs."""
         if call.kind != "step":
             return False
         if not compatibility.keeps(_IN_STEP, self.run.job.kind):
@@ -96,7 +96,7 @@ class InferredSteps(WorkerSteps):
         return self.run.handler is not None and not uses_later_option(self.run.handler)
 
     def _block_has_committed(self) -> None:
-        """In release 0.3.0 that ended the job. So until the next call, no failure may make it dead."""
+        """In release 0.3.0 this commit finished the job, so no failure before the next call may make it dead."""
         self.run.ended_in_step = compatibility.comes_from_before_0_4() and self._may_be_of_0_3()
 
     def _digest(self, args: tuple[Any, ...], function: Any, key: str | None) -> str:
@@ -107,7 +107,7 @@ class InferredSteps(WorkerSteps):
         if handler is not None and not handler.expects_steps and tree.watched and handler.steps is None:
             handler.expects_steps = True
         if not tree.watched and tree.in_handler and handler is not None and handler.steps is None:
-            # It takes no Job, but has got one, as from a middleware. So it is watched from now on.
+            # The handler has no Job parameter, but got a Job anyway, as from middleware. Watch it from now on.
             self._watched_late = tree.watched = handler.expects_steps = True
             self._missed_timeouts = handler.is_async
             watch(tree.loop)
@@ -134,7 +134,7 @@ class InferredSteps(WorkerSteps):
         return self._strangers[key]
 
     def _cancelled(self, call: Call) -> None:
-        """Later runs repeat that."""
+        """Allow it: inferred replay reproduces the cancellation."""
 
     def _receives(self, call: Call) -> None:
         if call.receiver is not None and call.receiver.is_stranger:
@@ -148,7 +148,7 @@ class InferredSteps(WorkerSteps):
         return failed_in_a_row(self.conductor, [call for call in retried if call.only_asks and call.delivered])
 
     def explained(self, error: BaseException, *, by_handler: bool) -> BaseException:
-        """Name the skipped block that *error* comes from, or say that each retry of a series would raise it."""
+        """Explain *error* if a skipped block caused it, or if every retry of a series would raise it."""
         call = self._last_call
         if isinstance(error, InvalidStep) and call is not None and _has_only_committed(call):
             self._block_has_committed()
@@ -158,7 +158,7 @@ class InferredSteps(WorkerSteps):
         return if_incurable(self, error) if self.incurable and by_handler else error
 
     def error_of(self, call: Call) -> BaseException:
-        """What the failed *call* raises. Its class may be one that the handler has defined in this run."""
+        """Return the exception of the failed *call*. The handler may have defined its class during this run."""
         step, refuse = call.stored, partial(self.refuse, call.label)
         outer = callers_variables.set(variables_in)
         try:
@@ -177,14 +177,15 @@ class InferredSteps(WorkerSteps):
         return value
 
     def unnoticed_messages(self) -> list[Call]:
-        """The messages that came to a task at which the handler has not looked since."""
+        """Return the messages that tasks received, but that the handler never collected."""
         return [*super().unnoticed_messages(), *(call for call, task in self._in_background if not task.noticed)]
 
 
 def _has_only_committed(call: Call) -> bool:
-    """Whether a block in the step *call* has committed, and an earlier run ended before the function did.
+    """Return whether a block in the step *call* committed, but its run ended before the function returned.
 
-    A step whose value could not be stored has the same mark. This run has called its function, or its error tells.
+    A step whose result could not be stored has the same mark. It is recognized by its stored error, or by the fact that
+    this run called its function.
     """
     step = call.step
     if step is None or (step.state, step.again) != ("begun", "answer"):

@@ -1,19 +1,19 @@
-"""A run whose branches all rest, although none has asked for the step that came next in an earlier run.
+"""Handles a stuck inferred replay: all branches are idle, but none has called the next recorded step.
 
-The causes, in the order in which they are tried:
+The possible causes, in the order in which they are tried:
 
-    a branch waits in front of a lock (locks.py)                     it passes
-    workers of a pool have taken each other's waits                  they get their outcomes
-    a call has that step's arguments, but another turn or branch    it takes the step
-    a branch that is about to end may lead there                     it ends
-    the step only ordered events                                     it is passed over
-    the step's branch waits for its turn at a lock or a pool         others go first
-    the handler had acted on an error that is about to be retried    it gets the error again
-    an older step has to run first                                   that one runs, and no new one
-    the code has changed                                             new steps run, and the stored one is ignored
-    anything else                                                    the job stops
+    a branch is paused before a lock (locks.py)                      let it proceed
+    the workers of a pool have matched each other's waits            deliver their outcomes
+    a call has the step's arguments, but another turn or branch      match it to the step
+    a branch that is about to finish may lead to the step            let it finish
+    the step only ordered events                                     skip it
+    the step's branch is queued for a lock or a pool                 let other branches go first
+    the handler had acted on an error that is about to be retried    deliver the error again
+    an older step has to run first                                   run that step, but no new one
+    the code has changed                                             run new steps, and ignore the recorded one
+    anything else                                                    fail the job
 
-Always true: no new step begins before the last two lines, except behind a lock.
+Always true: no new step starts before the last two cases, except behind a lock.
 
 Elsewhere: a run that has caught up (branches/progress.py).
 """
@@ -39,7 +39,7 @@ log = get_logger("worker")
 
 
 class Stuck(CatchUp):
-    """Gets one run past the steps that it does not come to."""
+    """Tries to get a stuck replay past the steps that it does not reach."""
 
     def __init__(self, conductor: Conductor, journal: InferredJournal, rest: InferredRest, at_locks: Queue) -> None:
         super().__init__(conductor)
@@ -48,11 +48,11 @@ class Stuck(CatchUp):
         self._at_locks = at_locks
 
     async def act(self) -> bool:
-        """Do the next thing for a run that has not caught up. False if its branches need more time."""
+        """Perform the next action for a replay that has not caught up. Return False if branches need more time."""
         of = self._of
         pending, journal = of.pending, self._journal
         if not self._rest.all_rest(sleeps=not of.closing, timers=bool(pending.dropped), locks=False):
-            # A time limit that no earlier run has reached fires only if the handler seems to hang.
+            # A timeout that never fired in earlier runs fires only if the handler seems to hang.
             return self._rest.is_out and await of.order(await of.waits.over(of.waits.expired(), timers_only=True))
         if self._at_locks:
             return await of.hand(self._at_locks.take_any(journal))
@@ -61,14 +61,14 @@ class Stuck(CatchUp):
         if self._match() or (wanted := journal.wanted) is None:
             return True
         if STRANGER in wanted.origin.branch and not self._rest.is_out:
-            return False  # such a branch is only known once it asks
+            return False  # such a branch is unknown until it makes a call
         if await self._end_branches("" if wanted.had_effect else wanted.origin.branch):
             return True
         if not wanted.had_effect:
             journal.pass_over()
             return True
         states = BranchStates(of.tree)
-        # What a branch waits for at a queue may be the handler's answer to an error.
+        # The branch may be waiting at a queue for the handler's reaction to an error.
         failed = self._acted_on(wanted)
         answers = failed is not None and (failed.stored.seen or 0) < wanted.step.place
         queued = states.queued(wanted.origin.branch, for_items=not answers)
@@ -86,11 +86,11 @@ class Stuck(CatchUp):
         return await of.progress.act()
 
     def may_go_another_way(self) -> bool:
-        """It may in the programs of release 0.2.0, which has stored no errors."""
+        """Allow it for applications written for release 0.2.0, which did not record errors."""
         return self._journal.keeps("handled_error")
 
     def _may_lack_items(self, wanted: Entry) -> bool:
-        """Always: the handler may have made other steps beside a pool."""
+        """Always True, because the handler may have called other steps concurrently with a pool."""
         return True
 
     def _match(self) -> bool:
@@ -104,7 +104,7 @@ class Stuck(CatchUp):
         return matched
 
     def _skip(self, wanted: Entry) -> None:
-        """Go on without *wanted*, if the handler may do so. Raises Unsure."""
+        """Continue without *wanted*, if that is allowed. Raises Unsure."""
         failed = {(call.lineage, call.family): call for call in self._of.failed if call.kind == "step"}
         for call in self._of.pending.loose:
             last = failed.get((call.lineage, call.family))

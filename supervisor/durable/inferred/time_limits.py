@@ -1,14 +1,14 @@
-"""Lets a time limit of asyncio count the waits of its job, and end in each run as it did in the first one.
+"""Makes asyncio timeouts keep counting while the job waits, and have the same outcome in every replay.
 
-Changes: the event loop's `call_at` or `call_later`. For limits whose time has passed before they begin, also
-`Timeout.reschedule`, and `wait_for` in each module that has imported it. `Timeout.__aexit__` lets a limit fire again,
-however soon its block ends this time.
+Changes: the event loop's `call_at` or `call_later`. For timeouts that have expired before they start, also
+`Timeout.reschedule`, and `wait_for` in every module that has imported it. `Timeout.__aexit__` is wrapped so that a
+recorded timeout fires again, even if its block finishes sooner in the replay.
 
 For: handlers that take a `Job` and are not strict.
 
-Why: asyncio has no hook for its time limits, and a timer does not outlive its run.
+Why: asyncio has no hook for its timeouts, and a timer does not outlive its run.
 
-Without it: such a limit counts for one run, and a later run does not know that it has fired. Use `job.timeout`.
+Without it: an asyncio timeout applies to one run only, and a replay does not know that it fired. Use `job.timeout`.
 """
 
 from __future__ import annotations
@@ -35,18 +35,18 @@ if TYPE_CHECKING:
 
 _SOON_S: Final = 1e-9
 _LIMITS: Final = frozenset({"_on_timeout", "_release_waiter", "_handle_timeout"})
-"""The functions by which asyncio ends a wait whose time has passed."""
+"""The callbacks with which asyncio ends a wait that has timed out."""
 _WAKES: Final = "_set_result_unless_cancelled"
-"""The one by which it ends a sleep."""
+"""The callback with which asyncio ends a sleep."""
 _MOST_ALARMS: Final = 64
 _OTHER_LIMITS: Final = ("_timeout", "_on_timeout")
-"""Those of anyio and async-timeout. The job stays in its worker for these, whoever has set them."""
+"""The timeout callbacks of anyio and async-timeout. The job keeps its worker for these, whoever set them."""
 
 patch = Patch(__name__)
 
 
 def watch_time_limits(loop: asyncio.AbstractEventLoop) -> None:
-    """Notice the time limits on *loop* from now on."""
+    """Install the timeout patches on *loop*."""
     name = "call_at" if isinstance(loop, asyncio.BaseEventLoop) else "call_later"  # the other one calls this one
     if isinstance(getattr(loop, name), _Timers) or not patch.on:
         return
@@ -65,7 +65,7 @@ async def _notices_a_limit() -> bool:
 
 
 class _Timers:
-    """Stands for `call_at` or `call_later` of an event loop. *zero* returns the argument that means "now"."""
+    """Wraps `call_at` or `call_later` of an event loop. *zero* returns the argument that means "now"."""
 
     def __init__(self, before: Callable[..., asyncio.TimerHandle], zero: Callable[[], float]) -> None:
         self._before = before
@@ -77,7 +77,7 @@ class _Timers:
             return self._before(*given, **options)
         when, callback, *args = given
         module = name_of(callback, "__module__")
-        if module == "psycopg.waiting":  # each statement sets one, and it limits nothing
+        if module == "psycopg.waiting":  # every statement sets such a timer, which is not a timeout
             return self._before(*given, **options)
         tree, seconds, now = branch.tree, max(0.0, when - self._zero()), time.monotonic()
         name, own = name_of(callback, "__name__"), by_application(branch)
@@ -102,11 +102,11 @@ async def _of_later_run(tree: WatchedTree) -> InferredConductor | None:
     return tree.conductor if tree.conductor is not None and tree.conductor.orders else None
 
 
-# ---- limits that begin without time
+# ---- timeouts that have already expired when they start
 
 
 def _watch_passed_limits() -> None:
-    """Make a LoopTimer of such a limit from now on."""
+    """Patch asyncio so that an already expired timeout also becomes a LoopTimer."""
     reschedule = asyncio.Timeout.reschedule
 
     @wraps(reschedule)
@@ -138,7 +138,7 @@ def _watch_wait_for() -> None:
 
     @wraps(before)
     def watched(fut: Any, timeout: float | None) -> Coroutine[Any, Any, Any]:
-        """No coroutine itself: all other calls have the stack that they would have without it."""
+        """Not a coroutine function, so that all other calls keep the stack that they would have unpatched."""
         if timeout is not None and timeout <= 0 and (branch := outside_of_steps()) and by_application(branch):
             return without_time(fut, timeout)
         return before(fut, timeout)
@@ -150,7 +150,7 @@ def _watch_wait_for() -> None:
 
 
 def _mark_as_async(function: Callable[..., Any]) -> None:
-    """For `unittest.mock`, which asks."""
+    """Make *function* look like a coroutine function, which `unittest.mock` checks."""
     if sys.version_info >= (3, 12):
         inspect.markcoroutinefunction(function)
     else:
@@ -158,7 +158,7 @@ def _mark_as_async(function: Callable[..., Any]) -> None:
 
 
 async def _had_time(awaited: Any) -> bool:
-    """Whether an earlier run may have had time left for *awaited*. If not, this limit has had its turn on return."""
+    """Return whether an earlier run may have had time left for *awaited*. If not, sequence the timeout first."""
     if (branch := outside_of_steps()) is None:
         return False
     conductor = await _of_later_run(branch.tree)
@@ -191,7 +191,7 @@ def _end(over: asyncio.Future[None], _: object = None) -> None:
 
 
 def _watch_ends() -> None:
-    """Let blocks wait for their time limits from now on."""
+    """Patch timeout blocks so that, on exit, they wait for a recorded timeout to fire again."""
     leave = asyncio.Timeout.__aexit__
 
     @wraps(leave)

@@ -1,6 +1,6 @@
-"""The time limits of `asyncio.timeout`, `wait_for`, `wait` and `as_completed`, as waits of the journal.
+"""Represents the timeouts of `asyncio.timeout`, `wait_for`, `wait` and `as_completed` as journal waits.
 
-Elsewhere: how they are noticed (time_limits.py).
+Elsewhere: how they are intercepted (time_limits.py).
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from supervisor.durable.journal.origin import NO_DIGEST
 
 
 class LoopTimer(Timer):
-    """One such limit. For asyncio it is the handle of a timer."""
+    """One asyncio timeout. To asyncio, it looks like a timer handle."""
 
     branch: WatchedBranch
     handle: asyncio.Handle
     is_awake = True
-    """Whether it is the journal's."""
+    """Whether the journal manages this timer."""
     _source_traceback = None  # asyncio's call_later reads it
 
     def __init__(self, branch: WatchedBranch, for_s: float, fire: Callable[[], Any]) -> None:
@@ -31,20 +31,20 @@ class LoopTimer(Timer):
 
     @property
     def outlasts_run(self) -> bool:
-        """In programs of release 0.2.0 it limits each run."""
+        """Whether the timeout spans runs. In applications written for release 0.2.0, it limits each run instead."""
         conductor = self.branch.tree.conductor
         assert conductor is not None
         return self.has_row or not conductor.journal.keeps("timeout_around_wait")
 
     def set(self, handle: asyncio.Handle) -> None:
-        """Let it run. *handle* is the loop's promise to call `passed`."""
+        """Start the timer. *handle* is the event loop's scheduled call of `passed`."""
         self.handle, tree = handle, self.branch.tree
         tree.timers[self] = None
         if tree.conductor is not None:
             tree.conductor.poke()
 
     def passed(self) -> None:
-        """The time has passed. In a durable run, the conductor fires it when it is its turn."""
+        """Handle expiry. In a durable run, the conductor fires the timer when it is next in sequence."""
         tree = self.branch.tree
         if tree.earlier is not None and tree.earlier.unknown:
             tree.earlier.begin_to_look().add_done_callback(self._looked, context=self._context)
@@ -61,7 +61,7 @@ class LoopTimer(Timer):
             self.passed()
 
     def fire(self) -> None:
-        """Do what asyncio wants done when the time has passed."""
+        """Run asyncio's timeout callback."""
         self.handle.cancel()
         self._context.run(self._fire)
 
@@ -76,17 +76,17 @@ class LoopTimer(Timer):
 
 
 class LibraryTimer(LoopTimer):
-    """A limit that installed code has set. It is a plain timer, unless the handler makes a call under it."""
+    """A timeout set by a library. It is an ordinary timer, unless the handler calls a step under it."""
 
     is_awake = False
 
     def count(self) -> None:
-        """Take no turn yet: a library sets other limits in each run."""
+        """Assign no turn yet, because a library may set different timeouts in each run."""
         self.lineage = self.branch.lineage
         self.turn = self.lineage.calls * TIMERS_PER_CALL + TIMERS_PER_CALL // 2
 
     def set(self, handle: asyncio.Handle) -> None:
-        """Let it run."""
+        """Start the timer, without involving the journal yet."""
         self.handle, self.branch.tree.dormant[self] = handle, self._wake
 
     def _wake(self) -> None:
@@ -106,7 +106,7 @@ class LibraryTimer(LoopTimer):
 
 
 class NoTime(LoopTimer):
-    """The limit of a `wait_for` that had no time left. Its coroutine has not begun, so later runs have to know it."""
+    """The timeout of a `wait_for` that had no time left. Its coroutine never started, which a replay must know."""
 
     def __init__(self, branch: WatchedBranch, fire: Callable[[], Any]) -> None:
         super().__init__(branch, 0.0, fire)

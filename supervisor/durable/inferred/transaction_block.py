@@ -1,18 +1,18 @@
-"""`job.step_transaction` as a block, which later runs have to skip.
+"""The `with` form of `job.step_transaction`, whose block a replay has to skip.
 
-    an earlier run has committed it      the block is left at the first use of its connection; `value` is as stored
-    it was rolled back by an error       that error is raised again, before the block
+    an earlier run committed it      the block is exited at the first use of its connection; `value` is restored
+    an error rolled it back          that error is raised again, before the block
 
-Changes: nothing. It reads the variables, the source and the bytecode of the function with the block.
+Changes: nothing. It reads the variables, source and bytecode of the function that contains the block.
 
-For: handlers that are not strict, and use that form.
+For: handlers that are not strict, and use `job.step_transaction` as a `with` block.
 
-Why: Python cannot skip a block, and a later run would miss what the block has done to variables.
+Why: Python cannot skip a block, and a replay would miss the block's changes to variables.
 
-Without it: the block form is refused, as in a strict handler. Give `step_transaction` a function.
+Without it: the `with` form is rejected, as in a strict handler. Pass a function to `step_transaction`.
 
-Elsewhere: the transaction (calls/transaction.py); the connection of a block that is left
-(db/connections/committed_step.py); what a run misses by that (skipped_block.py); its timeout (block_timeout.py).
+Elsewhere: the transaction (calls/transaction.py); the connection of a skipped block (db/connections/committed_step.py);
+what a replay misses (skipped_block.py); the timeout (block_timeout.py).
 """
 
 from __future__ import annotations
@@ -156,7 +156,7 @@ class TransactionBlock(Unwatched):
         handler = None if steps.run.handler is None else getattr(inspect.unwrap(steps.run.handler.fn), "__code__", None)
         try:
             self._watch = BlockWatch(caller, alone=steps.conductor.tree.alone, handler=handler)
-        except Exception as error:  # in memory, the handler would not get this error
+        except Exception as error:  # the handler would never see this error without the engine
             yield steps.conductor.stop_at(call, error)
         if call.delivered:
             steps.skipped_block = call.label
@@ -169,7 +169,7 @@ class TransactionBlock(Unwatched):
         return True
 
     def _skipped(self, error: BaseException | None) -> bool:
-        """The block is left that an earlier run has committed. Return whether to swallow *error*."""
+        """Exit a block that an earlier run committed. Return whether to swallow *error*."""
         self._read_value()
         mark, *changes = (self._call.stored.again or "-").split()
         if self._call.stored.origin is None:
@@ -195,7 +195,7 @@ class TransactionBlock(Unwatched):
         self.value = ANYTHING.decode(self._call.stored.value or "null")
 
     def _end(self, error: BaseException | None) -> Procedure:
-        """The transaction is over, with *error* if it has not committed. Return when it is the handler's turn."""
+        """Record the end of the transaction, with *error* if it did not commit, and wait for its delivery."""
         call, conductor = self._call, self._steps.conductor
         self._span.__exit__(None, error, None)
         inside_step.set(None)
@@ -256,14 +256,14 @@ def _changed_before(text: str | None) -> list[str]:
 
 
 def misses_block(error: BaseException) -> bool:
-    """Whether *error* is what Python raises if the block of a transaction was skipped, and the handler relies on it."""
+    """Return whether *error* is what Python raises when the handler relies on a block that was skipped."""
     if isinstance(error, NameError):
         return isinstance(error, UnboundLocalError) or "free variable" in str(error)
     return isinstance(error, AlreadyCommitted) or (type(error) is RuntimeError and error.args == (_NO_YIELD,))
 
 
 def lost_variable(steps: StepCaller, error: BaseException) -> InvalidStep:
-    """The error that explains such an *error*."""
+    """Return the InvalidStep that explains an *error* for which `misses_block` is true."""
     if isinstance(error, NameError):
         reason = f"a replay skips its block, so the variables that the block sets are missing ({error}). {KEEP_VALUE}"
     else:

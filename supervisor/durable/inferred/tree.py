@@ -1,8 +1,8 @@
-"""The branches of a run whose tasks, threads and timers are noticed by patches.
+"""The branch tree of a run whose tasks, threads and timers are detected by the patches.
 
 Always true: the patches act only on a branch that `outside_of_steps` returns, and so never on a strict handler.
 
-Elsewhere: what all runs have (branches/tree.py).
+Elsewhere: the base classes (branches/tree.py).
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _MOST_WITHOUT_STEPS: Final = 1000
 
 
 def outside_of_steps(thread: int | None = None) -> WatchedBranch | None:
-    """The branch that the caller is in, or that of its *thread*, if it is watched and in no step."""
+    """Return the branch of the caller, or of *thread*, if it is watched and not inside a step."""
     branch = running.get(thread or here()) if running else None
     if type(branch) is not WatchedBranch or branch.call is not None:
         return None
@@ -40,7 +40,7 @@ def outside_of_steps(thread: int | None = None) -> WatchedBranch | None:
 
 @contextmanager
 def as_handler() -> Iterator[WatchedTree]:
-    """For probes: in the block, the patches take this package for the code of a handler."""
+    """For probes: make the patches treat this package as handler code inside the block."""
     tree, key = WatchedTree("supervisor", 0), here()
     tree.watched, running[key] = True, tree.root
     tree.root.task = key if isinstance(key, asyncio.Task) else None
@@ -57,14 +57,14 @@ class WatchedBranch(Branch):
     knows_job = False
     """Whether its function is an inner one, or has the `Job` among its arguments."""
     lacks_hash = False
-    """Whether the application has started it, and a foreign factory has made its task."""
+    """Whether the application started the branch, but a third-party factory created its task."""
     starts: WatchedBranch | None = None
-    """The branch whose task it is making."""
+    """The branch whose task this branch is currently creating."""
 
     @property
     def belongs(self) -> bool:
-        """Whether it ends with the run. None does if a step was only expected, and has not come."""
-        # One that knows nothing of the job may be meant to serve other jobs too.
+        """Whether the branch is terminated with the run. None is if a step was expected but never called."""
+        # A branch without access to the job may be meant to serve other jobs too.
         of_job = self.durable or (self.own and (self.knows_job or self.is_awaited))
         return of_job and (self.tree.root.durable or not self.tree.expects_step)
 
@@ -92,19 +92,19 @@ class WatchedBranch(Branch):
 
     @property
     def has_ordered_end(self) -> bool:
-        """Whether the journal says when it ends. Of the many tasks of a crawl that have no steps, only the first do."""
+        """Whether the branch's end is sequenced. Of many tasks without steps, as in a crawl, only the first are."""
         return self.own and not self.serves and (self.durable or self.ordinal <= _MOST_WITHOUT_STEPS)
 
 
 class WatchedTree(Tree):
-    """See the module."""
+    """The branches of one run with inferred replay."""
 
     branch_class = WatchedBranch
     strayed = False
     watched = False
     """Whether the patches act on it."""
     expects_step = False
-    """Whether its handler has returned without a step, and a branch seems to be on its way to one."""
+    """Whether the handler returned without calling a step, but a branch seems about to call one."""
     conductor: InferredConductor | None = None
     earlier: EarlierRuns | None = None
     """None in the first run of a job."""
@@ -115,14 +115,14 @@ class WatchedTree(Tree):
         super().__init__(package, job_id)
         self.blind = BlindSpots()
         self.threads: dict[Future[Any], Call] = {}
-        """What the functions of steps have given to pools of threads."""
+        """The work that step functions have submitted to thread pools."""
         self.alarms: list[Alarm] = []
         self.dormant: dict[Timer, Callable[[], None]] = {}
-        """The time limits that libraries have set, each with what hands it to the journal."""
+        """The timeouts that libraries have set, each with the callback that hands it to the journal."""
 
     @property
     def has_cut_threads(self) -> bool:
-        """Whether a thread works for a step that was cut short. The threads of other steps are meant to stay."""
+        """Whether a thread is still working for an interrupted step. Threads of other steps may keep running."""
         return bool(self.threads) and any(_was_cut_short(call) for call in list(self.threads.values()))
 
     @cached_property
@@ -133,22 +133,22 @@ class WatchedTree(Tree):
     def notice(
         self, parent: Branch, function: Any, args: Iterable[object], *, own: bool, mark: tuple[str, int] = ("", 0)
     ) -> WatchedBranch:
-        """Note that *parent* starts *function*, or a coroutine, as a task or in a thread."""
+        """Register that *parent* starts *function*, or a coroutine, as a task or in a thread."""
         branch = cast("WatchedBranch", self.spawn(parent, label_of(function), mark[0], own=own, ordinal=mark[1]))
         inner = "<" in name_of(function, "__qualname__")
         branch.knows_job = own and (inner or any(type(one) is Job for one in args))
         return branch
 
     def suspends(self, future: Any) -> None:
-        """The ends of tasks have places in the journal themselves. Any other *future* is unknown to it."""
+        """Set `strayed` unless *future* only awaits tasks, whose ends the journal sequences anyway."""
         self.strayed = not all(isinstance(one, asyncio.Task) for one in getattr(future, "_children", (future,)))
 
     def so_far(self) -> Early:
-        """`early`, which any thread may be the first to need."""
+        """Return `early`, creating it on first use. This is thread-safe."""
         return self.early or vars(self).setdefault("early", Early())
 
 
 def _was_cut_short(call: Call) -> bool:
-    """Whether a cancellation or a time limit may have ended a try of its function."""
+    """Return whether a cancellation or a timeout may have interrupted an attempt of *call*."""
     timed_out = isinstance(call.error, TimeoutError) or (call.limit_at < math.inf and call.stored.failures > 0)
     return timed_out or call.cancelled_at is not None

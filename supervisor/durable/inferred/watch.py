@@ -1,7 +1,7 @@
-"""Installs the patches of this folder, in a process that has a handler for them.
+"""Installs this package's patches in a process that has a handler that needs them.
 
-Always true: outside of such a handler each wrapper looks into one dict, and then does what it would do without it.
-What the function of a step starts is part of that step, and no branch.
+Always true: outside such a handler, each wrapper does one dict lookup and then behaves like the original. A task or
+thread that a step's function starts is part of that step, and not a branch.
 
 Elsewhere: switches and probes (supervisor/patches/).
 """
@@ -30,7 +30,7 @@ from supervisor.model.hooks import hooks
 
 
 def needs_watching(handler: Handler[...]) -> bool:
-    """Whether *handler* is watched from its start. Code of release 0.3.0 may get its `Job` from a middleware."""
+    """Return whether to watch *handler* from the start. Code for release 0.3.0 may get its `Job` from middleware."""
     if handler.expects_steps:
         return True
     may_get_job = bool(hooks().around) and handler.steps is None and handler.batch is None
@@ -38,7 +38,7 @@ def needs_watching(handler: Handler[...]) -> bool:
 
 
 def watch(loop: asyncio.AbstractEventLoop | None) -> None:
-    """Notice threads from now on, and the tasks and timers of *loop*."""
+    """Install the patches for threads and locks, and for the tasks and timers of *loop*."""
     _watch_process()
     if loop is not None:
         watch_tasks(loop)
@@ -55,10 +55,10 @@ def _watch_process() -> None:
 
 @contextmanager
 def around_start_hooks(handlers: Mapping[str, Handler[...]]) -> Iterator[None]:
-    """Install what *handlers* need, so that it can be probed before the first job.
+    """Install the patches that *handlers* need, so that they can be probed before the first job.
 
-    The wrappers come last, to see what the application passes. A task factory comes first too: those of libraries
-    let the one before them make the task.
+    The wrappers are installed after the start hooks, so that they see the application's own arguments. The task factory
+    is also installed before them, because the factories of libraries delegate to the previous one.
     """
     loop = asyncio.get_running_loop()
     watched = [one for one in handlers.values() if needs_watching(one) and not one.is_strict]

@@ -1,1 +1,1 @@
-"""What is stored about a job, and which stored step belongs to which call."""
+"""The recorded steps of a job, and how a replay matches calls to them."""

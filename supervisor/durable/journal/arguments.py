@@ -1,6 +1,6 @@
-"""Which arguments of a step a strict run compares with those of earlier runs.
+"""Defines which step arguments a strict replay compares with the recorded call.
 
-Always true: only data counts. Any other object, such as a client, may differ, and none of its code is run.
+Always true: only data is compared. Any other object, such as a client, may differ, and none of its code is run.
 """
 
 from datetime import date, time, timedelta
@@ -36,7 +36,7 @@ def _data(value: Any, depth: int) -> Any:
         return tuple([_data(one, depth + 1) for one in value])
     if kind in (set, frozenset, dict):
         return sorted(repr(_data(one, depth + 1)) for one in list(value.items() if kind is dict else value))
-    if issubclass(kind, BaseModel):  # a default may be made anew in each run, such as the time
+    if issubclass(kind, BaseModel):  # only fields that were set: a default, such as the time, may differ per run
         return _data({name: vars(value).get(name) for name in value.model_fields_set}, depth)
     if getattr(getattr(kind, "__dataclass_params__", None), "frozen", False):
         return _data({name: getattr(value, name, None) for name in kind.__dataclass_fields__}, depth)

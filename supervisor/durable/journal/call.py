@@ -1,6 +1,6 @@
-"""One call of a handler to the journal: a step, a transaction, a wait, a time limit, or the end of a branch.
+"""One call from a handler to the engine: a step, a transaction, a wait, a timeout, or the end of a branch.
 
-Elsewhere: what becomes of it (journal.py, branches/conductor.py).
+Elsewhere: how calls are matched (journal.py) and scheduled (branches/conductor.py).
 """
 
 from __future__ import annotations
@@ -26,83 +26,83 @@ if TYPE_CHECKING:
     from supervisor.model.new_job import NewJob
 
 TIMER: Final = TIMER_STEP
-"""The name under which time limits are stored."""
+"""The step name under which timeouts are recorded."""
 BRANCH_END: Final = BRANCH_END_STEP
 CANCELLED: Final = 0
-"""The `seen` of a step that the handler has cancelled."""
+"""The `seen` value of a step that the handler cancelled."""
 UNSTORABLE: Final = "the function ran, but what it returned cannot be stored"
-"""How the stored error of such a step begins, since release 0.3.0."""
+"""The prefix of the stored error since release 0.3.0. It is compared with stored text, so do not change it."""
 
 TIMERS_PER_CALL: Final = 1000
 
 
 Procedure: TypeAlias = Generator[Any, Any, Any]
-"""Carries out a call, on the event loop or in a thread. It yields a coroutine to await, or an `Invocation`."""
+"""A generator that executes a call, on the event loop or in a thread. It yields coroutines and `Invocation`s."""
 
 
 class Call:
-    """What a branch has asked for."""
+    """A request from a branch, and its state in this run."""
 
     step: StoredStep | None = None
-    """What is stored about it, or is about to be."""
+    """The step's row, as stored or about to be stored."""
     has_row = False
     replaces: StoredStep | None = None
-    """The stored step that it repeats, because that is outdated (outdated.py)."""
+    """The outdated recorded step that this call repeats (outdated.py)."""
     receiver: Branch | None = None
-    """The branch that awaits it. That may be a task which `branch` has started for it."""
+    """The branch that awaits the call. This may be a task that `branch` started for the purpose."""
     future: asyncio.Future[Call] | None = None
-    """Is resolved when the receiver may go on: with the outcome, or to run the step's function."""
+    """Resolved when the receiver may continue, either with the outcome or to run the step's function."""
     delivered = False
-    """Whether the receiver has got the outcome."""
+    """Whether the outcome has been delivered to the receiver."""
     error: BaseException | None = None
-    """What the receiver has got instead of a value."""
+    """The exception that the receiver got instead of a value."""
     handled = False
     """Whether it is certain that the handler has acted on `error`."""
     cancelled_at: int | None = None
-    """The journal's count when the handler cancelled it."""
+    """The journal's sequence number at the moment when the handler cancelled the call."""
     due = math.inf
-    """When its wait or its pause ends (monotonic)."""
+    """When the wait or the retry backoff ends (monotonic)."""
     took_s = 0.0
-    """For how long earlier runs had to wait for its outcome."""
+    """How long earlier runs had to wait for the outcome."""
     coroutine_id = 0
     item: int | str | None = None
-    """What it is for, if the handler has said so."""
+    """The `item=` that the handler passed, if any."""
     use = 0
-    """Which use of its name for that item it is, in all branches together."""
+    """Which call with this name and item it is, counted across all branches."""
     interrupted = False
-    """Whether `job.timeout` or `JobBranch.cancel` has tried to end it."""
+    """Whether `job.timeout` or `JobBranch.cancel` has tried to interrupt the call."""
     in_series = False
-    """Whether a library has made it for `branch` (inferred/series.py)."""
+    """Whether a library made the call on behalf of `branch` (inferred/series.py)."""
 
-    # For the next note about it:
+    # For the next update of the step's row:
     ran_s: float | None = None
-    """How long it took; None if the note is not about a try that has just ended."""
+    """The duration of the attempt. None unless the update reports an attempt that has just finished."""
     error_text: str | None = None
     pause_s: float | None = None
 
     # A step:
     key: str | None = None
-    """The key that the branch has taken for it beforehand."""
+    """The idempotency key, if the branch took it before calling the step."""
     find_after: float | None = None
     """None if the step has no `find`."""
     announced = False
-    """Whether its start is stored before its function is called: `find` and follow-ups have to know of a lost call."""
+    """Whether the start is recorded before the function runs, so `find` and failure handlers know of a lost call."""
     compensation: Compensation | None = None
     in_doubt = False
-    """Whether an earlier call of its function may have had its effect."""
+    """Whether an earlier call of the function may already have had its side effect."""
     has_not_happened = False
-    """Whether an operator has said that it has had no effect."""
+    """Whether an operator has stated that the side effect did not happen."""
     bound: str | None = None
     """In a workflow, the digest of the arguments that `functools.partial` has bound to its function."""
     only_asks = False
-    """Whether its function has no effect if it fails."""
+    """Whether the function has no side effect when it fails."""
     max_bytes = MAX_STEP_BYTES
     limit_at = math.inf
-    """When the present try of its function has used up its time (monotonic)."""
+    """When the current attempt times out (monotonic)."""
     taken_up = False
-    """Whether this run has begun to try it."""
+    """Whether this run has started an attempt."""
     this_try: object = None
-    """Stands for the try whose function runs now."""
+    """Identifies the attempt that is running now."""
 
     # A wait:
     until: datetime | None = None
@@ -110,9 +110,9 @@ class Call:
     signal: str | None = None
     jobs: Sequence[NewJob] | None = None
     job_digests: Sequence[str] = ()
-    """Of its jobs, in the handler's order. `jobs` has the order in which they are stored."""
+    """The digests of the child jobs, in the handler's order. `jobs` is in the recorded order."""
     rivals: Sequence[Call] = ()
-    """The waits of which only the first to end counts, this one included."""
+    """The waits that race with each other, including this one. Only the first to finish counts."""
 
     def __init__(self, branch: Branch, name: str, kind: str, digest: str = NO_DIGEST) -> None:
         self.branch = branch
@@ -121,14 +121,14 @@ class Call:
         self.kind = kind
         self.digest = digest
         self.waits = kind in WAITS
-        """Whether it has no function to run."""
+        """Whether the call is a wait, and so has no function to run."""
         self.is_action = kind != "branch" and name != TIMER
-        """Whether the handler has asked for it. Other calls only have a place in the order of events."""
+        """Whether the handler requested the call. Other calls exist only to fix the order of events."""
         self.asked_at = time.monotonic()
         self.count()
 
     def count(self) -> None:
-        """Take the next turn of its name in its branch."""
+        """Assign the call's turn: the next occurrence number of its name in its branch."""
         self.lineage = lineage = self.branch.lineage
         self.turn = lineage.use(self.family)
         self.nth = lineage.calls = lineage.calls + 1
@@ -139,17 +139,17 @@ class Call:
         self.lineage.calls -= 1
 
     def ends(self, state: str, value: str | None, ran_s: float, error_text: str | None = None) -> None:
-        """Note what has come of it, or of a try of it."""
+        """Set the outcome of the call, or of one attempt."""
         step = self.stored
         seen = None if self.cancelled_at is None else step.seen
         self.step = step_of(*step[:4], state, value, step.failures, step.origin, seen, identity=step.identity)
         self.ran_s, self.error_text = ran_s, error_text
 
     def take_up(self, read_at: float) -> float:
-        """Prepare a try of its function, and return the seconds that must pass first.
+        """Prepare an attempt, and return how many seconds to wait before starting it.
 
         Args:
-            read_at: When the stored steps were read (monotonic).
+            read_at: When the recorded steps were loaded (monotonic).
         """
         step, seconds = self.stored, 0.0
         if self.has_row and not self.taken_up:
@@ -157,7 +157,7 @@ class Call:
             self.has_not_happened = not self.in_doubt
             if step.left_s is not None:
                 seconds = read_at + step.left_s - time.monotonic()
-            elif step.state == "begun":  # its process has died, or it was cancelled
+            elif step.state == "begun":  # the process died during the step, or the step was cancelled
                 seconds = self.find_after or 0.0
         self.taken_up = True
         self.step = step_of(*step[:4], "begun", None, step.failures, step.origin, identity=step.identity)
@@ -171,30 +171,30 @@ class Call:
         return self.step
 
     def is_overdue(self) -> bool:
-        """Whether the present try has used up its time."""
+        """Return whether the current attempt has exceeded its timeout."""
         return time.monotonic() >= self.limit_at
 
     @property
     def label(self) -> str:
-        """Its name as operators write it."""
+        """The step's name as commands accept it, such as `charge#2`."""
         return self.name if self.step is None else label_of(self.step)
 
     def unanswered(self, job: ClaimedJob, reason: str) -> InvalidStep:
-        """The error for a step whose value a person has to give."""
+        """Return the error for a step whose result an operator must supply."""
         command = f"supervisor jobs answer {job.id} {quoted(self.label)} --value JSON"
         return InvalidStep(job.kind, self.label, f"{reason}. To supply the step's result yourself, run: {command}")
 
 
 class OrderedEvent(Call):
-    """What happens to a branch that does not wait for it. It has a place in the order of outcomes."""
+    """An event that affects a branch without being awaited. It is sequenced together with step outcomes."""
 
     def fire(self) -> None:
-        """Let it happen: it is its turn."""
+        """Apply the event, now that it is next in sequence."""
         raise NotImplementedError
 
 
 class Timer(OrderedEvent):
-    """A time limit. It is a wait that is stored only if it fires, or if the job leaves its worker."""
+    """A timeout. It is a wait that is recorded only if it fires or the job releases its worker."""
 
     def __init__(self, branch: Branch, for_s: float) -> None:
         super().__init__(branch, TIMER, "sleep", f"{NO_DIGEST}{for_s:.2g}")
@@ -204,16 +204,16 @@ class Timer(OrderedEvent):
 
     @property
     def outlasts_run(self) -> bool:
-        """Whether it goes on counting when the job leaves its worker."""
+        """Whether the timeout keeps counting after the job releases its worker."""
         return True
 
     @property
     def blocks_steps(self) -> bool:
-        """Whether no new step begins under it once it is due. In its first run, asyncio's own rules decide."""
+        """Whether no new step may start under the timeout once it is due. In its first run, asyncio's rules apply."""
         return self.has_row
 
     def count(self) -> None:
-        """Take a turn after the branch's latest call. Code between the steps may set more limits in another run."""
+        """Number the timeout relative to the branch's latest call: code between steps may set more on a replay."""
         self.lineage = lineage = self.branch.lineage
         first = lineage.calls * TIMERS_PER_CALL
         self.turn = lineage.uses[TIMER] = max(first, lineage.uses.get(TIMER, 0)) + 1
@@ -224,11 +224,11 @@ class Timer(OrderedEvent):
 
 
 class Hold(Call):
-    """A branch that waits until it may go on. Nothing is stored about it."""
+    """A pause in which a branch waits for permission to continue. It is never recorded."""
 
     @property
     def ready_at(self) -> float:
-        """Since when it may go on, by `Interruptions.tick`. Infinite if it may not."""
+        """The `Interruptions.tick` since which the branch may continue, or infinity if it may not yet."""
         return 0
 
     def __init__(self, branch: Branch) -> None:
@@ -236,17 +236,17 @@ class Hold(Call):
         self.receiver = branch
 
     def count(self) -> None:
-        """Take no turn: not each run makes this call."""
+        """Assign no turn, because not every run makes this call."""
         self.lineage = self.branch.lineage
 
 
 def label_of(step: StoredStep) -> str:
-    """The name of *step* as operators write it."""
+    """Return the name of *step* as commands accept it, such as `charge#2`."""
     return step.name if step.number == 1 else f"{step.name}#{step.number}"
 
 
 class Unsure(Exception):
-    """This run cannot be sure that it does what the handler would do in memory. The job stops at *step*."""
+    """The replay may have diverged from what an uninterrupted run would do, so the job stops at *step*."""
 
     def __init__(self, step: StoredStep, reason: str) -> None:
         super().__init__(step, reason)
@@ -254,6 +254,6 @@ class Unsure(Exception):
         self.reason = reason
 
     def for_job(self, job: ClaimedJob) -> InvalidStep:
-        """The error that *job* ends with."""
+        """Return the error with which *job* fails."""
         again = f"After you have fixed the handler, continue the job with: supervisor jobs retry {job.id}"
         return InvalidStep(job.kind, self.step, f"{self.reason}. {again}")

@@ -1,14 +1,14 @@
-"""The stored steps of a job as one run reads them: which one belongs to which call, and whose turn it is.
+"""The recorded steps of a job as one run sees them: matches calls to steps, and orders their outcomes.
 
-One count orders all that has happened in a job: `place` says when a step was asked for, `seen` when the handler got its
-outcome. A later run gets an outcome only when it has asked for all steps that were asked for before. So it passes
-through the same states.
+One sequence orders all events of a job. A step's `place` is the sequence number at which it was called, and `seen` the
+number at which the handler received its outcome. A replay delivers an outcome only after it has called every step with
+an earlier `place`, so it passes through the same states as the original run.
 
-A call takes the stored step with its branch, name and turn.
+A call matches the recorded step with the same name and item, or else with the same branch, name and turn.
 
-Always true: each stored step is given to one call at most. This module sends no statement, and waits for nothing.
+Always true: each recorded step is matched to at most one call. This module runs no query and never blocks.
 
-Elsewhere: origins (origin.py); acting on all this (branches/conductor.py).
+Elsewhere: origins (origin.py); the scheduler that acts on the journal (branches/conductor.py).
 """
 
 from __future__ import annotations
@@ -43,58 +43,58 @@ log = get_logger("worker")
 
 
 def item_text(item: int | str | None) -> str | None:
-    """What items are compared by. An id is the same as a number and as a text."""
+    """Normalize an item for comparison, so that an id is the same item as a number and as a string."""
     return None if item is None else str(item)
 
 
 def _marks(branch: str) -> str:
-    """What the name of a branch says about the items that it and its parents were started for."""
+    """Extract from a branch name the digests of the items that the branch and its ancestors were spawned for."""
     return "".join(re.findall(r"~\w+", branch))
 
 
 class Entry:
-    """A stored step that a call can take."""
+    """A recorded step that is available for matching."""
 
     __slots__ = ("item", "name", "open", "origin", "passed", "step", "use")
 
     def __init__(self, step: StoredStep) -> None:
         self.step = step
         self.name = step.name
-        """The family of the calls that may take it (`Tree.family_of`)."""
+        """The name family of the calls that can match this step (`Tree.family_of`)."""
         self.origin = Origin.of(step)
         self.item = item_text(None if step.identity is None else step.identity.get("item"))
         self.use = (step.identity or {}).get("use", 0)
         self.open = True
-        """Whether no call has taken it."""
+        """Whether the step is still unmatched."""
         self.passed = False
-        """Whether this run did not come to it in its turn."""
+        """Whether this run skipped the step instead of reaching it in sequence."""
 
     @property
     def is_out_of_turn(self) -> bool:
-        """Whether new steps may come before it, because an earlier one was undone or passed over."""
+        """Whether new steps may run before this one, because an earlier step was compensated or skipped."""
         return self.origin.code.endswith(OUT_OF_TURN)
 
     @property
     def had_effect(self) -> bool:
-        """Whether it stands for something that the handler did, and not only for the order of events."""
+        """Whether the step records an action of the handler, rather than only the order of events."""
         step = self.step
         return step.kind != "branch" and step.name != TIMER and not (step.seen == CANCELLED and step.state == "woken")
 
 
 class Journal:
-    """What earlier runs have stored, and what this one adds.
+    """The steps that earlier runs recorded, plus those that this run adds.
 
     Args:
-        steps: In the order of their places.
-        code: Names the handler's code in the steps that this run adds.
+        steps: The recorded steps, ordered by `place`.
+        code: Identifies the handler's code in the steps that this run adds.
     """
 
     begun_by_0_2 = False
-    """Whether the job goes on as in that release, also where a later one would stop it."""
+    """Whether release 0.2.0 started the job, which then continues even where later releases would stop it."""
     kind: str | None = None
-    """That of the job."""
+    """The job's kind."""
     past: Sequence[StoredStep] = ()
-    """The steps that an undo or an operator has taken out of the journal, so that they are repeated."""
+    """The steps that a compensation or an operator removed from the journal so that they run again."""
     _without_entry: tuple[str | None, ...] = (FORGOTTEN,)
 
     def __init__(self, tree: Tree, steps: Sequence[StoredStep], code: str) -> None:
@@ -104,7 +104,7 @@ class Journal:
         self.size = len(steps)
         self.count = 0
         self.last_place = 0
-        """The place of the latest step that the handler has asked for."""
+        """The `place` of the latest step that the handler has called."""
         self._numbers: dict[str, int] = {}
         self._entries: list[Entry] = []
         self._by_origin: dict[tuple[str, str, int], Entry] = {}
@@ -116,13 +116,13 @@ class Journal:
             self._learn(step)
         self._index_items()
         self.read_upto = self.count
-        """The last event of earlier runs."""
+        """The sequence number of the last event of earlier runs."""
         self.taken: set[tuple[str, int]] = set()
-        """The names and numbers of the stored steps that calls have got."""
+        """The names and numbers of the recorded steps that have been matched."""
         self.former_name: str | None = None
-        """The name of a stored step that a call with another name has got."""
+        """The recorded name of a step that was matched to a call with a different name."""
         self._renamed = 0  # how many of the tree's renames are applied
-        self._first = 0  # no entry before this one is waited for
+        self._first = 0  # the replay no longer waits for entries before this index
         self._due: list[tuple[float, int, int, Call]] = []
 
     def _learn(self, step: StoredStep) -> None:
@@ -141,18 +141,18 @@ class Journal:
                 self._item_numbers.update(zip(wholes_of(known["item"]), known["item_path"].split("."), strict=False))
 
     def keeps(self, point: str) -> bool:
-        """Whether this job has the old behaviour in a *point* of compatibility.py."""
+        """Return whether this job keeps the old behaviour for *point* (see compatibility.py)."""
         return self.begun_by_0_2 or compatibility.keeps(point, self.kind)
 
     @property
     def lacks_version(self) -> bool:
-        """Whether the handler has a version, and no step has stored it."""
+        """Whether the handler has a version that no step has recorded yet."""
         return not self.size and is_version(self._code)
 
-    # ---- which step belongs to which call
+    # ---- matching calls to recorded steps
 
     def claim(self, call: Call) -> bool:
-        """Give *call* its stored step, if that is certain now. Raises Unsure."""
+        """Match *call* to its recorded step if the match is already certain. Raises Unsure."""
         if self._tree.renames is not None and len(self._tree.renames) > self._renamed:
             self._rename(dict(self._tree.renames))
         entry = self.entry_of(call)
@@ -177,14 +177,14 @@ class Journal:
         return (same_jobs or self._fits(call, entry)) and self._take(call, entry)
 
     def _drop_outdated(self, call: Call, entry: Entry) -> bool:
-        """Let *call* take the place of *entry* as a new step, if an undo has changed its arguments."""
+        """Replace *entry* with *call* as a new step, if a compensation has changed its arguments."""
         step, branch = entry.step, entry.origin.branch
         if not (entry.open and has_other_arguments(call, step) and may_depend_on(step, self.past)):
             return False
         if not call.waits and is_shared(step, [*self.past, *(one.step for one in self._entries)]):
             return False
         for one in (entry, *self.to_come()):
-            if one.origin.branch == branch and not one.is_out_of_turn:  # a run since the undo has gone on from it
+            if one.origin.branch == branch and not one.is_out_of_turn:  # a run since the compensation has used it
                 return False
             if call.item is None and (one.name, one.origin.digest) == (call.family, call.digest):  # only reordered
                 return False
@@ -194,7 +194,7 @@ class Journal:
         return True
 
     def _note_other_arguments(self, entry: Entry) -> None:
-        """Name and item decide. Whether the data of the item has changed, or it stands for two things, shows later."""
+        """Track an item's step whose arguments differ. Only later calls show if its data changed or it is ambiguous."""
         if not self._with_other_arguments and entry.step.state == "done" and entry.origin.code == self._code:
             remedy = "if this call is meant to do different work, give it its own item"
             log.warning(
@@ -206,14 +206,14 @@ class Journal:
         self._with_other_arguments[entry.name, entry.item, entry.origin.digest] = entry.step
 
     def entry_of(self, call: Call) -> Entry | None:
-        """The stored step with the name and the item of *call*. Where either has no item, branch and turn count."""
+        """Find the recorded step by name and item, or by branch and turn if either side has no item."""
         if call.item is not None and (entry := self._entry_of_item(call)):
             return entry
         entry = self._by_origin.get((call.lineage.name, call.family, call.turn))
         return entry if entry is None or entry.item is None or call.item is None else None
 
     def _entry_of_item(self, call: Call) -> Entry | None:
-        """Of several uses of a name and an item, that with the same arguments, or in the branch for the same item."""
+        """Among steps with this name and item, prefer one with the same arguments, or in the item's own branch."""
         marks, item = _marks(call.lineage.name), str(call.item)
         for alike in ((call.digest, marks), (None, marks or "none"), (call.digest, None), (None, None)):
             entries = self._by_item.get((call.family, item, *alike), [])
@@ -226,12 +226,12 @@ class Journal:
             if alike[1] is None and (alike[0] is None or is_blank(call.digest)):
                 branch = entry.origin.branch
                 if entry.use > call.use or (_marks(branch) not in ("", marks) and self._tree.holder(branch)):
-                    return None  # its own call is still to come
+                    return None  # the call that recorded it is still to come
             return entry
         return None
 
     def _was_cut_off(self, call: Call, entry: Entry) -> bool:
-        """Whether *entry* is a later use than *call*, which an earlier run has counted and never begun."""
+        """Return whether *entry* is a later use than *call*, which an earlier run counted but never started."""
         branch = call.lineage.name
         if entry.use <= call.use or (entry.origin.branch, entry.origin.turn) == (branch, call.turn):
             return False
@@ -251,7 +251,7 @@ class Journal:
         return self._take(call, entry)
 
     def _fits(self, call: Call, entry: Entry) -> bool:
-        """Whether *call* is that of *entry*, whose branch, name and turn it has. Raises Unsure."""
+        """Check that *call* matches *entry*, which has the same branch, name and turn. Raises Unsure."""
         step, origin = entry.step, entry.origin
         if step.origin is None and step.state == "begun" and step.failures and step.place < self.last_place:
             raise Unsure(step, ONLY_TEXT)
@@ -269,11 +269,11 @@ class Journal:
         return True
 
     def match_any(self, loose: list[Call]) -> bool:
-        """Give one of the *loose* calls the stored step of another branch or turn. A strict run never does."""
+        """Match one of the *loose* calls to a step of another branch or turn. A strict replay never does."""
         return False
 
     def _rename(self, renames: dict[str, str]) -> None:
-        """Let the stored steps answer to the calls of their families. Their rows keep their names."""
+        """Make renamed steps match the calls of their name family. The stored rows keep their names."""
         self._renamed = len(renames)
         for one in self._entries:
             key = (one.origin.branch, renames.get(one.name, one.name), one.origin.turn)
@@ -292,11 +292,11 @@ class Journal:
         if call.jobs is not None and entry.step.kind == "jobs" and entry.step.origin:
             self._order_jobs(call, call.jobs, entry)
         entry.open = False
-        late = entry.passed and call.kind == "branch"  # as after a retry of its last step: it gets a new place
+        late = entry.passed and call.kind == "branch"  # as after a retry of its last step; it gets a new place
         return self._give(call, entry.step._replace(seen=None) if late else entry.step)
 
     def _order_jobs(self, call: Call, jobs: Sequence[NewJob], entry: Entry) -> None:
-        """Put the *jobs* of a gather into the order in which they are stored. Raises Unsure."""
+        """Put the child *jobs* of a gather into their recorded order. Raises Unsure."""
         if places := places_in(call.job_digests, (entry.step.identity or {}).get("jobs", ())):
             call.jobs = [jobs[place] for place in places]
         elif are_other_places(call.digest, entry.origin.digest) and not self.keeps("changed_gather"):
@@ -323,7 +323,7 @@ class Journal:
         return True
 
     def begin(self, call: Call, number: int | None = None) -> Identity:
-        """Make *call* a new step, and return its identity. Raises Unsure."""
+        """Add *call* as a new step, and return its identity. Raises Unsure."""
         name, lineage = call.name, call.lineage
         while (lineage.name, call.family, call.turn) in self._by_origin:  # another branch has that step, and its key
             call.turn = lineage.use(call.family)
@@ -351,47 +351,47 @@ class Journal:
         return identity
 
     def now(self) -> float:
-        """The time, in seconds since 1970. It never goes back, whichever machine has run the job before."""
+        """Return the Unix time. It never decreases, even if the job last ran on a machine with a different clock."""
         self._time = max(self._time, round(time.time() * 1e6) / 1e6)
         return self._time
 
-    # ---- whose turn it is
+    # ---- the order of delivery
 
     @property
     def wanted(self) -> Entry | None:
-        """The first stored step that this run has not asked for yet. None if it has caught up with earlier runs."""
+        """The first recorded step that this run has not called yet, or None once the replay has caught up."""
         entries = self._entries
         while self._first < len(entries) and not entries[self._first].open:
             self._first += 1
         return entries[self._first] if self._first < len(entries) else None
 
     def to_come(self) -> Iterator[Entry]:
-        """`wanted`, and the other stored steps that this run is still to ask for."""
+        """Yield `wanted` and the later recorded steps that this run has not called yet."""
         entries = self._entries
         return (entries[index] for index in range(self._first, len(entries)) if entries[index].open)
 
     def first_left_out(self) -> StoredStep | None:
-        """The first step with an effect that this run has not asked for."""
+        """Return the first step with a side effect that this run has not called."""
         left = (one for one in self.to_come() if one.had_effect)
         return next((one.step for one in left if one.step.seen != CANCELLED), None)
 
     def lacks_steps_of(self, item: int | str) -> bool:
-        """Whether this run is still to ask for a step of *item*."""
+        """Return whether a recorded step for *item* has not been called yet in this run."""
         text, is_known = str(item), wholes_of(item)[-1] in self._item_numbers
         return is_known and any(one.item == text and one.had_effect for one in self.to_come())
 
     def pass_over(self) -> None:
-        """Wait no longer for `wanted`. A call may still take it."""
+        """Stop waiting for `wanted`. A later call can still match it."""
         self._entries[self._first].passed = True
         self._first += 1
 
     def next_count(self) -> int:
-        """Take the next place in the order of events."""
+        """Allocate the next sequence number."""
         self.count += 1
         return self.count
 
     def see(self, call: Call) -> None:
-        """Give the outcome of *call* the next place in the order in which the handler sees outcomes."""
+        """Assign the next sequence number to the outcome of *call*, as its `seen`."""
         step = self._happened(call) if call.step is None else call.step
         again = None if step.again == "next" else step.again
         if call.kind == "branch":
@@ -403,18 +403,18 @@ class Journal:
         call.step = step_of(*step[:8], self.next_count(), again, identity=identity)
 
     def _happened(self, call: Call) -> StoredStep:
-        """Make a new step of the end of a branch, or of a time limit that has fired."""
+        """Create a step for the end of a branch, or for a timeout that has fired."""
         self.begin(call)
         call.ends("failed" if call.name == TIMER else "done", None, 0.0)
         return call.stored
 
     def line_up(self, call: Call) -> None:
-        """Let *call*, which has its outcome, wait for its turn."""
-        step = call.stored  # release 0.2.0 has stored only when it ended, and that was before all others
+        """Queue *call*, which has a recorded outcome, for delivery in sequence."""
+        step = call.stored  # release 0.2.0 recorded only the finish time; its steps come before all others
         heapq.heappush(self._due, (step.seen or -(step.ago_s or 0.0), step.place, id(call), call))
 
     def next_due(self, *, any_: bool = False) -> Call | None:
-        """The call whose turn it is. With *any_*, even if the run has skipped a step before it."""
+        """Return the next call to deliver. With *any_*, even if an earlier step has not been called yet."""
         while self._due:
             seen, _, _, call = self._due[0]
             if call.cancelled_at is None and not call.delivered:
@@ -423,10 +423,10 @@ class Journal:
         return None
 
     def due_ends(self) -> list[Call]:
-        """The ends of branches that wait for their turn, the earliest first.
+        """Return the branch ends that are queued for delivery, earliest first.
 
-        If the workers of a pool got other items in the run that has stored one, its place may be after steps that
-        follow from it.
+        If the workers of a pool had different items in the recording run, an end may be sequenced after steps that now
+        depend on it.
         """
         return [call for call in self._in_line() if call.kind == "branch"]
 
@@ -435,10 +435,10 @@ class Journal:
 
     @property
     def has_due(self) -> bool:
-        """Whether any call waits for its turn."""
+        """Whether any call is queued for delivery."""
         return self.next_due(any_=True) is not None
 
     @property
     def must_repeat(self) -> bool:
-        """Whether this run has to come to each stored step."""
+        """Whether this run must reach every recorded step."""
         return True

@@ -1,14 +1,14 @@
-"""The keys of steps (`Job.step_key`). A key is chosen when its step begins, and is stored with it.
+"""The idempotency keys of steps (`Job.step_key`). A key is chosen when its step starts, and is recorded with it.
 
-    it repeats a past step, which was not undone or renewed      that step's key
-    it names its item                                            made from name and item
-    release 0.2.0 has begun the job                              made from name and number, as there
-    otherwise                                                    made from name, branch and turn, as in release 0.3.0
+    the step repeats a past step that was not undone or renewed   that step's key
+    the step has an item                                          derived from name and item
+    release 0.2.0 started the job                                 derived from name and number, as in that release
+    otherwise                                                     derived from name, branch and turn, as in 0.3.0
 
-Always true: no two steps of a job have one key, unless one repeats the other. The choice depends only on what is
-stored, so a call that was lost before its step was stored gets the same key again.
+Always true: no two steps of a job share a key, unless one repeats the other. The choice depends only on stored data, so
+a call that was lost before its step was recorded gets the same key again.
 
-Elsewhere: what becomes of keys after an undo (db/schema/functions/062_follow_ups_undo.sql).
+Elsewhere: what happens to keys after a compensation (db/schema/functions/062_follow_ups_undo.sql).
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ _KEYS: Final = UUID("5f0d5a3e-6a55-4c0e-9a43-6d1d1f0a8b7e").bytes
 
 
 def key_of_text(text: str) -> str:
-    """The UUID of version 5 for *text*. `uuid.uuid5` gives the same, but would take a tenth of a step's time."""
+    """Return the version 5 UUID of *text*. `uuid.uuid5` is equivalent, but would take a tenth of a step's time."""
     made = hashlib.sha1(_KEYS + text.encode(), usedforsecurity=False).hexdigest()
     return f"{made[:8]}-{made[8:12]}-5{made[13:16]}-{'89ab'[int(made[16], 16) & 3]}{made[17:20]}-{made[20:32]}"
 
 
 class Use(NamedTuple):
-    """What the key of a step is chosen by. *number* counts its name in the whole job, or for its item if it has one."""
+    """The inputs to a step's key. *number* counts calls of the name in the job, or for the item if there is one."""
 
     name: str
     number: int
@@ -46,19 +46,19 @@ class Use(NamedTuple):
 
     @classmethod
     def of(cls, step: StoredStep) -> Use:
-        """That of a stored step."""
+        """Return the `Use` of a recorded step."""
         known = step.identity or {}
         turn, digest, _, branch = Origin.of(step)
         return cls(step.name, known.get("use", step.number), known.get("item"), branch, turn, digest, step.place)
 
     @property
     def among_its_name(self) -> tuple[object, ...]:
-        """What tells it from other uses of its name."""
+        """The fields that distinguish this call from others with the same name."""
         return (self.branch, self.turn) if self.item is None else ("item", str(self.item), self.number)
 
 
 class Keys:
-    """The keys of one run."""
+    """Chooses the idempotency keys for one run."""
 
     _steps: Sequence[StoredStep] = ()
     _past: Sequence[StoredStep] = ()
@@ -69,14 +69,14 @@ class Keys:
         self.formers: dict[str, list[str]] = {}
         """The earlier names of renamed steps."""
         self.by_number = BEGUN_BY_HEADER in job.headers
-        """Whether they are made as in release 0.2.0."""
+        """Whether keys are derived as in release 0.2.0."""
         self.were_taken = False
-        """Whether the handler has asked for one ahead of its step."""
+        """Whether the handler has requested a key before calling its step."""
         self._used: set[str] = set()
 
     def learn(self, steps: Sequence[StoredStep], past: Sequence[StoredStep]) -> None:
-        """Take the job's *steps* and its *past* ones into account."""
-        self._steps = steps = [one for one in steps if one.origin != FORGOTTEN]  # these are made anew, with their keys
+        """Load the keys of the job's *steps* and of its *past* steps."""
+        self._steps = steps = [one for one in steps if one.origin != FORGOTTEN]  # these rerun with the same keys
         self._past = past
         self._used = {one.identity["key"] for one in steps if one.identity and "key" in one.identity}
 
@@ -85,7 +85,7 @@ class Keys:
         return [*self.formers.get(name, ()), name]
 
     def of(self, step: StoredStep, name: str) -> str:
-        """The key of *step*, which is now called *name*. Earlier releases have stored none."""
+        """Return the key of *step*, now named *name*. It is derived if an earlier release did not record it."""
         return (step.identity or {}).get("key") or self._by_turn(Use.of(step)._replace(name=name))
 
     def take(self, use: Use) -> str:
@@ -94,7 +94,7 @@ class Keys:
         return key
 
     def ahead(self, use: Use) -> str:
-        """The key of the step that comes next: the one that is stored, or that it would get."""
+        """Return the key of an upcoming step: the recorded key, or the key that the step would get."""
         self.were_taken = True
         for name in self.names_of(use.name) if self._steps else ():
             if (step := self._stored.get((name, use.among_its_name))) is not None:
@@ -122,11 +122,11 @@ class Keys:
         return key
 
     def derived(self, text: str) -> str:
-        """A key that is unique to *text* and to the job, until that starts afresh."""
+        """Return a key that is unique to *text* and to the job. It changes when the job restarts."""
         return key_of_text(f"for {text} {self._round} {self._of_job}")
 
     def _repeated(self, use: Use) -> StoredStep | None:
-        """The past step that *use* repeats. One from before its code named items is known by its arguments."""
+        """Find the past step that *use* repeats. A step recorded before the code had `item=` is found by arguments."""
         marks = [use.among_its_name] if use.item is None or is_blank(use.digest) else [use.among_its_name, use.digest]
         found = (self._latest.get((name, mark)) for mark in marks for name in reversed(self.names_of(use.name)))
         return next(filter(None, found), None)
@@ -142,12 +142,12 @@ class Keys:
 
     @cached_property
     def superseded(self) -> set[str]:
-        """The stored keys of the steps that followed an undone one, and were not undone themselves."""
+        """The recorded keys of steps that followed a compensated step, but were not compensated themselves."""
         return {one.identity.get("key", "") for one in self._past if one.state == "superseded" and one.identity}
 
     @cached_property
     def _spent(self) -> set[str]:
-        """The keys that no new step may get. For an undone step of an earlier release, the header sees to that."""
+        """The keys that no new step may reuse. A header covers steps that an earlier release compensated."""
         spent = [one for one in self._past if one.state == "renewed" or (one.state == "undone" and one.identity)]
         return {self.of(one, one.name) for one in spent}
 
@@ -155,7 +155,7 @@ class Keys:
         return self._made(use.name, use.branch, use.turn)
 
     def _made(self, name: str, branch: str, turn: int, apart: str = "") -> str:
-        names = self.names_of(name)  # a call that was lost may have used the key of the oldest one
+        names = self.names_of(name)  # a lost call may have used the key of the oldest name
         where = f"round {self._round}{branch} " if self._round or branch else ""
         if undone := self._undone:
             follow_ups = [str(by) for one in names if (by := undone_by(undone, one, branch, turn)) is not None]

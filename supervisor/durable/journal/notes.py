@@ -1,6 +1,6 @@
-"""What a run has still to store about its calls. Only the latest state of each is sent.
+"""Buffers the step updates ("notes") that a run has not stored yet. Only the latest state of each step is sent.
 
-Elsewhere: when that is sent (branches/conductor.py); sending it (worker/step_store.py).
+Elsewhere: when the buffer is flushed (branches/conductor.py); the database writes (worker/step_store.py).
 """
 
 from __future__ import annotations
@@ -23,10 +23,10 @@ _OPENING: Final = threading.Lock()
 
 
 class Notes:
-    """The calls whose `step` differs from what is stored. True if one of them cannot wait."""
+    """The calls whose `step` differs from the stored row. Truthy if an update is urgent."""
 
     streams: Streams | None = None
-    """What the run has written. That is stored before the steps, so the text of a stored step is complete."""
+    """The run's stream output. It is stored before the steps, so a recorded step's output is always complete."""
 
     def __init__(self, run: HostedRun, store: Store) -> None:
         self._run = run
@@ -39,23 +39,23 @@ class Notes:
 
     @property
     def empty(self) -> bool:
-        """Whether all is stored."""
+        """Whether all updates have been stored."""
         return not self._calls
 
     def opened_streams(self) -> Streams:
-        """The streams of the run. Any thread may be the first to ask."""
+        """Return the run's streams, creating them on first use. This is thread-safe."""
         with _OPENING:
             streams = self.streams = self.streams or Streams(self._run, self._store)
         return streams
 
     def add(self, call: Call) -> None:
-        """Store *call* with the next `flush`. One that only orders events can wait until a step follows from it."""
+        """Store *call* with the next `flush`. An ordering event is not urgent until a step depends on it."""
         call.has_row = True
         self._calls[call] = None
         self._urgent = self._urgent or call.is_action or call.cancelled_at is not None
 
     def forget_replaced(self, call: Call) -> None:
-        """Store that no call takes the step any more which *call* replaces."""
+        """Mark the step that *call* replaces, so that no call matches it again."""
         old, step = copy(call), call.replaces
         assert step is not None
         old.step = step._replace(origin=FORGOTTEN, again=None)
@@ -66,7 +66,7 @@ class Notes:
         self.add(old)
 
     def of(self, call: Call) -> StepNote:
-        """The note about *call*. The end of a try is in one note only."""
+        """Build the update for *call*. A finished attempt is reported in only one update."""
         job, step = self._run.job, call.stored
         pause_s = call.pause_s if call.pause_s is not None or step.state != "failed" else step.left_s
         note = tuple.__new__(StepNote, (job.id, job.token, step, call.error_text, call.ran_s, pause_s))
@@ -74,7 +74,7 @@ class Notes:
         return note
 
     async def flush(self) -> None:
-        """Store them all in one transaction. Raises as `Store.store` does."""
+        """Store all buffered updates in one transaction. Raises the same errors as `Store.store`."""
         calls, self._calls, self._urgent = self._calls, {}, False
         if not calls or self._run.finished:
             return
@@ -84,7 +84,7 @@ class Notes:
             await self._store_behind(self.streams, calls)
 
     async def _store_behind(self, streams: Streams, calls: dict[Call, None]) -> None:
-        """Store *calls* as they are now: one that ends meanwhile may have written more than is flushed."""
+        """Flush the streams, then store a snapshot of *calls*: a call that finishes meanwhile may have more output."""
         notes = [self.of(call) for call in calls]
         cancelled = None
         while True:

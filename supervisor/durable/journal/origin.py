@@ -1,9 +1,9 @@
-"""What identifies a call in all runs of a job: its branch, its turn there, and a digest of its arguments.
+"""A call's identity across all runs of a job: its branch, its turn in the branch, and a digest of its arguments.
 
-Always true: a digest is the same in every process for equal values. It never contains an address, and no text of an
-argument can be read from it.
+Always true: equal values have the same digest in every process. A digest never depends on a memory address, and no
+argument can be read back from it.
 
-Elsewhere: the names of branches (branches/tree.py); how a call finds its stored step (journal.py).
+Elsewhere: branch names (branches/tree.py); matching a call to its recorded step (journal.py).
 """
 
 from __future__ import annotations
@@ -17,21 +17,20 @@ from supervisor.db.schema.constants import FORGOTTEN_ORIGIN
 
 NO_DIGEST: Final = "-"
 OUT_OF_TURN: Final = "+"
-"""Ends the code of a step that a run need not come to in its turn: an earlier one was undone or passed over."""
+"""The suffix of `Origin.code` for a step that may be reached out of order: an earlier one was undone or skipped."""
 FORGOTTEN: Final = FORGOTTEN_ORIGIN
 
 
 class Origin(NamedTuple):
-    """Who has asked for a step.
+    """Identifies the call that recorded a step.
 
     Attributes:
-        turn: Which use of the step's name this was in its branch, from 1.
-        digest: Three parts, with dots between them: of the arguments; of the immutable values that the function has
-            bound, such as the variables of a lambda; of the other ones. The later a part, the sooner it may differ.
-            A call that cannot have arguments has NO_DIGEST as the first part, its item as the second, and
-            the block of a transaction as the third.
-        code: The handler's version at that time (versions.py), or a digest of its code.
-        branch: The name of the branch. That of the handler itself is empty.
+        turn: The occurrence number of the step's name in its branch, starting at 1.
+        digest: Three dot-separated digests: of the arguments, of the immutable values bound to the function (such as a
+            lambda's closure), and of the other bound values. Later parts are more likely to differ between runs. A call
+            that takes no arguments has NO_DIGEST, then its item, then the code of its transaction block.
+        code: The handler's version at the time (versions.py), or a digest of its code.
+        branch: The branch name, which is empty for the handler itself.
     """
 
     turn: int
@@ -41,23 +40,23 @@ class Origin(NamedTuple):
 
     @classmethod
     def of(cls, step: StoredStep) -> Origin:
-        """That of *step*. Release 0.2.0 has stored none: its steps count as those of the handler itself."""
+        """Return the origin of *step*. Release 0.2.0 recorded none, so its steps belong to the root branch."""
         turn, digest, code, branch = (step.origin or f"{step.number} - - ").split(" ", 3)
         return cls(int(turn), digest, code, branch)
 
 
 def digest_of_jobs(salt: int, jobs: list[str]) -> str:
-    """The digest of gathered *jobs*. Its parts: of their list; of the same without the order; their number."""
+    """Return the digest of child *jobs*. Its parts cover the ordered list, the unordered list, and the count."""
     return f"{part_of(salt, repr(jobs), None)}.{part_of(salt, repr(sorted(jobs)), None)}.{len(jobs)}"
 
 
 def are_same_jobs(one: str, other: str) -> bool:
-    """Whether two digests of gathered jobs mean the same ones, in any order."""
+    """Return whether two digests describe the same child jobs, in any order."""
     return one.partition(".")[2] == other.partition(".")[2]
 
 
 def places_in(have: Sequence[str], wanted: Sequence[str]) -> list[int] | None:
-    """Where each digest of *wanted* stands in *have*. None unless the two differ just in their order."""
+    """Return the index in *have* of each digest in *wanted*, or None unless the lists differ only in order."""
     if have == wanted or sorted(have) != sorted(wanted):
         return None
     places: dict[str, list[int]] = {}
@@ -67,13 +66,13 @@ def places_in(have: Sequence[str], wanted: Sequence[str]) -> list[int] | None:
 
 
 def are_other_places(one: str, other: str) -> bool:
-    """Whether two digests of gathered jobs cannot mean the same job in each place."""
+    """Return whether two digests of child jobs show that the positions cannot correspond."""
     same = [left == right for left, right in zip(one.split("."), other.split("."), strict=True)]
     return not same[0] and (same[1] or not same[2])
 
 
 def part_of(salt: int, text: str, key: str | None) -> str:
-    """One part of a digest. The step's own *key* is left out, because it follows from the origin."""
+    """Return one part of a digest. The step's own *key* is excluded, because it is derived from the origin."""
     return text and hash_of(f"{salt} {text.replace(key, '') if key else text}")
 
 

@@ -1,12 +1,12 @@
-"""Stored steps that an undo has left in place, and that turn out to depend on the undone one.
+"""Detects recorded steps that survived a compensation, but turn out to depend on the compensated step.
 
-The database knows which steps have followed from an undone one only by their branches, and it spares gathers. But a
-branch may have awaited the value from another one, and a gather may have it in its jobs. That shows in the retry: the
-call gets other arguments.
+The database infers dependencies only from branches, and always keeps gathers. But one branch may have awaited the value
+from another, and a gather may have passed it to its child jobs. The retry reveals this, because the call then has
+different arguments.
 
-Always true: a step that names its item, and a gather for another item, is never outdated.
+Always true: a step with an item is never outdated, and neither is a gather for a different item.
 
-Elsewhere: the steps that are known to have followed (db/schema/functions/062_follow_ups_undo.sql).
+Elsewhere: the steps that are known to depend on it (db/schema/functions/062_follow_ups_undo.sql).
 """
 
 from collections.abc import Iterable
@@ -18,7 +18,7 @@ from supervisor.durable.journal.origin import Origin, are_same_jobs
 
 
 def has_other_arguments(call: Call, step: StoredStep) -> bool:
-    """Whether *call* is a gather of other jobs than *step*, or a step without an item that gets other data."""
+    """Return whether *call* gathers different jobs than *step*, or is an itemless step with different data."""
     digest = Origin.of(step).digest
     if call.kind != step.kind or not call.is_action:
         return False
@@ -29,13 +29,13 @@ def has_other_arguments(call: Call, step: StoredStep) -> bool:
 
 
 def may_depend_on(step: StoredStep, past: Iterable[StoredStep]) -> bool:
-    """Whether an undone one of the *past* steps began before *step*, and was not for another item."""
+    """Return whether a compensated step in *past* started before *step*, and was not for a different item."""
     undone = (one for one in past if one.state == "undone")
     return any(one.place < step.place and not _are_for_other_items(one, step) for one in undone)
 
 
 def is_shared(step: StoredStep, steps: Iterable[StoredStep]) -> bool:
-    """Whether another branch has used the name of *step*. Other arguments may then mean another item of a pool."""
+    """Return whether another branch used the name of *step*. Different arguments may then mean another pool item."""
     branch = Origin.of(step).branch
     return any(one.name == step.name and Origin.of(one).branch != branch for one in steps)
 

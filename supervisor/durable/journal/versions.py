@@ -1,4 +1,4 @@
-"""The `version` of a handler, as the origins of its steps have it."""
+"""Encodes and decodes a handler's `version` in the origins of its steps."""
 
 import re
 from collections.abc import Iterable
@@ -11,16 +11,16 @@ _VERSION: Final = re.compile(r"[sv](\d+)\.")
 
 
 def code_of_version(version: int, *, strict: bool) -> str:
-    """The `code` of an origin. It names the replay too, because each has its own digests of arguments."""
+    """Return an origin's `code`. It includes the replay mode, because each mode digests arguments differently."""
     return f"{'s' if strict else 'v'}{version}."
 
 
 def is_version(code: str) -> bool:
-    """Whether `code_of_version` has made *code*."""
+    """Return whether *code* came from `code_of_version`."""
     return _VERSION.match(code) is not None
 
 
 def version_of(steps: Iterable[StoredStep]) -> int | None:
-    """The oldest version that has stored one of *steps*. None if none of them counts."""
+    """Return the oldest version that recorded one of *steps*, or None if there are only forgotten steps."""
     codes = {Origin.of(step).code for step in steps if step.origin != FORGOTTEN}
     return min((int(found[1]) if (found := _VERSION.match(code)) else 1 for code in codes), default=None)

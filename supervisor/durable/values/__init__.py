@@ -1,1 +1,1 @@
-"""Values and errors as JSON, and back."""
+"""Serializes step results and exceptions to JSON, and restores them."""

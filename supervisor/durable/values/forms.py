@@ -1,4 +1,4 @@
-"""How the values of steps are written as JSON and read back: by the return annotation of their function."""
+"""Chooses the codec ("form") for a step's result from the return annotation of its function."""
 
 from collections.abc import Callable
 from functools import lru_cache, partial
@@ -21,7 +21,7 @@ def _cached_form(function: Callable[..., Any]) -> Returned:
 
 
 def form_of(function: Callable[..., Any]) -> Returned:
-    """How the values of *function* are written. Raises Unstorable."""
+    """Return the codec for the results of *function*. Raises Unstorable."""
     while type(function) is partial:  # each call has a new one
         function = function.func
     try:
@@ -36,7 +36,7 @@ def form_of(function: Callable[..., Any]) -> Returned:
 
 
 def misuse_of(function: Callable[..., Any], name: str, kind: str) -> str | None:
-    """Why *function* cannot be a step of a workflow, and what to write instead. None if it can."""
+    """Return why *function* cannot be a workflow step and what to write instead, or None if it can be."""
     if getattr(function, "__name__", None) == "<lambda>":
         return (
             "a lambda has no return type, so its result could not be restored in a replay. Pass the function itself. "

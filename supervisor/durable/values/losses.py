@@ -1,9 +1,9 @@
-"""What a step's value would lose on its way through JSON, although its type says otherwise.
+"""Detects data that a step's result would silently lose in a round trip through JSON.
 
-Always true: plain JSON in place of a tuple, a date or an object without a declared type is no loss.
-Only a workflow refuses that too.
+Always true: getting plain JSON back for a tuple, a date or an object without a declared type does not count as a loss.
+Only a workflow rejects that too.
 
-Elsewhere: writing and reading values (forms.py); a value that cannot be stored (calls/step.py).
+Elsewhere: encoding and decoding (forms.py); handling a result that cannot be stored (calls/step.py).
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ PLAIN_DATA: Final = (
 
 
 def first_loss(value: object, read: object) -> str | None:
-    """What differs in *read*, which is *value* after it was stored, and the remedy. It quotes no value."""
+    """Describe the first loss between *value* and its round trip *read*, with a remedy. No data is quoted."""
     return next(_losses(value, read, "the value"), None)
 
 
 def first_type_change(value: Any, read: Any, path: str = "the value") -> str | None:
-    """Where *read*, which is *value* after it was stored, has another type, and the remedy. An int may be a float."""
+    """Describe the first type change between *value* and its round trip *read*. An int may become a float."""
     kind, other = type(value), type(read)
     if hasattr(kind, "_sa_class_manager"):  # it may be a dataclass or a pydantic model, but would lose its session
         return f"{path} is an ORM object. {PLAIN_DATA}"

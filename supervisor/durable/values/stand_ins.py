@@ -1,6 +1,6 @@
-"""What a later run gets in place of a part of an error that could not be stored.
+"""Placeholder objects ("stand-ins") that a replay gets for the parts of an exception that could not be recorded.
 
-Always true: a use of a stand-in gives what the original gave, or calls `refuse`. Only `repr` and `type` may differ.
+Always true: using a stand-in either behaves like the original or calls `refuse`. Only `repr` and `type` may differ.
 
 Elsewhere: which values become stand-ins (stored_values.py).
 """
@@ -20,12 +20,12 @@ _probing: Final = ContextVar("probing", default=False)
 
 
 class NotKept(Exception):
-    """Raised instead of a refusal inside `probing`."""
+    """Raised inside `probing` instead of failing the job."""
 
 
 @contextmanager
 def probing() -> Iterator[None]:
-    """Inside, stand-ins raise NotKept: a look by this package must not stop the job."""
+    """Make stand-ins raise NotKept in this block, so that the engine can inspect them without failing the job."""
     token = _probing.set(True)
     try:
         yield
@@ -34,7 +34,7 @@ def probing() -> Iterator[None]:
 
 
 def not_kept(refuse: Refuse, what: str) -> NoReturn:
-    """Stop the job, because the handler needs *what*."""
+    """Fail the job, because the handler needs *what*, which was not recorded."""
     if _probing.get():
         raise NotKept(what)
     refuse(
@@ -45,13 +45,14 @@ def not_kept(refuse: Refuse, what: str) -> NoReturn:
 
 @dataclass(slots=True)
 class Kept:
-    """What is known of an object. None means unknown.
+    """The recorded facts about an object. None means unknown.
 
     Attributes:
-        names: All attributes that it had besides those of its class.
-        calls: The name of a method, its arguments, and what it returned or raised.
-        headers: Lower-case names with their values, if it is the headers of a response.
-        shown: Its `repr`. False if the message of the error quotes it, but it was too long: no other may be shown.
+        names: All of its instance attributes.
+        calls: Recorded method calls: the name, the arguments, and what the method returned or raised.
+        headers: The values by lower-case name, if the object holds the headers of a response.
+        shown: Its `repr`. False if the error message quotes a `repr` that was too long to record, in which case no
+            substitute may be shown.
     """
 
     name: str
@@ -66,7 +67,7 @@ class Kept:
 
 
 class StandIn:
-    """Offers what was kept of an object. `isinstance` takes it for the original."""
+    """Exposes the recorded parts of an object. `isinstance` treats it as an instance of the original class."""
 
     __slots__ = ("_kept", "_refuse")
     _kept: Kept
@@ -130,7 +131,7 @@ for _name in (*_PROTOCOLS.split(), *(side + name for name in _OPERATORS.split() 
 
 
 def stand_in(kept: Kept, refuse: Refuse) -> StandIn:
-    """Return the stand-in for the object of which *kept* is known."""
+    """Return a stand-in for the object that *kept* describes."""
     made = object.__new__(_named(kept.name))
     object.__setattr__(made, "_kept", kept)
     object.__setattr__(made, "_refuse", refuse)
@@ -138,7 +139,7 @@ def stand_in(kept: Kept, refuse: Refuse) -> StandIn:
 
 
 def kept_of(value: StandIn) -> Kept:
-    """Return what *value* knows."""
+    """Return the recorded facts behind *value*."""
     kept: Kept = object.__getattribute__(value, "_kept")
     return kept
 
@@ -159,7 +160,7 @@ def _call(value: StandIn, name: str, args: tuple[Any, ...], options: dict[str, A
 
 
 def _fresh(result: Any) -> Any:
-    """Each call of `json()` gives lists and dicts of its own, which the handler may change."""
+    """Copy *result*, so that each call of `json()` returns lists and dicts that the handler can modify."""
     if type(result) is dict:
         return {key: _fresh(item) for key, item in result.items()}
     return [_fresh(item) for item in result] if type(result) is list else result

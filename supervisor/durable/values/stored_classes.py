@@ -1,4 +1,4 @@
-"""Finds classes by the names that a stored error has for them, and reads and sets the state of their instances.
+"""Finds the classes that a recorded exception refers to by name, and gets and sets the state of their instances.
 
 Always true: nothing is imported, and no `__init__`, `__setattr__` or `__getattr__` of a module is called.
 
@@ -16,10 +16,10 @@ from types import BuiltinFunctionType, MemberDescriptorType
 from typing import Any, Final
 
 MADE_UP: Final = "_supervisor_stand_in"
-"""In the namespace of each class that only stands in for another of the same name."""
+"""A key in the namespace of every placeholder class that replaces a real class of the same name."""
 
 callers_variables: Final[ContextVar[Callable[[str], Iterator[Any]] | None]] = ContextVar("variables", default=None)
-"""Where to look first for a class that a function of this module has defined."""
+"""Given a module name, yields the variables to search first for a class defined inside one of its functions."""
 
 _NO_STATE: Final = frozenset({"__dict__", "__weakref__", "__suppress_context__"})
 
@@ -32,7 +32,7 @@ def full_name(kind: type) -> str:
 def find_class(name: str, root: type = object, bases: Sequence[str] | None = None) -> type | None:
     """Return the loaded subclass of *root* with this full name.
 
-    Of several, one with these *bases* is taken: pydantic-ai gives subclasses the name of their base.
+    If there are several, prefer one with these *bases*, because pydantic-ai names subclasses after their base.
     """
     other = None
     for found in _candidates(name, root):
@@ -44,13 +44,13 @@ def find_class(name: str, root: type = object, bases: Sequence[str] | None = Non
 
 
 def _candidates(name: str, root: type) -> Iterator[Any]:
-    """Yield what may be the class, the likeliest first."""
+    """Yield the candidates for the class, most likely first."""
     module, _, path = name.partition(":")
     if "<locals>" in path:
         if (variables := callers_variables.get()) is not None:
             yield from (one for one in variables(module) if issubclass(type(one), type) and full_name(one) == name)
     elif (found := sys.modules.get(module)) is not None:
-        # Django makes this class when it is first asked for, which may be in the `except` that is to take the error.
+        # Django creates this class on first access, which may be the `except` clause that should catch the error.
         lazy = path.endswith(".RelatedObjectDoesNotExist")
         for depth, part in enumerate(path.split(".")):
             found = getattr(found, part, None) if lazy and depth else inspect.getattr_static(found, part, None)
@@ -71,7 +71,7 @@ def newest_first(root: type) -> Iterator[type]:
 
 
 def blank(kind: Any, *args: Any) -> Any:
-    """Return an instance of *kind* without running its Python code, whose arguments are unknown."""
+    """Create an instance of *kind* without running its Python constructor, whose arguments are unknown."""
     for base in kind.__mro__:
         if isinstance(new := vars(base).get("__new__"), BuiltinFunctionType):
             with suppress(TypeError):  # of several native bases, only the one with the largest layout can make it
@@ -80,7 +80,7 @@ def blank(kind: Any, *args: Any) -> Any:
 
 
 def state_of(value: object) -> dict[str, Any]:
-    """Return what *value* has in its `__dict__`, its slots and native fields such as `errno`. No property is run."""
+    """Return the `__dict__`, slots and native fields (such as `errno`) of *value*. No property is evaluated."""
     state = {}
     for base in reversed(type(value).__mro__):
         for name, member in vars(base).items():
@@ -95,7 +95,7 @@ def state_of(value: object) -> dict[str, Any]:
 
 
 def set_state(value: object, state: dict[str, Any]) -> None:
-    """Give *value* what `state_of` has read, also if it is frozen."""
+    """Restore the *state* from `state_of` on *value*, even if it is frozen."""
     for name, item in state.items():
         members = (vars(base).get(name) for base in type(value).__mro__)
         member = next((one for one in members if type(one) is MemberDescriptorType), None)

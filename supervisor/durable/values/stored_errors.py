@@ -1,12 +1,12 @@
-"""An error that a handler has caught, as JSON, and as the same error again in a later run.
+"""Serializes a step's exception to JSON, and rebuilds an equivalent exception in a replay.
 
     error --encode--> {"classes": [...], "errors": [...]} --decode--> error
 
-The first of the errors is the one that was raised. They refer to each other by number: causes, members of groups,
-attributes. An error is made again without its `__init__`, and gets the arguments and attributes that it had.
+The first entry in "errors" is the exception that was raised. Entries refer to each other by index, for causes, group
+members and attributes. An exception is rebuilt without calling `__init__`, by restoring its arguments and attributes.
 
-Always true: what a handler does with the error gives what it gave in the first run, or calls `refuse`. Tracebacks are
-not kept. Nothing is imported or unpickled.
+Always true: any use of a rebuilt exception either behaves as in the first run or calls `refuse`. Tracebacks are not
+recorded. Nothing is imported or unpickled.
 
 Elsewhere: values (stored_values.py); finding classes (stored_classes.py).
 """
@@ -44,10 +44,10 @@ FromText = Callable[[str, Refuse], BaseException]
 
 _FORMAT: Final = 1
 _LIMITS: Final = (60_000, 15_000, 2000, 200, 30)
-"""The room of one value. Each is tried in turn, so the largest values are given up first."""
+"""Size limits for a single value. They are tried in order, so the largest values are dropped first."""
 _MAX_LINKS: Final = 50
 _PYDANTIC: Final = "pydantic_core._pydantic_core:ValidationError"
-_BASE: Final = vars(BaseException)  # its fields, past the properties and the __setattr__ of subclasses
+_BASE: Final = vars(BaseException)  # accesses its fields, bypassing the properties and __setattr__ of subclasses
 _LINKS: Final = ("__cause__", "__context__")
 
 # PostgreSQL cannot read JSON's escapes of NUL and of lone surrogates, nor any above ASCII in a SQL_ASCII database.
@@ -56,7 +56,7 @@ _ESCAPED: Final = re.compile(r"~([0-9a-f]+);")
 
 
 def encode(error: BaseException) -> str:
-    """Return *error* as JSON: ASCII, at most MAX_BYTES long. Never raises; what does not fit is refused later."""
+    """Return *error* as ASCII JSON of at most MAX_BYTES. Never raises: a replay fails if it uses a dropped part."""
     why = "it is too large"
     with probing():
         for limit in _LIMITS:
@@ -78,12 +78,12 @@ def _no_guess(text: str, refuse: Refuse) -> BaseException:
 
 
 def decode(text: str, refuse: Refuse, from_text: FromText = _no_guess) -> BaseException:
-    """Return the error that `encode` has made *text* of.
+    """Rebuild the exception from the *text* that `encode` returned.
 
     Args:
-        refuse: Stops the job with a reason. It is called now if the error cannot be made again with its message, and
-            later if the handler uses a part that was not kept.
-        from_text: Makes a cause of which only the text is known.
+        refuse: Fails the job with a reason. It is called immediately if the exception cannot be rebuilt with the same
+            message, or later if the handler uses a part that was not recorded.
+        from_text: Builds a cause of which only the text is known.
     """
     try:
         with probing():
@@ -108,7 +108,7 @@ def _escape(match: re.Match[str]) -> str:
 def _message(error: BaseException) -> str | None:
     try:
         return str.__str__(str(error))
-    except BaseException:  # it raises in later runs too
+    except BaseException:  # it will raise in a replay too
         return None
 
 
@@ -146,7 +146,7 @@ class _Encoder:
         return self._places[id(error)]
 
     def _class(self, kind: type) -> int:
-        """Return the number of *kind*. Its description suffices for a stand-in, should it not be loaded."""
+        """Return the index of *kind*, recording enough to build a placeholder class if a replay has not loaded it."""
         if kind not in self._classes:
             described: dict[str, Any] = {"name": full_name(kind)}
             if kind.__module__ != "builtins" or getattr(sys.modules["builtins"], kind.__name__, None) is not kind:
@@ -202,7 +202,7 @@ class _Encoder:
         return stored
 
     def _validation(self, error: Any) -> list[Any]:
-        """pydantic's ValidationError has no attributes: it is made from its title and its lines."""
+        """Encode pydantic's ValidationError, which has no attributes and is built from its title and error lines."""
         values, lines = self._values, []
         shown = re.findall(r"\[type=[^,\n]*, input_value=(.*), input_type=[^\n]*\]$", values.message, re.MULTILINE)
         for number, line in enumerate(error.errors()):
@@ -253,7 +253,7 @@ class _Decoder:
         return self._blank(0)
 
     def _blank(self, number: int) -> BaseException:
-        """Return the error with this number. It may still lack its attributes, which can refer back to it."""
+        """Return the exception with this index. Its attributes may still be unset, because they can refer to it."""
         if number not in self._errors:
             stored = self._stored[number]
             if "class" not in stored:
@@ -303,14 +303,14 @@ class _Decoder:
         return self._classes[number]
 
     def _is_error(self, number: int) -> bool:
-        """Whether the class is one of errors, and not a mixin."""
+        """Return whether the class is an exception class rather than a mixin."""
         described = self._described[number]
         if "bases" in described:
             return any(map(self._is_error, described["bases"]))
         return issubclass(find_class(described["name"]) or object, BaseException)
 
     def _made_up(self, number: int) -> type:
-        """Return a class with the name, the bases and the constants of one that is not loaded."""
+        """Build a placeholder with the name, bases and constants of a class that is not loaded."""
         described, refuse = self._described[number], self._refuse
         module, _, path = described["name"].partition(":")
 
@@ -341,7 +341,7 @@ class _Decoder:
                 name = sys.modules[kind.__module__].PydanticCustomError(name, custom, context)
             line = {"type": name, "loc": tuple(where), "input": values.value(given)}
             lines.append(line if context is None else line | {"ctx": context})
-        # The error does not tell these two options, but its message depends on them.
+        # The error does not expose these two options, but its message depends on them.
         for source, hide in product(("python", "json"), (False, True)):
             error: BaseException = kind.from_exception_data(title, lines, source, hide)
             if _says(error, stored):
@@ -350,7 +350,7 @@ class _Decoder:
 
 
 class _Lost:
-    """A method or property of a class that is not loaded. An attribute of the instance goes before it."""
+    """Replaces a method or property of a class that is not loaded. An instance attribute takes precedence."""
 
     def __init__(self, name: str, lost: Any) -> None:
         self._name = name
@@ -370,7 +370,7 @@ def _stored_message(stored: dict[str, Any]) -> str | None:
 
 
 def _says(error: BaseException, stored: dict[str, Any]) -> bool:
-    """Whether `str(error)` gives the stored message, or refuses."""
+    """Return whether `str(error)` equals the recorded message. It also passes if it needs an unrecorded part."""
     if (message := _stored_message(stored)) is None and "digest" not in stored:
         return True
     try:

@@ -1,10 +1,10 @@
-"""The arguments and attributes of a stored error, as JSON and back.
+"""Serializes the arguments and attributes of a recorded exception to JSON, and restores them.
 
-None, booleans, small integers and strings are written as they are. All else is a list that starts with a tag. What has
-no tag, is too large or may be a credential becomes a stand-in.
+None, booleans, small integers and strings are written directly. Everything else is a list that starts with a type tag.
+A value becomes a stand-in if its type has no tag, if it is too large, or if it may be a credential.
 
-Always true: a credential that is recognised is written only if the error's message, which is stored anyway, quotes it.
-Reading runs no code of the application.
+Always true: a recognized credential is written only if the error message, which is stored anyway, already quotes it.
+Decoding runs no application code.
 
 Elsewhere: errors (stored_errors.py); what stand-ins do (stand_ins.py); classes (stored_classes.py).
 """
@@ -35,7 +35,7 @@ _MAX_VALUES: Final = 50_000
 
 _AS_TEXT: Final = (float, complex, Decimal, Fraction, UUID, PosixPath, PurePosixPath, PureWindowsPath)
 _COLLECTIONS: Final = (list, tuple, set, frozenset)
-# For each class: the plain parts of a value, and the value of these parts.
+# For each class: a function that splits a value into simple parts, and one that rebuilds it from them.
 _PARTS: Final[dict[type, tuple[Callable[[Any], Any], Callable[..., Any]]]] = {
     **{kind: (lambda value: [str(value)], kind) for kind in _AS_TEXT},
     int: (lambda value: [hex(value)], lambda text: int(text, 16)),
@@ -63,7 +63,7 @@ _CLOSED_CLASS: Final = re.compile(
     r"(Client|Connection|[Cc]onn|Session|Pool|Cursor|Engine|Transport|[Ss]ocket|Settings|Auth|Provider|^module|^_Environ)$"
     r"|Cookie|Credential|Secret"
 )
-"""Classes of whose instances nothing is kept."""
+"""The classes whose instances are never recorded."""
 _HEADERS_CLASS: Final = re.compile(r"Headers$|HeaderDict$|^HTTPMessage$|^CaseInsensitiveDict$|^CIMultiDict")
 _REQUEST_CLASS: Final = re.compile(r"Request(Info)?$")
 _OF_RESPONSE: Final = (
@@ -74,20 +74,20 @@ _DIAGNOSTIC_FIELDS: Final = b"SVCMDHPpqWstcdnFLR"  # libpq's PG_DIAG_*
 
 
 class Full(BaseException):
-    """The error as a whole needs more room or work than it may have."""
+    """The exception as a whole exceeds the limit on size or on the number of values."""
 
 
 class ValueWriter:
-    """Writes the values of one error and of those that it refers to.
+    """Encodes the values of one exception and of the exceptions that it refers to.
 
     Args:
-        limit: About how many characters one argument or attribute may have.
-        place: Returns the number of an error among those that are stored.
+        limit: The approximate maximum number of characters for one argument or attribute.
+        place: Returns the index of an exception among the recorded ones.
 
     Attributes:
-        message: That of the error whose values are being written.
-        quotes: Whether that message may be made from the text of objects. Only then are they asked for it.
-        stand_ins: How many were written.
+        message: The message of the exception whose values are being encoded.
+        quotes: Whether that message may include the text of objects. Only then are `str` and `repr` called on them.
+        stand_ins: The number of stand-ins written so far.
     """
 
     def __init__(self, limit: int, place: Callable[[BaseException], int]) -> None:
@@ -99,19 +99,19 @@ class ValueWriter:
         self._values = self._objects = 0
 
     def field(self, value: Any, name: str = "", depth: int = 0) -> Any:
-        """Return the JSON of an argument or attribute, which has its own room. Raises only Full."""
+        """Encode one argument or attribute, with its own size limit. Raises only Full."""
         room, self._room = self._room, self._limit
         try:
             return self._named(name, value, depth)
         except Full:
             raise
-        except BaseException:  # too large, cyclic, or its code raises: a later run that uses it is refused
+        except BaseException:  # too large, cyclic, or its code raises: a replay that uses it fails
             return self.withheld(value)
         finally:
             self._room = room
 
     def withheld(self, value: Any, shown: str | None = None) -> Any:
-        """Return the JSON of a stand-in that has nothing of the content of *value*."""
+        """Encode a stand-in that reveals none of the content of *value*."""
         kept = self._outline(value)
         kept.shown = shown or kept.shown
         return self._stand_in(kept, 0)
@@ -126,7 +126,7 @@ class ValueWriter:
         return self._value(value, depth + 1)
 
     def _value(self, value: Any, depth: int) -> Any:
-        kind = type(value)  # not isinstance: it believes stand-ins and lazy objects
+        kind = type(value)  # not isinstance, which stand-ins and lazy objects can fool
         self._values += 1
         if self._values > _MAX_VALUES:
             raise Full
@@ -164,7 +164,7 @@ class ValueWriter:
         return self._object(value, depth)
 
     def _whole(self, values: Any, depth: int) -> list[Any]:
-        """Keys and parts are hashed and computed with, which stand-ins refuse."""
+        """Encode keys or parts, which must not be stand-ins because they are hashed or used in calculations."""
         before = self.stand_ins
         written = [self._value(value, depth + 1) for value in values]
         if self.stand_ins != before:
@@ -191,7 +191,7 @@ class ValueWriter:
             self._objects -= 1
 
     def _look_at(self, value: Any) -> Kept:
-        """Return what can be kept of an object that cannot be made again."""
+        """Collect what can be recorded about an object that cannot be rebuilt."""
         kept = self._outline(value)
         if _HEADERS_CLASS.search(kept.name):
             kept.headers = {name.lower(): value[name] for name in value}
@@ -212,7 +212,7 @@ class ValueWriter:
         return kept
 
     def _outline(self, value: Any) -> Kept:
-        """Return what says nothing new about the content of *value*."""
+        """Collect the facts about *value* that reveal nothing beyond the error message."""
         kind = type(value)
         if issubclass(kind, StandIn):
             old = kept_of(value)
@@ -251,7 +251,7 @@ def _length(value: Any) -> int:
 
 
 def _is_data(kind: type) -> bool:
-    """Whether an instance of *kind* is no more than its content and its attributes."""
+    """Return whether an instance of *kind* is fully described by its content and attributes."""
     declared = hasattr(kind, "__dataclass_fields__") or hasattr(kind, "__pydantic_fields__")
     native = next(base for base in kind.__mro__ if inspect.isbuiltin(vars(base).get("__new__")))
     plain = native in (str, tuple, list) or (native is dict and kind.__init__ is dict.__init__)  # type: ignore[misc]
@@ -261,7 +261,7 @@ def _is_data(kind: type) -> bool:
 def _read(value: Any, names: str) -> dict[str, Any]:
     found = {}
     for name in names.split():
-        with suppress(Exception):  # a later run that asks for it is refused
+        with suppress(Exception):  # a replay that reads the attribute fails
             if not callable(item := getattr(value, name)):
                 found[name] = item
     return found
@@ -282,7 +282,7 @@ def _add_response(kept: Kept, response: Any) -> None:
 
 
 class ValueReader:
-    """Reads what a ValueWriter wrote. *error* returns the error that has a number."""
+    """Decodes the output of a ValueWriter. *error* returns the exception with a given index."""
 
     def __init__(self, refuse: Refuse, error: Callable[[int], BaseException]) -> None:
         self._refuse = refuse
