@@ -265,7 +265,7 @@ class Conductor:
         await self._turn(call)
 
     async def stop_at(self, call: Call, why: BaseException, *, note: bool = False) -> None:
-        """Halt the run because of *call*, and with *note* store its state. This never returns."""
+        """Halt the run because of *call* and, if *note* is set, store the call's state. This never returns."""
         self.running.discard(call)
         self.halt(why)
         if note:

@@ -45,7 +45,7 @@ class Pending:
         return any(calls) or bool(self.interruptions)
 
     def take_held(self) -> Hold | None:
-        """Remove and return a held call that may go on."""
+        """Remove and return a paused call that may now continue."""
         if (call := next((one for one in self.held if one.ready_at < math.inf), None)) is not None:
             self.held.remove(call)
         return call
@@ -66,7 +66,7 @@ class Pending:
             self.ended.append(call)
 
     def sort_loose(self, journal: Journal) -> None:
-        """Sort the loose calls that have a stored step now."""
+        """Move the unmatched calls that now have a recorded step into their queues."""
         loose, self.loose = self.loose, []
         for call in loose:
             if call.step is not None or journal.claim(call):

@@ -79,7 +79,7 @@ class Branch:
     """The future on which the branch's task is suspended."""
     coroutine: Any = None
     function: object = None
-    """What its thread calls."""
+    """The function that the branch's thread runs."""
     task: asyncio.Task[Any] | None = None
     thread: int | None = None
     pool: Executor | None = None
@@ -91,7 +91,7 @@ class Branch:
     durable = False
     """Whether this branch or a descendant has called a step or a wait."""
     error: BaseException | None = None
-    """What its function has raised."""
+    """The exception that the branch's function raised."""
     joins: frozenset[object] = frozenset()
     """The waits that received this error. The branches of one `wait_all` or task group share the same wait."""
     told: tuple[tuple[Branch, int], ...] = ()
@@ -163,7 +163,7 @@ class Tree:
     loop_thread: int | None = None
     """The thread of that loop, while the handler runs. Asking Python 3.11 for the running loop takes a system call."""
     root_key: asyncio.Task[Any] | int | None = None
-    """The task or the thread of the handler, once that has begun."""
+    """The handler's task or thread, once it has started."""
     renames: dict[str, str] | None = None
     """Maps each renamed step name to its family (`family_of`)."""
     moves = 0
@@ -186,7 +186,7 @@ class Tree:
         self.timers: dict[Timer, None] = {}
         """The timeouts that the handler has set, until the conductor takes them over."""
         self.unawaited: dict[int, Any] = {}
-        """The coroutines of steps and waits that have not begun, by their ids (calls/missing_await.py)."""
+        """The coroutines of steps and waits that have not started, by id (calls/missing_await.py)."""
         self.asking: set[int] = set()
         """The threads that are calling the conductor. They count as idle only once it has received their call."""
         self.spare: dict[str, Lineage] = {}  # of branches that have ended or not begun, by the name of that branch

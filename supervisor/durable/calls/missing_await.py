@@ -60,7 +60,7 @@ class Unawaited:
         )
 
     def close(self) -> None:
-        """Close the coroutines that have not begun, so that Python does not warn of them."""
+        """Close the coroutines that never started, so that Python does not warn about them."""
         left = list(self._open.values())
         self._open.clear()
         for _, _, coroutine in left:

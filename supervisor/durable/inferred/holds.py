@@ -65,7 +65,7 @@ class Queue:
         return None
 
     def take_any(self, journal: Journal) -> AtLock:
-        """The branch whose next stored step is the earliest, or else the one that came first."""
+        """Remove and return the branch whose next recorded step is earliest, or else the first to arrive."""
         if journal.wanted is not None:
             self._by_name = {call.branch.lineage.name: call for call in self._calls}  # some may have been exchanged
         found = (call for entry in journal.to_come() for call in self._above(entry.origin.branch))

@@ -39,7 +39,7 @@ patch = Patch(__name__)
 
 
 class _Reading(NamedTuple):
-    """What a function and its inner functions mention."""
+    """The names that a function and its inner functions mention."""
 
     names: frozenset[str]
     asked: frozenset[str]

@@ -35,7 +35,7 @@ def label_of(function: Any) -> str:
 
 
 def arguments_of(coro: Any) -> list[object]:
-    """The arguments of a coroutine that has not begun."""
+    """Return the arguments of a coroutine that has not started."""
     frame = getattr(coro, "cr_frame", None)
     return [] if frame is None else list(frame.f_locals.values())
 

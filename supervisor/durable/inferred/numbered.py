@@ -33,7 +33,7 @@ class NumberedSteps:
         self._users: defaultdict[str, set[Branch]] = defaultdict(set)
 
     def rename(self, renames: Mapping[str, str]) -> None:
-        """Let calls get the steps that are stored under their former names."""
+        """Make calls match the steps that were recorded under their former names."""
         for former, name in renames.items():
             if former in self._by_name and name in self._by_name:
                 stored = next(iter(self._by_name[former].values()))
@@ -101,7 +101,7 @@ class NumberedSteps:
 
 
 def refuse_under_time_limit(call: Call, timers: Iterable[Call]) -> None:
-    """Raise Unsure if the new *call* comes before stored steps, and one of the open *timers* may have cancelled it."""
+    """Raise Unsure if the new *call* precedes recorded steps, and one of the open *timers* may have cancelled it."""
     if any(one.branch in upwards(call.receiver) for one in timers):
         raise Unsure(
             call.stored,

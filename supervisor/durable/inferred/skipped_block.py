@@ -103,7 +103,7 @@ class BlockWatch:
 
     @property
     def likely_changes(self) -> list[str]:
-        """What the code of the block assigns and later code reads. Release 0.2.0 has not stored `changes`."""
+        """The variables that the block assigns and later code reads. Release 0.2.0 did not record `changes`."""
         return sorted(self._source.assigned & self._source.read_later)
 
     def missed(self, changes: Iterable[str]) -> str | None:

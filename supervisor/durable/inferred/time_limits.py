@@ -94,7 +94,7 @@ class _Timers:
 
 
 async def _of_later_run(tree: WatchedTree) -> InferredConductor | None:
-    """The conductor, if earlier runs may have stored something whose order still matters."""
+    """Return the conductor, if earlier runs may have recorded events whose order still matters."""
     if tree.earlier is None:
         return None
     if tree.earlier.unknown:

@@ -82,7 +82,7 @@ class WatchedBranch(Branch):
 
     @property
     def callbacks(self) -> list[object]:
-        """What its task calls when it is done."""
+        """The done callbacks of the branch's task."""
         return [one for one, _ in getattr(self.task, "_callbacks", None) or ()]
 
     @property
@@ -109,7 +109,7 @@ class WatchedTree(Tree):
     earlier: EarlierRuns | None = None
     """None in the first run of a job."""
     early: Early | None = None
-    """What has happened while there was no conductor."""
+    """The events that occurred while there was no conductor."""
 
     def __init__(self, package: str, job_id: int) -> None:
         super().__init__(package, job_id)

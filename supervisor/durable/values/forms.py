@@ -12,7 +12,7 @@ def _anything() -> Any: ...
 
 
 ANYTHING: Final = Returned(_anything)
-"""The form of plain JSON."""
+"""The codec for plain JSON."""
 
 
 @lru_cache(1024)
