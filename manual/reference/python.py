@@ -314,8 +314,8 @@ def _class(one: Class) -> Iterator[str]:
     if bases := [base for base in bases if not base.startswith(("_", "Generic", "Protocol"))]:
         yield "Bases: " + ", ".join(map(_linked, bases)) + "."
     yield from _attributes([member for member in members(one) if isinstance(member, Attribute)])
-    if internal := _NOT_FOR_PROGRAMS.get(one.name):
-        yield "Internal members, which you should not use: " + ", ".join(f"`{name}`" for name in internal.split()) + "."
+    if internal := [name for name in _NOT_FOR_PROGRAMS.get(one.name, "").split() if name in one.all_members]:
+        yield "Internal members, which you should not use: " + ", ".join(f"`{name}`" for name in internal) + "."
     for method in members(one):
         if isinstance(method, Function):
             yield f"#### `{one.name}.{method.name}()`"
@@ -347,7 +347,7 @@ def document() -> str:
     parts = [_INTRODUCTION, markdown.table(("module", "names"), rows)]
     written: set[str] = set()
     for title, names in sections.items():
-        parts += [f"## {title}", _summary(title.strip("`"))]
+        parts += [markdown.heading(title), _summary(title.strip("`"))]
         if elsewhere := [_link(name, one) for name, one in names.items() if one.path in written]:
             parts.append(f"This module also exports {', '.join(elsewhere)}.")
         parts += [part for one in names.values() if one.path not in written for part in _entry(one)]
