@@ -1,6 +1,6 @@
-"""The calls for branches and time limits: `job.spawn`, `wait_all`, `wait_first` and `timeout`.
+"""The calls for branches and timeouts: `job.spawn`, `wait_all`, `wait_first` and `timeout`.
 
-Elsewhere: how they work (spawn.py, timeout.py).
+Elsewhere: their implementation (spawn.py, timeout.py).
 """
 
 import math
@@ -21,13 +21,13 @@ from supervisor.model.steps import MAX_STEP_NAME_BYTES, MAX_STEPS
 
 
 class Branching(StepCaller):
-    """See the module."""
+    """The part of the step API for branches and timeouts."""
 
     _spawns: Spawns | None = None
 
     @property
     def spawns(self) -> Spawns:
-        """The branches that `job.spawn` has started. Any thread may be the first to ask."""
+        """The branches that `job.spawn` has started. Creating this on first use is thread-safe."""
         return self._spawns or vars(self).setdefault("_spawns", Spawns(self))
 
     def spawn(
@@ -36,17 +36,17 @@ class Branching(StepCaller):
         """Start *function* as a branch."""
         self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
         if not callable(function):
-            self.refuse(name, "give a function and its arguments: spawn(name, function, *args)")
+            self.refuse(name, "pass the function and its arguments, without calling it: spawn(name, function, *args)")
         most = math.inf if limit is None else self._checked(name, check_int, "limit", limit, 1, MAX_STEPS)
         mark = "" if item is None else "~" + hash_of(f"{self.run.job.id} {self._item(name, item)}")
         return self.spawns.spawn(name, partial(function, *args), item, mark, most)
 
     def wait_all(self, branches: Iterable[object], *, return_exceptions: bool) -> Any:
-        """Go on when all *branches* have ended, and give their results."""
+        """Wait until all *branches* have finished, and return their results."""
         return self.spawns.join("wait_all", branches, AllWithErrors if return_exceptions else All)
 
     def wait_first(self, branches: Iterable[object]) -> Any:
-        """Go on when one of *branches* has ended, and give that."""
+        """Wait until one of *branches* has finished, and return that branch."""
         return self.spawns.join("wait_first", branches, First)
 
     def timeout(self, duration: Seconds, item: Item | None) -> LimitedBlock:
@@ -58,23 +58,29 @@ class Branching(StepCaller):
     def _stranger(self, name: str, key: object) -> Branch:
         if self._spawns is not None and any(one.name == name for one in self._spawns.all):
             remedy = "write `job.wait_all(branches)` or `job.wait_first(branches)` in the handler or in a branch"
-            self.refuse(name, f"a task that `job` has not started waits for it, as in `asyncio.gather`: {remedy}")
+            self.refuse(
+                name,
+                "this branch is awaited by a task that `job.spawn` did not start, as in `asyncio.gather`. Instead, "
+                f"{remedy}",
+            )
         return super()._stranger(name, key)
 
     def unread_error(self) -> BaseException | None:
-        """The error of a spawned branch for which nothing has waited."""
+        """Return the error of a spawned branch that nothing has awaited."""
         return None if self._spawns is None else self._spawns.unread_error()
 
     def unnoticed_messages(self) -> list[Call]:
-        """The messages that came to a branch at which the handler has not looked since."""
+        """Return the messages that branches received, but that the handler never collected."""
         return [] if self._spawns is None else self._spawns.unread_messages()
 
     def _check_branches_ended(self) -> None:
-        """Raise unless the spawned branches let the job end now."""
+        """Raise if a spawned branch is still running or has an unread error, so the job cannot finish yet."""
         if (unread := self.unread_error()) is not None:
             raise unread
         for one in () if self._spawns is None else self._spawns.all:
             if one.ended_at == math.inf and not one.is_cancelled:
                 self.refuse(
-                    one.name, "job.transaction() would end the job before this branch: wait for it, or cancel it"
+                    one.name,
+                    "job.transaction() would finish the job while this branch is still running. Wait for the "
+                    "branch or cancel it first",
                 )

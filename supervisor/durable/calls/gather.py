@@ -1,20 +1,20 @@
-"""What `job.gather` accepts, what it stores as its value, and what it returns.
+"""Validates the child jobs of `job.gather`, and encodes and decodes their results.
 
-    check --> Store.gather --the jobs have ended--> Store.gathered --> outcome --> the step's value
-    the step's value, in this run and in later ones --> whole --> value --> the results, or JobsFailed
+    check --> Store.gather --the jobs finish--> Store.gathered --> outcome --> the step's value
+    the step's value, in this run and in replays --> whole --> value --> the results, or JobsFailed
 
-The step's value is one of these:
+The step's value has one of these forms:
 
     [[kind, result], ...]                       done
-    {"apart": [[id, kind], ...]}                done, with more than 16 MiB of results. They stay in their own rows for
-                                                as long as the job has the step, and `whole` reads them in each run
+    {"apart": [[id, kind], ...]}                done, with more than 16 MiB of results. They stay in the children's
+                                                rows for as long as the step exists, and `whole` reads them in each run
     {"failed": [FailedJob, ...], "total": n}    failed
 
-Always true: a result is what the job's handler has returned. One that is not known is a failure, never None. Whatever
-can be refused is refused before a job is enqueued, so `outcome` never fails.
+Always true: a result is what the child's handler returned. An unknown result is a failure, never None. All validation
+happens before any child is enqueued, so `outcome` never fails.
 
-Elsewhere: enqueueing the jobs and reading their ends (durable/worker/child_job_store.py); how a job keeps its result
-(worker/run.py).
+Elsewhere: enqueueing the children and reading their outcomes (durable/worker/child_job_store.py); how a job stores
+its result (worker/run.py).
 """
 
 from __future__ import annotations
@@ -43,18 +43,20 @@ _ALL_ERROR_CHARS: Final = 2 * 1024 * 1024
 """The errors of failed jobs share this many characters in the step's value."""
 _CUT: Final = "\n[... cut]"
 _NO_RESULT: Final = (
-    "it is done, but has left no result: it was added or begun without result_for before it was gathered, or it has "
-    "not returned after job.transaction()"
+    "the child job is done, but has left no result. Either it was enqueued or started without result_for before it "
+    "was gathered, or its handler did not return after job.transaction()"
 )
 
 
 def check(run: HostedRun, name: str, jobs: Sequence[NewJob]) -> None:
-    """Raise InvalidStep for what can be refused without the database."""
+    """Run the checks that need no database. Raises InvalidStep."""
     if any(not isinstance(job, NewJob) for job in jobs):
         raise InvalidStep(run.job.kind, name, "gather takes jobs that are not enqueued yet: handler.new_job(...)")
     if len(jobs) > MAX_GATHERED:
         raise InvalidStep(
-            run.job.kind, name, f"it gathers {len(jobs)} jobs, the limit is {MAX_GATHERED}: gather them in parts"
+            run.job.kind,
+            name,
+            f"it has {len(jobs)} child jobs, but the limit is {MAX_GATHERED}. Split them over several job.gather calls",
         )
     handlers = registry()
     for kind in {job.kind for job in jobs} & handlers.keys():
@@ -69,18 +71,21 @@ def as_own(run: HostedRun, name: str, jobs: Sequence[NewJob]) -> list[NewJob]:
     try:
         return [job.with_header(PARENT_HEADER, str(run.job.id)) for job in jobs]
     except InvalidJob as error:
-        reason = f"the headers of a job leave no room for {PARENT_HEADER!r}: with it, their JSON {error.reason}"
+        reason = (
+            f"the headers of a child job leave no room for {PARENT_HEADER!r}: with that header, their JSON "
+            f"{error.reason}"
+        )
         raise InvalidStep(run.job.kind, name, reason) from None
 
 
 def same_kind(one: str, other: str) -> bool:
-    """Whether these are names of one handler."""
+    """Return whether both kinds refer to the same handler."""
     handlers = registry()
     return one == other or (one in handlers and handlers[one] is handlers.get(other))
 
 
 def outcome(run: HostedRun, name: str, jobs: Sequence[NewJob], ended: Sequence[GatheredJob]) -> tuple[str, str]:
-    """The state, done or failed, and the value of a step whose *jobs* have *ended*."""
+    """Return the state ("done" or "failed") and the value of a step whose child *jobs* have all finished."""
     # The handler's code may have changed since it enqueued them. So *jobs* only fills in kinds that are not on record.
     asked = [job.kind for job in jobs] if len(jobs) == len(ended) else [""] * len(ended)
     ended = [_with_kind(one, one.kind or kind) for one, kind in zip(ended, asked, strict=True)]
@@ -94,10 +99,10 @@ def outcome(run: HostedRun, name: str, jobs: Sequence[NewJob], ended: Sequence[G
 
 
 async def whole(store: Store, run: HostedRun, name: str, number: int, text: str) -> str:
-    """Return the stored value *text* with the results in it. Almost always they are, and nothing is awaited.
+    """Return the recorded value *text* with the results inlined. Usually they already are, and no query is needed.
 
     Raises:
-        InvalidStep: Somebody has deleted a result.
+        InvalidStep: A child's result was deleted.
     """
     if not text.startswith(_APART):
         return text
@@ -106,12 +111,14 @@ async def whole(store: Store, run: HostedRun, name: str, number: int, text: str)
     ended = [_with_kind(one, kind) for one, (_, kind) in zip(found, apart, strict=True)]
     if failed := _failed(ended):
         label = name if number == 1 else f"{name}#{number}"
-        raise InvalidStep(run.job.kind, name, f"the result of job {failed[0].id} was deleted: {_again(run, label)}")
+        raise InvalidStep(
+            run.job.kind, name, f"the result of child job {failed[0].id} was deleted. To recover, {_again(run, label)}"
+        )
     return _results(ended)
 
 
 def value(run: HostedRun, name: str, state: str, text: str, handlers: Mapping[str, Handler[...]]) -> list[Any]:
-    """The results in *text*, which `whole` has returned. Each has the type of its handler, if that is in *handlers*.
+    """Decode the *text* from `whole`. Each result gets its handler's return type, if the handler is in *handlers*.
 
     Raises:
         JobsFailed: The step has failed.
@@ -121,7 +128,9 @@ def value(run: HostedRun, name: str, state: str, text: str, handlers: Mapping[st
     if state == "failed":
         raise JobsFailed(name, [FailedJob(*one) for one in stored["failed"]], stored["total"])
     if not isinstance(stored, list):
-        raise InvalidStep(run.job.kind, name, f"its stored value is not a list of results: {_again(run, name)}")
+        raise InvalidStep(
+            run.job.kind, name, f"its recorded value is not a list of results. To recover, {_again(run, name)}"
+        )
     try:
         return [
             _form(handlers[kind]).decode(to_json(result).decode()) if kind in handlers else result
@@ -132,7 +141,7 @@ def value(run: HostedRun, name: str, state: str, text: str, handlers: Mapping[st
 
 
 def _with_kind(job: GatheredJob, kind: str) -> GatheredJob:
-    """Return *job* as one of *kind*. If its handler can only return None, that is its result even if none is stored."""
+    """Return *job* with its *kind* set. If its handler only returns None, a missing result counts as None."""
     if job.status == "done" and job.value is None:
         handler = registry().get(kind)
         if handler is not None and returns_nothing(handler.fn, each=handler.batch is not None):
@@ -152,7 +161,7 @@ def _failed(ended: Sequence[GatheredJob]) -> list[FailedJob]:
 
 
 def _cut(error: str, chars: int) -> str:
-    """*error* with at most *chars* characters. Its start is kept, because handlers read its first line."""
+    """Truncate *error* to *chars* characters. The start is kept, because handlers read the first line."""
     return error if len(error) <= chars else error[: max(0, chars - len(_CUT))] + _CUT[:chars]
 
 
@@ -161,7 +170,10 @@ def _results(ended: Sequence[GatheredJob]) -> str:
 
 
 def _again(run: HostedRun, name: str) -> str:
-    return f"run all its child jobs again, with new keys. Preview that with: {preview_retry(run.job.id, name)}"
+    return (
+        "run all of the step's child jobs again, with new idempotency keys. Preview that with: "
+        f"{preview_retry(run.job.id, name)}"
+    )
 
 
 @lru_cache(1024)
