@@ -6,12 +6,15 @@ from typing import Annotated
 
 import typer
 
+from supervisor.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.cli.error_report import say
-from supervisor.cli.options import DatabaseUrl, DryRun, JobId, Json, Schema
+from supervisor.cli.options import DryRun, JobId, Json
 from supervisor.cli.schedules import By, user_name
 
 
+@with_database_options
 def correct(
+    db: DatabaseOptions,
     job_id: JobId,
     arguments: Annotated[
         str,
@@ -26,8 +29,6 @@ def correct(
     from_: Annotated[str | None, typer.Option("--from", metavar="STEP", help="Retry, starting at this step.")] = None,
     by: By = None,
     dry_run: DryRun = False,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """Edit the arguments, queue or priority of a queued, dead or cancelled job.
@@ -39,7 +40,6 @@ def correct(
 
     from supervisor import adapters
     from supervisor.cli import kinds, output
-    from supervisor.cli.common import connection, load
     from supervisor.cli.enqueue import payload_text
     from supervisor.control.correction import Corrected, Correction
     from supervisor.db.queries.correction import queue_names_sync
@@ -56,10 +56,9 @@ def correct(
         from_step=from_,
         by=user_name(by),
     )
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings, dry_run=dry_run) as conn:
-        is_new = queue is not None and queue not in queue_names_sync(conn, settings.schema_)
-        done = adapters.of(conn).run(wanted.carry_out(settings.schema_, partial(kinds.check, settings.modules)))
+    with db.connect(dry_run=dry_run) as conn:
+        is_new = queue is not None and queue not in queue_names_sync(conn, db.schema)
+        done = adapters.of(conn).run(wanted.carry_out(db.schema, partial(kinds.check, db.load().modules)))
     assert isinstance(done, Corrected)
     if as_json:
         output.print_json({"id": job_id, **done._asdict()})

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from supervisor.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.cli.options import DatabaseUrl, Json, Schema
 
 if TYPE_CHECKING:
@@ -85,7 +86,9 @@ def debezium(
     )
 
 
+@with_database_options
 def switch(
+    db: DatabaseOptions,
     mode: Annotated[Mode, typer.Argument(help="What publishes events from now on.", show_default=False)],
     max_bytes: Annotated[
         int | None,
@@ -96,8 +99,6 @@ def switch(
             show_default=False,
         ),
     ] = None,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """Choose whether Debezium or relays publish outbox events.
@@ -110,15 +111,13 @@ def switch(
     some of those events, with the same ids.
     """
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.cli.error_report import wrong_use
     from supervisor.db.queries import debezium as debezium_sql
 
     if mode is Mode.RELAY and max_bytes is not None:
         raise wrong_use("--max-bytes", "is only for debezium")
-    settings = load(database_url=database_url, schema=schema)
-    where, source, moved = settings.schema_, settings.outbox_source, 0
-    with connection(settings) as conn:
+    where, source, moved = db.schema, db.load().outbox_source, 0
+    with db.connect() as conn:
         if mode is Mode.DEBEZIUM:
             before = debezium_sql.state(conn, where)
             limit = max_bytes or (before.max_bytes if before else None) or _MAX_BYTES

@@ -9,8 +9,9 @@ from typing import Annotated, Any, Final, Literal, cast
 
 import typer
 
+from supervisor.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.cli.error_report import read_option
-from supervisor.cli.options import DatabaseUrl, Json, Schema
+from supervisor.cli.options import Json
 from supervisor.model.options import KEYS, OPTIONS, Option, Where
 from supervisor.runtime.durations import seconds
 
@@ -80,7 +81,9 @@ def _with_options(command: Callable[..., None]) -> Callable[..., None]:
 
 
 @_with_options
+@with_database_options
 def enqueue(
+    db: DatabaseOptions,
     kind: Annotated[
         str, typer.Argument(help="The job's kind: the name of its handler, such as email.welcome.", show_default=False)
     ],
@@ -97,8 +100,6 @@ def enqueue(
             show_default=False,
         ),
     ] = None,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
     **given: Any,
 ) -> None:
@@ -108,7 +109,6 @@ def enqueue(
     key can include a value from each job's payload, as in --unique-key 'user:{user_id}'.
     """
     from supervisor.cli import enqueue_lines, output
-    from supervisor.cli.common import connection, load
     from supervisor.cli.error_report import wrong_use
     from supervisor.client.enqueueing import enqueue_many
     from supervisor.db.queries.kinds import declared
@@ -128,15 +128,14 @@ def enqueue(
     # Check the job before connecting: this reports a mistyped option even if the database cannot be reached.
     job = NewJob(kind, payload, **options)
     jobs = {1: job} if lines is None else enqueue_lines.read_jobs(lines, kind, options)
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings) as conn, refusals(settings.schema_), conn.transaction():
+    with db.connect() as conn, refusals(db.schema), conn.transaction():
         if lines is not None:
-            enqueue_lines.check_keys(jobs, declared(conn, settings.schema_, kind)[0])
+            enqueue_lines.check_keys(jobs, declared(conn, db.schema, kind)[0])
         try:
-            answers = enqueue_many(conn, jobs.values(), on_conflict=on_conflict, schema=settings.schema_)
+            answers = enqueue_many(conn, jobs.values(), on_conflict=on_conflict, schema=db.schema)
         except InvalidJob as error:  # an index would mean nothing to the user
             raise InvalidJob(error.field.removeprefix("jobs[0]."), error.reason) from None
-        own, running = declared(conn, settings.schema_, kind)
+        own, running = declared(conn, db.schema, kind)
     if lines is not None:
         enqueue_lines.print_result(kind, dict(zip(jobs, answers, strict=True)), as_json=as_json)
     elif as_json:

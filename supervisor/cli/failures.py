@@ -9,15 +9,16 @@ from typing import Annotated
 
 import typer
 
-from supervisor.cli.options import DatabaseUrl, Json, Schema
+from supervisor.cli.database_options import DatabaseOptions, with_database_options
+from supervisor.cli.options import Json
 
 
+@with_database_options
 def failures(
+    db: DatabaseOptions,
     limit: Annotated[
         int, typer.Option("--limit", "-n", min=1, max=1000, help="Print at most this many failures.")
     ] = 20,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """List the errors of dead and retried jobs, grouped by failure, most recent first.
@@ -26,12 +27,10 @@ def failures(
     hour, and shows the trend compared with the hour before.
     """
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.db.queries import failures as failures_sql
 
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings) as conn:
-        found = failures_sql.failures(conn, settings.schema_, limit=limit)
+    with db.connect() as conn:
+        found = failures_sql.failures(conn, db.schema, limit=limit)
     if as_json:
         output.print_json({"failures": [one.document() for one in found], "counted": failures_sql.MOST_COUNTED})
         return

@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
-from supervisor.cli.options import DatabaseUrl, Decrypt, JobId, Json, Schema
+from supervisor.cli.database_options import DatabaseOptions, with_database_options
+from supervisor.cli.options import Decrypt, JobId, Json
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -16,14 +17,14 @@ if TYPE_CHECKING:
 _STYLES: Final = {"debug": "dim", "warning": "yellow", "error": "bold red", "critical": "bold red"}
 
 
+@with_database_options
 def logs(
+    db: DatabaseOptions,
     job_id: JobId,
     runs: Annotated[
         int | None, typer.Option(min=1, help="Show only this many of the latest runs.", show_default=False)
     ] = None,
     decrypt: Decrypt = False,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """Show the log lines of a job's handler, grouped by run. This also works while the job is running.
@@ -37,16 +38,14 @@ def logs(
     oldest.
     """
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.cli.jobs import no_such_job
     from supervisor.db.queries import operator as operator_sql
     from supervisor.db.queries.logs import MOST_RUNS, job_logs
 
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings) as conn:
-        found = job_logs(conn, settings.schema_, job_id, decrypt=decrypt)[-(runs or MOST_RUNS) :]
-        if not found and operator_sql.show_job(conn, settings.schema_, job_id, most=0) is None:
-            raise no_such_job(job_id, settings.schema_)
+    with db.connect() as conn:
+        found = job_logs(conn, db.schema, job_id, decrypt=decrypt)[-(runs or MOST_RUNS) :]
+        if not found and operator_sql.show_job(conn, db.schema, job_id, most=0) is None:
+            raise no_such_job(job_id, db.schema)
     if as_json:
         documents = [run._asdict() | {"lines": [line._asdict() for line in run.lines]} for run in found]
         output.print_json({"id": job_id, "runs": documents})

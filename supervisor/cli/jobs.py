@@ -11,7 +11,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from supervisor.cli.options import DatabaseUrl, Decrypt, JobId, Json, Schema
+from supervisor.cli.database_options import DatabaseOptions, with_database_options
+from supervisor.cli.options import Decrypt, JobId, Json
 from supervisor.cli.selection import chosen, with_filter_options
 from supervisor.db.schema.job_columns import shown
 
@@ -27,29 +28,27 @@ if TYPE_CHECKING:
 
 
 @with_filter_options
+@with_database_options
 def list_(
+    db: DatabaseOptions,
     limit: Annotated[int, typer.Option("--limit", "-n", min=1, max=10_000, help="Show at most this many jobs.")] = 20,
     before: Annotated[
         int | None,
         typer.Option(metavar="ID", help="Show only jobs with a lower id. Use this for paging.", show_default=False),
     ] = None,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
     **filters: Any,
 ) -> None:
     """List jobs, newest first."""
     from supervisor.adapters.psycopg import PsycopgAdapter
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.control import paging
     from supervisor.control.selection import select
     from supervisor.control.story import status_word
 
     wanted = chosen(filters, select)
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings) as conn:
-        found = PsycopgAdapter(conn).run(paging.page(settings.schema_, wanted, before=before, limit=limit))
+    with db.connect() as conn:
+        found = PsycopgAdapter(conn).run(paging.page(db.schema, wanted, before=before, limit=limit))
     rows, following = found.rows, found.older
     if as_json:
         output.print_json({"jobs": [asdict(row) for row in rows], "next_before": following})
@@ -96,16 +95,10 @@ def no_such_job(job_id: int, schema: str) -> CommandFailed:
     )
 
 
-def show(
-    job_id: JobId,
-    decrypt: Decrypt = False,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
-    as_json: Json = False,
-) -> None:
+@with_database_options
+def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: Json = False) -> None:
     """Show a job's details, including its payload, timestamps, steps and errors."""
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.control.handler_steps import steps_of
     from supervisor.db.queries import forecast as forecast_sql
     from supervisor.db.queries import gates as gates_sql
@@ -113,18 +106,17 @@ def show(
     from supervisor.db.queries import needs as needs_sql
     from supervisor.db.queries import operator as operator_sql
 
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings) as conn:
-        row = operator_sql.show_job(conn, settings.schema_, job_id)
-        gate = None if row is None else gates_sql.of_job(conn, settings.schema_, job_id)
+    with db.connect() as conn:
+        row = operator_sql.show_job(conn, db.schema, job_id)
+        gate = None if row is None else gates_sql.of_job(conn, db.schema, job_id)
         chars = None if as_json or decrypt else _MOST_OF_VALUE
-        steps = operator_sql.job_steps(conn, settings.schema_, job_id, chars=chars)
-        mailbox = messages_sql.waiting(conn, settings.schema_, job_id, chars=chars)
+        steps = operator_sql.job_steps(conn, db.schema, job_id, chars=chars)
+        mailbox = messages_sql.waiting(conn, db.schema, job_id, chars=chars)
         living = row is not None and row["status"] in ("queued", "running")
-        will_run = forecast_sql.forecast_of(conn, settings.schema_, job_id) if living else None
-        need = needs_sql.of_job(conn, settings.schema_, job_id) if living else None
+        will_run = forecast_sql.forecast_of(conn, db.schema, job_id) if living else None
+        need = needs_sql.of_job(conn, db.schema, job_id) if living else None
     if row is None:
-        raise no_such_job(job_id, settings.schema_)
+        raise no_such_job(job_id, db.schema)
     row["need"] = need
     if decrypt:
         _decrypt(row, steps, mailbox)

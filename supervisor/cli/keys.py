@@ -11,8 +11,9 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
+from supervisor.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.cli.error_report import CommandFailed
-from supervisor.cli.options import DatabaseUrl, Json, Schema
+from supervisor.cli.options import Json
 from supervisor.errors import SettingsInvalid
 
 if TYPE_CHECKING:
@@ -23,23 +24,23 @@ _MOST_WALKS: Final = 5
 """Jobs move between tables during a walk, so one is not always enough."""
 
 
-def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False) -> None:
+@with_database_options
+def list_(db: DatabaseOptions, as_json: Json = False) -> None:
     """List the encryption keys, with the number of rows that each key has encrypted.
 
     Keep a key for as long as it has any rows. The command reads every stored value. It also shows which keys each
     running supervisor has.
     """
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.db.queries import keys as keys_sql
     from supervisor.runtime.encryption import keyring
 
-    settings = load(database_url=database_url, schema=schema)
+    db.load()
     ring = keyring()
-    with connection(settings) as conn:
+    with db.connect() as conn:
         stores = {key: dict[str, int]() for key in (ring.ids if ring else ())}
-        used = _by_key(keys_sql.usage(conn, settings.schema_))
-        services = keys_sql.of_services(conn, settings.schema_)
+        used = _by_key(keys_sql.usage(conn, db.schema))
+        services = keys_sql.of_services(conn, db.schema)
     plain = used.pop(None, {})
     stores |= {key: found for key, found in used.items() if key is not None}
     if as_json:
@@ -65,7 +66,8 @@ def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json
         out.print(output.cell(f"supervisor {name} {has}"))
 
 
-def reencrypt(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False) -> None:
+@with_database_options
+def reencrypt(db: DatabaseOptions, as_json: Json = False) -> None:
     """Re-encrypt stored data with the first key in SUPERVISOR_PAYLOAD_KEYS.
 
     Supervisors can keep running, but the command does not start while one of them still encrypts with another key. It
@@ -75,26 +77,25 @@ def reencrypt(database_url: DatabaseUrl = None, schema: Schema = None, as_json: 
     unencrypted.
     """
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.db.queries import keys as keys_sql
     from supervisor.runtime.encryption import VARIABLE, keyring
 
-    settings = load(database_url=database_url, schema=schema)
+    db.load()
     ring = keyring()
     if ring is None:
         raise SettingsInvalid([f"{VARIABLE} is not set: set it to the new key, a comma, and the old one"])
     first = ring.ids[0]
     changed = Counter[str]()
-    with connection(settings) as conn:
-        _check_services(keys_sql.of_services(conn, settings.schema_), first)
+    with db.connect() as conn:
+        _check_services(keys_sql.of_services(conn, db.schema), first)
         for walk in range(_MOST_WALKS + 1):
-            left = [one for one in keys_sql.usage(conn, settings.schema_) if one.key_id not in (None, first)]
+            left = [one for one in keys_sql.usage(conn, db.schema) if one.key_id not in (None, first)]
             readable = [one for one in left if one.key_id in ring]
             if not readable or walk == _MOST_WALKS:
                 break
             old = {str(one.key_id) for one in readable}
             for store in sorted({one.store for one in readable}):
-                changed[store] += keys_sql.encrypt_anew(conn, settings.schema_, store, ring, old)
+                changed[store] += keys_sql.encrypt_anew(conn, db.schema, store, ring, old)
     done = f"{output.count(changed.total())} rows were re-encrypted with key {first}"
     if left:
         raise CommandFailed(f"{done}, but other keys are still needed. {_why_left(left, ring)}")

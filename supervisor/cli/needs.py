@@ -6,22 +6,22 @@ from typing import Annotated
 
 import typer
 
-from supervisor.cli.options import DatabaseUrl, DryRun, Json, Schema
+from supervisor.cli.database_options import DatabaseOptions, with_database_options
+from supervisor.cli.options import DryRun, Json
 
 NeedArgument = Annotated[
     str, typer.Argument(metavar="NAME", help="The dependency, as named in needs=.", show_default=False)
 ]
 
 
-def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False) -> None:
+@with_database_options
+def list_(db: DatabaseOptions, as_json: Json = False) -> None:
     """List the dependencies that are unavailable or were recently. Any that are not listed are available."""
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.control.needs import needs
 
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings) as conn:
-        found = needs(conn, schema=settings.schema_)
+    with db.connect() as conn:
+        found = needs(conn, schema=db.schema)
     if as_json:
         output.print_json({"needs": [one._asdict() for one in found]})
         return
@@ -43,7 +43,9 @@ def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json
     out.print(table)
 
 
+@with_database_options
 def close(
+    db: DatabaseOptions,
     name: NeedArgument,
     for_: Annotated[
         str,
@@ -56,21 +58,17 @@ def close(
         typer.Option(metavar="WHO", help="Name to record as the author (default: your user name).", show_default=False),
     ] = None,
     dry_run: DryRun = False,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """Mark a dependency as unavailable, so that the jobs that use it wait. Running jobs are not interrupted."""
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.cli.queues import user_name
     from supervisor.cli.selection import read_length
     from supervisor.control.needs import MAX_CLOSED_S, close_need
 
     for_s = read_length("--for", for_, MAX_CLOSED_S)
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings, dry_run=dry_run) as conn:
-        changed = close_need(conn, name, for_=for_s, by=by or user_name(), schema=settings.schema_)
+    with db.connect(dry_run=dry_run) as conn:
+        changed = close_need(conn, name, for_=for_s, by=by or user_name(), schema=db.schema)
     if as_json:
         output.print_json({"need": name, "state": "closed", "changed": changed})
     else:
@@ -78,24 +76,17 @@ def close(
         output.console().print(text, style="green" if changed else "yellow", markup=False)
 
 
-def open_(
-    name: NeedArgument,
-    dry_run: DryRun = False,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
-    as_json: Json = False,
-) -> None:
+@with_database_options
+def open_(db: DatabaseOptions, name: NeedArgument, dry_run: DryRun = False, as_json: Json = False) -> None:
     """Mark a dependency as available, so that the jobs that use it run.
 
     If the jobs find that the dependency is still down, it is marked as unavailable again.
     """
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.control.needs import open_need
 
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings, dry_run=dry_run) as conn:
-        changed = open_need(conn, name, schema=settings.schema_)
+    with db.connect(dry_run=dry_run) as conn:
+        changed = open_need(conn, name, schema=db.schema)
     if as_json:
         output.print_json({"need": name, "state": "open", "changed": changed})
     else:

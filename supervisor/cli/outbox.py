@@ -6,7 +6,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from supervisor.cli.options import DatabaseUrl, DryRun, Json, Plan, Schema, Yes
+from supervisor.cli.database_options import DatabaseOptions, with_database_options
+from supervisor.cli.options import DryRun, Json, Plan, Yes
 from supervisor.runtime import exit_codes
 
 if TYPE_CHECKING:
@@ -19,18 +20,17 @@ Ids = Annotated[list[int] | None, typer.Argument(metavar="[ID]...", help="Ids of
 _BATCH = 500
 
 
-def status(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False) -> None:
+@with_database_options
+def status(db: DatabaseOptions, as_json: Json = False) -> None:
     """Show the number of pending and parked events, and the state of the relays or of Debezium."""
     from supervisor.cli import debezium, output
-    from supervisor.cli.common import connection, load
     from supervisor.db.queries import debezium as debezium_sql
     from supervisor.db.queries import outbox as outbox_sql
     from supervisor.db.queries.operator import refusals
 
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings) as conn, refusals(settings.schema_):
-        state, relays = outbox_sql.state(conn, settings.schema_), outbox_sql.relays(conn, settings.schema_)
-        connector = debezium_sql.state(conn, settings.schema_)
+    with db.connect() as conn, refusals(db.schema):
+        state, relays = outbox_sql.state(conn, db.schema), outbox_sql.relays(conn, db.schema)
+        connector = debezium_sql.state(conn, db.schema)
     if as_json:
         output.print_json({**state._asdict(), "relays": relays, **debezium.document(connector)})
         return
@@ -59,7 +59,9 @@ def status(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Jso
         out.print(shown)
 
 
+@with_database_options
 def list_(
+    db: DatabaseOptions,
     sent: Annotated[
         bool, typer.Option("--sent", help="List published events that are still kept, newest first.")
     ] = False,
@@ -67,8 +69,6 @@ def list_(
     topic: Topic = None,
     after: Annotated[int, typer.Option(help="Start after this id.")] = -1,
     limit: Annotated[int, typer.Option(min=1, max=10_000, help="Show at most this many events.")] = 50,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """List parked events: events that the broker rejected too many times.
@@ -76,7 +76,6 @@ def list_(
     Use --pending or --sent to list unpublished or published events instead.
     """
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.cli.error_report import wrong_use
     from supervisor.db.queries import outbox as outbox_sql
     from supervisor.db.queries.operator import refusals
@@ -84,9 +83,8 @@ def list_(
     if sent and pending:
         raise wrong_use("--sent", "and --pending cannot be used together")
     place = "sent" if sent else "pending" if pending else "parked"
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings) as conn, refusals(settings.schema_):
-        found = outbox_sql.events(conn, settings.schema_, place, topic=topic, after=after, limit=limit)
+    with db.connect() as conn, refusals(db.schema):
+        found = outbox_sql.events(conn, db.schema, place, topic=topic, after=after, limit=limit)
     if as_json:
         output.print_json({"place": place, "events": found})
         return
@@ -110,43 +108,44 @@ def list_(
     output.console().print(shown)
 
 
+@with_database_options
 def replay(
+    db: DatabaseOptions,
     ids: Ids = None,
     every: Annotated[bool, typer.Option("--all", help="Select all parked events, or all in --topic.")] = False,
     topic: Topic = None,
     yes: Yes = False,
     dry_run: DryRun = False,
     plan: Plan = None,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """Return parked events to the outbox, in their original order.
 
     Later events with the same keys are published after them.
     """
-    _change("replay", "requeued", ids, every, topic, yes, dry_run, plan, database_url, schema, as_json)
+    _change(db, "replay", "requeued", ids, every, topic, yes, dry_run, plan, as_json)
 
 
+@with_database_options
 def drop(
+    db: DatabaseOptions,
     ids: Ids = None,
     every: Annotated[bool, typer.Option("--all", help="Select all parked events, or all in --topic.")] = False,
     topic: Topic = None,
     yes: Yes = False,
     dry_run: DryRun = False,
     plan: Plan = None,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """Delete parked events, so that they are never published.
 
     This unblocks later events with the same keys.
     """
-    _change("drop", "dropped", ids, every, topic, yes, dry_run, plan, database_url, schema, as_json)
+    _change(db, "drop", "dropped", ids, every, topic, yes, dry_run, plan, as_json)
 
 
 def _change(
+    db: DatabaseOptions,
     word: str,
     done: str,
     ids: list[int] | None,
@@ -155,12 +154,9 @@ def _change(
     yes: bool,
     dry_run: bool,
     plan_file: str | None,
-    database_url: str | None,
-    schema: str | None,
     as_json: bool,
 ) -> None:
     from supervisor.cli import output, plan
-    from supervisor.cli.common import connection, load
     from supervisor.cli.error_report import say, wrong_use
     from supervisor.db.queries import outbox as outbox_sql
     from supervisor.db.queries.operator import refusals
@@ -168,7 +164,7 @@ def _change(
     if every == bool(ids) or (topic is not None and not every):
         raise wrong_use("[ID]...", "or --all is required, but not both; --topic needs --all")
     act: Callable[[SyncConn, str, list[int]], list[int]] = outbox_sql.replay if word == "replay" else outbox_sql.drop
-    settings = load(database_url=database_url, schema=schema)
+    db.load()
     planned = None if plan_file is None or dry_run else plan.read(plan_file)
 
     def allowed(some: list[int]) -> list[int]:
@@ -176,19 +172,17 @@ def _change(
 
     touched: list[int] = []
     missing: list[int] = []
-    with connection(settings, dry_run=dry_run) as conn, refusals(settings.schema_):
+    with db.connect(dry_run=dry_run) as conn, refusals(db.schema):
         if ids:
-            touched = act(conn, settings.schema_, allowed(ids))
+            touched = act(conn, db.schema, allowed(ids))
             missing = sorted(set(ids) - set(touched))
         else:
             if not yes and not dry_run:
                 which = "all parked events" if topic is None else f"all parked events of topic {topic!r}"
                 typer.confirm(f"{word} {which}?", abort=True, err=True)
             after = -1
-            while batch := _ids(
-                outbox_sql.events(conn, settings.schema_, "parked", topic=topic, after=after, limit=_BATCH)
-            ):
-                touched += act(conn, settings.schema_, allowed(batch))
+            while batch := _ids(outbox_sql.events(conn, db.schema, "parked", topic=topic, after=after, limit=_BATCH)):
+                touched += act(conn, db.schema, allowed(batch))
                 after = batch[-1]
     if plan_file is not None and dry_run:
         plan.write(plan_file, touched)

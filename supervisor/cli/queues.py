@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from supervisor.cli.options import DatabaseUrl, DryRun, Json, Schema
+from supervisor.cli.database_options import DatabaseOptions, with_database_options
+from supervisor.cli.options import DryRun, Json
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -39,18 +40,17 @@ class Shown:
     max_per_worker: int | None = None
 
 
-def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json = False) -> None:
+@with_database_options
+def list_(db: DatabaseOptions, as_json: Json = False) -> None:
     """List the queues in use, with their state and limits."""
     from dataclasses import asdict
 
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.db.queries import queues as queues_sql
 
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings) as conn:
-        stored = {one.name: one for one in queues_sql.settings(conn, settings.schema_)}
-        names = sorted({*stored, *queues_sql.names(conn, settings.schema_)})
+    with db.connect() as conn:
+        stored = {one.name: one for one in queues_sql.settings(conn, db.schema)}
+        names = sorted({*stored, *queues_sql.names(conn, db.schema)})
     lines = [_shown(name, stored.get(name)) for name in names]
     if as_json:
         output.print_json({"queues": [asdict(line) for line in lines]})
@@ -75,7 +75,9 @@ def list_(database_url: DatabaseUrl = None, schema: Schema = None, as_json: Json
     out.print(table)
 
 
+@with_database_options
 def pause(
+    db: DatabaseOptions,
     queue: QueueArgument,
     by: Annotated[
         str | None,
@@ -84,8 +86,6 @@ def pause(
         ),
     ] = None,
     dry_run: DryRun = False,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """Pause a queue, so that workers stop claiming its jobs.
@@ -97,29 +97,26 @@ def pause(
     who = by if by is not None else user_name()
     check_settings(queue, by=who)
     _send(
-        queue, dry_run, database_url, schema, as_json,
+        db, queue, dry_run, as_json,
         lambda conn, where: pause_queue(conn, queue, by=who, schema=where), "paused", "was paused already",
     )  # fmt: skip
 
 
-def resume(
-    queue: QueueArgument,
-    dry_run: DryRun = False,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
-    as_json: Json = False,
-) -> None:
+@with_database_options
+def resume(db: DatabaseOptions, queue: QueueArgument, dry_run: DryRun = False, as_json: Json = False) -> None:
     """Resume a paused queue."""
     from supervisor.control.queues import check_settings, resume_queue
 
     check_settings(queue)
     _send(
-        queue, dry_run, database_url, schema, as_json,
+        db, queue, dry_run, as_json,
         lambda conn, where: resume_queue(conn, queue, schema=where), "resumed", "was not paused",
     )  # fmt: skip
 
 
+@with_database_options
 def set_(
+    db: DatabaseOptions,
     queue: QueueArgument,
     max_running: Annotated[
         int | None,
@@ -138,8 +135,6 @@ def set_(
         ),
     ] = None,
     dry_run: DryRun = False,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """Set a queue's concurrency limits or rate limit.
@@ -167,10 +162,12 @@ def set_(
     phrases = [f"runs at most {max_running} at one time"] if max_running is not None else []
     phrases += [f"runs at most {max_per_worker} at one time in each worker"] if max_per_worker is not None else []
     phrases += [f"starts at most {output.rate(limit, period_s)}"] if limit is not None else []
-    _send(queue, dry_run, database_url, schema, as_json, command, " and ".join(phrases), "")
+    _send(db, queue, dry_run, as_json, command, " and ".join(phrases), "")
 
 
+@with_database_options
 def unset(
+    db: DatabaseOptions,
     queue: QueueArgument,
     what: Annotated[
         str | None,
@@ -181,8 +178,6 @@ def unset(
         ),
     ] = None,
     dry_run: DryRun = False,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """Remove a queue's limits. A paused queue stays paused."""
@@ -193,17 +188,16 @@ def unset(
     check_settings(queue, what=what)
     named = "limit" if what is None else what
     _send(
-        queue, dry_run, database_url, schema, as_json,
+        db, queue, dry_run, as_json,
         lambda conn, where: unset_queue(conn, queue, what=cast("What | None", what), schema=where),
         f"has no {named} any more", f"had no {named}",
     )  # fmt: skip
 
 
 def _send(
+    db: DatabaseOptions,
     queue: str,
     dry_run: bool,
-    database_url: str | None,
-    schema: str | None,
     as_json: bool,
     command: Any,
     done: str,
@@ -212,16 +206,13 @@ def _send(
     from dataclasses import asdict
 
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.cli.error_report import say
     from supervisor.db.queries import queues as queues_sql
 
-    settings = load(database_url=database_url, schema=schema)
-    where = settings.schema_
-    with connection(settings, dry_run=dry_run) as conn:
-        changed = bool(command(conn, where))
-        now = next((one for one in queues_sql.settings(conn, where) if one.name == queue), None)
-        known = queue in queues_sql.names(conn, where)
+    with db.connect(dry_run=dry_run) as conn:
+        changed = bool(command(conn, db.schema))
+        now = next((one for one in queues_sql.settings(conn, db.schema) if one.name == queue), None)
+        known = queue in queues_sql.names(conn, db.schema)
     if as_json:
         output.print_json({**asdict(_shown(queue, now)), "changed": changed})
     else:

@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from supervisor.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.cli.error_report import say, wrong_use
-from supervisor.cli.options import DatabaseUrl, DryRun, Json, Schema
+from supervisor.cli.options import DryRun, Json
 from supervisor.model.cron import read_timing
 from supervisor.model.cron_pitfalls import warn_of_schedule
 from supervisor.runtime.advice import redirected
@@ -52,23 +53,21 @@ _TICKS_SHOWN = 3
 _STYLES = {"open": "green", "paused": "yellow", "retired": "dim", "broken": "bold red"}
 
 
+@with_database_options
 def list_(
+    db: DatabaseOptions,
     runs: Annotated[int, typer.Option(min=1, max=1000, help="Upcoming runs to show for each schedule.")] = 1,
     prefix: Annotated[
         str | None, typer.Option(metavar="TEXT", help="Only schedules whose names start with this.", show_default=False)
     ] = None,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """List schedules, with their current settings and next runs."""
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.db.queries import schedules as schedules_sql
 
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings) as conn:
-        found = schedules_sql.listed(conn, settings.schema_, prefix=prefix)
+    with db.connect() as conn:
+        found = schedules_sql.listed(conn, db.schema, prefix=prefix)
     if as_json:
         output.print_json({"schedules": [_document(one, runs) for one in found]})
         return
@@ -98,7 +97,9 @@ def list_(
     out.print(table)
 
 
+@with_database_options
 def add(
+    db: DatabaseOptions,
     name: Annotated[
         str, typer.Argument(metavar="NAME", help="A new or existing schedule, such as report:42.", show_default=False)
     ],
@@ -115,8 +116,6 @@ def add(
     ] = "once",
     queue: Annotated[str | None, typer.Option(help="Queue for the jobs (default: the handler's queue).")] = None,
     dry_run: DryRun = False,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """Add or update a schedule for an existing handler, and show its next scheduled times.
@@ -135,7 +134,7 @@ def add(
     most = read_missed(missed)
     policy = "skip" if most == 0 else most
     _send(
-        name, dry_run, database_url, schema, as_json,
+        db, name, dry_run, as_json,
         lambda conn, where: add_schedule(
             conn, name, kind, json.loads(arguments), cron=cron, every=every_s, tz=tz, missed=policy, queue=queue,
             jitter=jitter_s, schema=where,
@@ -144,25 +143,18 @@ def add(
     )  # fmt: skip
 
 
-def remove(
-    name: ScheduleArgument,
-    dry_run: DryRun = False,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
-    as_json: Json = False,
-) -> None:
+@with_database_options
+def remove(db: DatabaseOptions, name: ScheduleArgument, dry_run: DryRun = False, as_json: Json = False) -> None:
     """Remove a schedule that was added at run time.
 
     A schedule that is declared by a handler cannot be removed. Pause it instead.
     """
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.control.schedules import check_command, remove_schedule
 
     check_command(name)
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings, dry_run=dry_run) as conn:
-        removed = remove_schedule(conn, name, schema=settings.schema_)
+    with db.connect(dry_run=dry_run) as conn:
+        removed = remove_schedule(conn, name, schema=db.schema)
     if as_json:
         output.print_json({"schedule": name, "removed": removed})
         return
@@ -170,12 +162,12 @@ def remove(
     output.console().print(text, style="green" if removed else "yellow", markup=False)
 
 
+@with_database_options
 def pause(
+    db: DatabaseOptions,
     name: ScheduleArgument,
     by: By = None,
     dry_run: DryRun = False,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """Pause a schedule, so that it enqueues no jobs until you resume it.
@@ -187,46 +179,39 @@ def pause(
     who = user_name(by)
     check_command(name, by=who)
     _send(
-        name, dry_run, database_url, schema, as_json,
+        db, name, dry_run, as_json,
         lambda conn, where: pause_schedule(conn, name, by=who, schema=where), "paused", "was paused already",
     )  # fmt: skip
 
 
-def resume(
-    name: ScheduleArgument,
-    dry_run: DryRun = False,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
-    as_json: Json = False,
-) -> None:
+@with_database_options
+def resume(db: DatabaseOptions, name: ScheduleArgument, dry_run: DryRun = False, as_json: Json = False) -> None:
     """Resume a paused schedule, starting at its next scheduled time."""
     from supervisor.control.schedules import check_command, resume_schedule
 
     check_command(name)
     _send(
-        name, dry_run, database_url, schema, as_json,
+        db, name, dry_run, as_json,
         lambda conn, where: resume_schedule(conn, name, schema=where), "resumed", "was not paused",
     )  # fmt: skip
 
 
+@with_database_options
 def run(
+    db: DatabaseOptions,
     name: ScheduleArgument,
     by: By = None,
     dry_run: DryRun = False,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """Enqueue a schedule's job now, even if the schedule is paused. The scheduled times do not change."""
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.control.schedules import check_command, run_schedule
 
     who = user_name(by)
     check_command(name, by=who)
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings, dry_run=dry_run) as conn:
-        job, created = run_schedule(conn, name, by=who, schema=settings.schema_)
+    with db.connect(dry_run=dry_run) as conn:
+        job, created = run_schedule(conn, name, by=who, schema=db.schema)
     if as_json:
         output.print_json({"schedule": name, "id": job, "created": created})
         return
@@ -236,7 +221,9 @@ def run(
     output.console().print(text, style="green" if created else "yellow", markup=False)
 
 
+@with_database_options
 def set_(
+    db: DatabaseOptions,
     name: ScheduleArgument,
     cron: Expression = None,
     every: Every = None,
@@ -254,8 +241,6 @@ def set_(
     ] = None,
     by: By = None,
     dry_run: DryRun = False,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """Override the timing that a handler declares for a schedule.
@@ -273,7 +258,7 @@ def set_(
     who = user_name(by)
     check_command(name, by=who, cron=stored, tz=zone, missed=most)
     _send(
-        name, dry_run, database_url, schema, as_json,
+        db, name, dry_run, as_json,
         lambda conn, where: set_schedule(
             conn, name, cron=cron, every=every_s, jitter=jitter_s, tz=tz, missed=policy, by=who, schema=where
         ),
@@ -281,13 +266,8 @@ def set_(
     )  # fmt: skip
 
 
-def unset(
-    name: ScheduleArgument,
-    dry_run: DryRun = False,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
-    as_json: Json = False,
-) -> None:
+@with_database_options
+def unset(db: DatabaseOptions, name: ScheduleArgument, dry_run: DryRun = False, as_json: Json = False) -> None:
     """Remove a schedule's overrides, so that its handler's settings apply again.
 
     A paused schedule stays paused.
@@ -296,16 +276,15 @@ def unset(
 
     check_command(name)
     _send(
-        name, dry_run, database_url, schema, as_json, lambda conn, where: unset_schedule(conn, name, schema=where),
+        db, name, dry_run, as_json, lambda conn, where: unset_schedule(conn, name, schema=where),
         "was reset to its handler's settings", "already has its handler's settings",
     )  # fmt: skip
 
 
 def _send(
+    db: DatabaseOptions,
     name: str,
     dry_run: bool,
-    database_url: str | None,
-    schema: str | None,
     as_json: bool,
     command: Callable[[SyncConn, str], bool | None],
     done: str,
@@ -314,14 +293,12 @@ def _send(
 ) -> None:
     """Send *command*, and print the next runs. *ticks* stand for them if this role may not read the entry."""
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.control.schedules import next_runs
 
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings, dry_run=dry_run) as conn:
+    with db.connect(dry_run=dry_run) as conn:
         with warnings.catch_warnings(record=True, action="always", category=RuntimeWarning) as caught:
-            changed = command(conn, settings.schema_) is not False
-        now = _read(conn, settings.schema_, name)
+            changed = command(conn, db.schema) is not False
+        now = _read(conn, db.schema, name)
     for warning in dict.fromkeys(str(one.message) for one in caught):
         say(warning)
     if now and now.problem is None:  # the command may have set only the interval or only the time zone

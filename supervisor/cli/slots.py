@@ -5,13 +5,16 @@ from typing import Annotated
 
 import typer
 
-from supervisor.cli.options import DatabaseUrl, Json, Schema
+from supervisor.cli.database_options import DatabaseOptions, with_database_options
+from supervisor.cli.options import Json
 
 _PATIENCE_S = 3.0
 _LOOK_EVERY_S = 0.05
 
 
+@with_database_options
 def slots(
+    db: DatabaseOptions,
     count: Annotated[
         int | None, typer.Argument(metavar="[COUNT]", help="Jobs per worker, 1 to 1000.", show_default=False)
     ] = None,
@@ -20,8 +23,6 @@ def slots(
         str | None,
         typer.Option(metavar="NAME", help="Only supervisors with this name (default: all).", show_default=False),
     ] = None,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """Show or change the number of jobs that each worker runs at once, without a restart.
@@ -30,7 +31,6 @@ def slots(
     that is higher. If SUPERVISOR_PREFETCH is not set, it counts as 400.
     """
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.cli.error_report import CommandFailed, say, wrong_use
     from supervisor.db.queries import status as status_sql
 
@@ -38,15 +38,13 @@ def slots(
         raise wrong_use("--reset", "or COUNT: give one of the two")
     if count is not None and not 1 <= count <= 1000:
         raise wrong_use("COUNT", f"is {count}, must be 1 to 1000; to stop all claims, use `supervisor drain`")
-    settings = load(database_url=database_url, schema=schema)
     changed = count is not None or reset
-    with connection(settings) as conn:
-        where = settings.schema_
+    with db.connect() as conn:
         if changed:
-            status_sql.set_slots(conn, where, count, name)
+            status_sql.set_slots(conn, db.schema, count, name)
         until = time.monotonic() + _PATIENCE_S
         while True:
-            found = [one for one in status_sql.parents(conn, where) if one.alive and name in (None, one.name)]
+            found = [one for one in status_sql.parents(conn, db.schema) if one.alive and name in (None, one.name)]
             late = [one.name for one in found if changed and one.detail.get("slots_set", "") != one.slots_set]
             if not late or time.monotonic() > until:
                 break

@@ -7,14 +7,15 @@ from typing import Annotated
 
 import typer
 
-from supervisor.cli.options import DatabaseUrl, JobId, Json, Schema
+from supervisor.cli.database_options import DatabaseOptions, with_database_options
+from supervisor.cli.options import JobId, Json
 
 
+@with_database_options
 def stack(
+    db: DatabaseOptions,
     job_id: JobId,
     timeout: Annotated[float, typer.Option(min=0.1, max=3600, help="Seconds to wait for a response.")] = 10.0,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """Show the current stack trace of a running job, without interrupting the job.
@@ -25,16 +26,14 @@ def stack(
     kill by up to 0.8 s.
     """
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.cli.error_report import CommandFailed
     from supervisor.cli.jobs import no_such_job
     from supervisor.control.stacks import job_stack
 
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings) as conn:
-        found = job_stack(conn, job_id, timeout=timeout, schema=settings.schema_)
+    with db.connect() as conn:
+        found = job_stack(conn, job_id, timeout=timeout, schema=db.schema)
     if found is None:
-        raise no_such_job(job_id, settings.schema_)
+        raise no_such_job(job_id, db.schema)
     if not found.stacks:
         raise CommandFailed(f"no stack of job {job_id}. {found.note}")
     if as_json:

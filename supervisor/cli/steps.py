@@ -9,33 +9,32 @@ from typing import Annotated
 
 import typer
 
+from supervisor.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.cli.error_report import say, wrong_use
-from supervisor.cli.options import DatabaseUrl, JobId, Json, Schema
+from supervisor.cli.options import JobId, Json
 from supervisor.runtime import exit_codes
 
 
+@with_database_options
 def signal(
+    db: DatabaseOptions,
     name: Annotated[str, typer.Argument(help="The name that jobs wait for, such as approval:17.", show_default=False)],
     value: Annotated[str, typer.Argument(metavar="[VALUE-JSON]", help="The signal's value, as JSON.")] = "null",
     remove: Annotated[bool, typer.Option("--remove", help="Delete the signal and its value instead.")] = False,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """Send a signal to all workflows that are waiting for it, or that wait for it later."""
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.client import signals
 
     given = _json("VALUE-JSON", value)
     if remove and given is not None:
         raise wrong_use("--remove", "takes only the name of the signal, and no value")
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings) as conn:
+    with db.connect() as conn:
         if remove:
-            changed = signals.remove_signal(conn, name, schema=settings.schema_)
+            changed = signals.remove_signal(conn, name, schema=db.schema)
         else:
-            changed = signals.signal(conn, name, given, schema=settings.schema_)
+            changed = signals.signal(conn, name, given, schema=db.schema)
     if as_json:
         output.print_json({"name": name, "removed" if remove else "first": changed})
     elif changed:
@@ -48,33 +47,31 @@ def signal(
         raise typer.Exit(exit_codes.FAILED)
 
 
+@with_database_options
 def send(
+    db: DatabaseOptions,
     job_id: JobId,
     topic: Annotated[str, typer.Argument(help="The message's topic.", show_default=False)],
     value: Annotated[str, typer.Argument(metavar="[VALUE-JSON]", help="The message's value, as JSON.")] = "null",
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """Send a message to a queued or running job."""
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.control.signals import send_message
 
     given = _json("VALUE-JSON", value)
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings) as conn:
-        send_message(conn, settings.schema_, job_id, topic, given)
+    with db.connect() as conn:
+        send_message(conn, db.schema, job_id, topic, given)
     if as_json:
         output.print_json({"id": job_id, "topic": topic})
     else:
         output.console().print("sent", style="green")
 
 
+@with_database_options
 def unreceived(
+    db: DatabaseOptions,
     limit: Annotated[int, typer.Option(min=1, max=100_000, help="Show at most this many rows.")] = 100,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """List the jobs that finished without receiving all of their messages.
@@ -82,12 +79,10 @@ def unreceived(
     Use `supervisor jobs show` to see the messages.
     """
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.db.queries import messages as messages_sql
 
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings) as conn:
-        found = messages_sql.unreceived(conn, settings.schema_, limit)
+    with db.connect() as conn:
+        found = messages_sql.unreceived(conn, db.schema, limit)
     if as_json:
         output.print_json({"unreceived": [one._asdict() for one in found]})
         return
@@ -97,21 +92,19 @@ def unreceived(
     output.console().print(table if found else "no finished job has unreceived messages")
 
 
+@with_database_options
 def hand_on(
+    db: DatabaseOptions,
     job_id: JobId,
     to: Annotated[int, typer.Argument(metavar="OTHER-ID", help="The job to move them to.", show_default=False)],
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """Move a finished job's unreceived messages to a queued or running job."""
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.client.messages import hand_on_messages
 
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings) as conn:
-        moved = hand_on_messages(conn, job_id, to, schema=settings.schema_)
+    with db.connect() as conn:
+        moved = hand_on_messages(conn, job_id, to, schema=db.schema)
     if as_json:
         output.print_json({"id": job_id, "to": to, "moved": moved})
     elif moved:
@@ -122,7 +115,9 @@ def hand_on(
         raise typer.Exit(exit_codes.FAILED)
 
 
+@with_database_options
 def answer(
+    db: DatabaseOptions,
     job_id: Annotated[int, typer.Argument(metavar="ID", help="The dead job.", show_default=False)],
     step: Annotated[
         str, typer.Argument(help="The step's name. For a repeated step, add its number: ship#2.", show_default=False)
@@ -131,8 +126,6 @@ def answer(
         str | None, typer.Option(metavar="JSON", help="The step took effect: record this as its result.")
     ] = None,
     again: Annotated[bool, typer.Option("--again", help="The step did not take effect: run it again.")] = False,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
     as_json: Json = False,
 ) -> None:
     """Resolve a step by hand, and retry its job.
@@ -141,7 +134,6 @@ def answer(
     Find out what happened, and then pass either --value or --again.
     """
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.cli.jobs import no_such_job
     from supervisor.control.jobs import answer_step
     from supervisor.db.queries import operator as operator_sql
@@ -149,16 +141,14 @@ def answer(
     if again == (value is not None):
         raise wrong_use("--value", "or --again: give one of the two")
     given = None if value is None else _json("--value", value)
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings) as conn:
-        where = settings.schema_
+    with db.connect() as conn:
         if again:
-            answered = answer_step(conn, job_id, step, again=True, schema=where)
+            answered = answer_step(conn, job_id, step, again=True, schema=db.schema)
         else:
-            answered = answer_step(conn, job_id, step, given, schema=where)
-        row = None if answered else operator_sql.show_job(conn, where, job_id)
+            answered = answer_step(conn, job_id, step, given, schema=db.schema)
+        row = None if answered else operator_sql.show_job(conn, db.schema, job_id)
     if not answered and row is None:
-        raise no_such_job(job_id, settings.schema_)
+        raise no_such_job(job_id, db.schema)
     if as_json:
         output.print_json({"id": job_id, "retried": answered})
     elif answered:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING
 
-from supervisor.cli.options import DatabaseUrl, JobId, Json, Schema
+from supervisor.cli.database_options import DatabaseOptions, with_database_options
+from supervisor.cli.options import JobId, Json
 
 if TYPE_CHECKING:
     from rich.console import Console
@@ -16,31 +17,25 @@ if TYPE_CHECKING:
 _MOST_OF_VALUE = 2000
 
 
-def story(
-    job_id: JobId,
-    database_url: DatabaseUrl = None,
-    schema: Schema = None,
-    as_json: Json = False,
-) -> None:
+@with_database_options
+def story(db: DatabaseOptions, job_id: JobId, as_json: Json = False) -> None:
     """Show a job's event history, with timestamps and full errors.
 
     The output also says which parts of the history were not kept.
     """
     from supervisor.cli import output
-    from supervisor.cli.common import connection, load
     from supervisor.cli.jobs import no_such_job
     from supervisor.control.story import status_word, tell
     from supervisor.db.queries import messages as messages_sql
     from supervisor.db.queries import operator as operator_sql
 
-    settings = load(database_url=database_url, schema=schema)
-    with connection(settings) as conn:
-        row = operator_sql.show_job(conn, settings.schema_, job_id, most=0)
-        steps = operator_sql.job_steps(conn, settings.schema_, job_id, chars=_MOST_OF_VALUE)
-        mailbox = messages_sql.waiting(conn, settings.schema_, job_id, chars=_MOST_OF_VALUE)
-        now = operator_sql.now(conn, settings.schema_)
+    with db.connect() as conn:
+        row = operator_sql.show_job(conn, db.schema, job_id, most=0)
+        steps = operator_sql.job_steps(conn, db.schema, job_id, chars=_MOST_OF_VALUE)
+        mailbox = messages_sql.waiting(conn, db.schema, job_id, chars=_MOST_OF_VALUE)
+        now = operator_sql.now(conn, db.schema)
     if row is None:
-        raise no_such_job(job_id, settings.schema_)
+        raise no_such_job(job_id, db.schema)
     made = tell({**row, "steps": steps, "messages": mailbox.first}, now)
     if as_json:
         output.print_json(made.document())
