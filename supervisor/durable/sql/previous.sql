@@ -19,28 +19,6 @@ begin
 end
 $fn$;
 
--- store_steps without idempotency keys and items.
-create or replace function {schema}.store_steps(
-    p_session bigint, p_ids bigint[], p_claims bigint[], p_names text[], p_numbers integer[], p_places integer[],
-    p_kinds text[], p_states text[], p_vals text[], p_failures integer[], p_errors text[], p_ran_s float8[],
-    p_origins text[], p_seens integer[], p_agains text[], p_pauses_s float8[]
-) returns setof integer
-language sql as $fn$
-    select * from {schema}.store_steps(p_session, p_ids, p_claims, p_names, p_numbers, p_places, p_kinds, p_states, p_vals,
-                                       p_failures, p_errors, p_ran_s, p_origins, p_seens, p_agains, p_pauses_s, '{}', '{}')
-$fn$;
-
--- await_steps for one run, without idempotency keys and items.
-create or replace function {schema}.await_steps(
-    p_session bigint, p_id bigint, p_claims bigint, p_names text[], p_numbers integer[], p_places integer[], p_kinds text[],
-    p_origins text[], p_signals text[], p_untils timestamptz[], p_fors_s float8[]
-) returns table (nth integer, ends text, value text, ago_s float8, left_s float8)
-language sql as $fn$
-    select a.nth, a.ends, a.value, a.ago_s, a.left_s
-      from {schema}.await_steps(p_session, array[p_id], array[p_claims], array_fill(p_id, array[cardinality(p_names)]), p_names,
-                                p_numbers, p_places, p_kinds, p_origins, p_signals, p_untils, p_fors_s, '{}', '{}') a
-$fn$;
-
 -- beyond_0_3: check whether release 0.3.0 can replay a workflow, before you downgrade (docs/upgrades.md).
 --
 -- Returns  null if it can. Otherwise, why it would confuse the recorded steps or change their idempotency keys.
@@ -110,19 +88,6 @@ begin
         end if;
         return next v_id;
     end loop;
-end
-$fn$;
-
--- note_steps: store steps that running jobs have begun or ended, as store_steps does, but without their origin and order.
-create or replace function {schema}.note_steps(
-    p_session bigint, p_ids bigint[], p_claims bigint[], p_names text[], p_numbers integer[], p_places integer[],
-    p_kinds text[], p_states text[], p_vals text[], p_failures integer[], p_errors text[], p_ran_s float8[]
-) returns setof integer
-language plpgsql as $fn$
-begin
-    return query select * from {schema}.store_steps(
-        p_session, p_ids, p_claims, p_names, p_numbers, p_places, p_kinds, p_states, p_vals, p_failures, p_errors, p_ran_s,
-        '{}', '{}', '{}', '{}');
 end
 $fn$;
 

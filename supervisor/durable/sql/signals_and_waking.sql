@@ -272,3 +272,30 @@ begin
     return true;
 end
 $fn$;
+
+-- remove_signal: delete a signal and its value, so that the name can be sent again.
+--
+--     select supervisor.remove_signal('approval:17');
+--
+-- Workflows that are already waiting for the signal still receive it. Each keeps a copy of the value, which is deleted
+-- with the workflow.
+--
+-- Returns  whether the signal existed.
+-- Locks    the signal, and the waits that have not read it. Also their queued jobs, because a worker that claimed one
+--          would block on the caller and stall the steps of all its jobs.
+-- Rights   as signal.
+create or replace function {schema}.remove_signal(p_name text) returns boolean
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+declare
+    v_signal {schema}.signal;
+begin
+    delete from {schema}.signal g where g.name = p_name returning g.* into v_signal;
+    if not found then
+        return false;
+    end if;
+    perform from {schema}.job j where j.id = any (array(select o.job_id from {schema}.owed_to(v_signal) o)) and j.lease is null
+        for no key update skip locked;
+    perform {schema}.hand_signal(v_signal, null);
+    return true;
+end
+$fn$;

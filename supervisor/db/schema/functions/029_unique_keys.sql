@@ -1,13 +1,5 @@
 -- Unique keys: finding the job that holds a key, and handling a new job that conflicts with it.
 
--- order_links: serialize transactions that give existing jobs new prerequisites. Internal; call it before taking a key.
---
--- Concurrent transactions cannot see each other's links, so together they could create a cycle.
-create or replace function {schema}.order_links() returns void
-language sql as $fn$
-    select pg_advisory_xact_lock(hashtextextended('pg-supervisor links ' || {schema_literal}, 0))
-$fn$;
-
 -- key_holder: the job that holds a key through unique_hold, and its state. No row if there is none. Internal.
 --
 -- A queued workflow that has begun steps counts as running for unique_states, because it will not read again what its

@@ -147,9 +147,3 @@ language sql as $fn$
      where s.id = late.id and s.closed_at is null and (s.expires_at < p_at or s.parent = any (p_gone))
     returning s.id, s.name
 $fn$;
-
--- reap in the form that the published release calls. It calls look itself.
-create or replace function {schema}.reap() returns table (id bigint, name text)
-language sql as $fn$
-    select r.id, r.name from {schema}.look() at, {schema}.reap(at, '{}', '{}') r
-$fn$;

@@ -5,6 +5,14 @@
 --   token    job.claims, which every claim increments. It is the fencing token of that run
 --   foreign  a kind that only other supervisors have a handler for
 
+-- claims_key: the key of the advisory lock that claims share. Internal.
+--
+-- Taking it exclusively waits for all claims in progress (features/queue_limits/sql/permits.sql).
+create or replace function {schema}.claims_key() returns bigint
+language sql immutable as $fn$
+    select hashtextextended('pg-supervisor claims ' || {schema_literal}, 0)
+$fn$;
+
 -- next_own: when the next job in a lane that the caller can run is due. Internal.
 --
 -- Params   p_after: only jobs that are due later than this. p_foreign: the foreign kinds.
@@ -468,60 +476,4 @@ begin
         'marks', json_build_object('lanes', coalesce(v_lanes, '{}'), 'at', coalesce(v_at, '{}'), 'ids', coalesce(v_at_id, '{}')))::text;
     return next;
 end
-$fn$;
-
--- work with the signature that releases 0.2 and 0.3 call. They need every payload.
-create or replace function {schema}.work(
-    p_session    bigint,
-    p_ids        bigint[],
-    p_claims     bigint[],
-    p_took       float8[],
-    p_keep       integer,
-    p_queues     text[],
-    p_priorities smallint[],
-    p_mark_at    timestamptz[],
-    p_mark_id    bigint[],
-    p_limit      integer,
-    p_lookback   interval,
-    p_hands      integer,
-    p_tids       tid[],
-    p_slots      integer,
-    p_foreign    text[],
-    p_running    integer[],
-    p_backlog    integer,
-    p_since      timestamptz
-) returns table (
-    lane integer, id bigint, claims bigint, kind text, payload text, headers text, attempts integer, max_attempts integer,
-    crashes integer, suspect boolean, timeout_s float8, created_at timestamptz, run_at timestamptz,
-    mark_at timestamptz, mark_id bigint, tid tid
-) language sql as $fn$
-    select * from {schema}.work(p_session, p_ids, p_claims, p_took, p_keep, p_queues, p_priorities, p_mark_at, p_mark_id, p_limit,
-                                p_lookback, p_hands, p_tids, p_slots, p_foreign, p_running, p_backlog, p_since, null)
-$fn$;
-
--- work with the signature that release 0.1 calls. That release passes no slots, so all claimed jobs count as started.
--- It has no foreign kinds, runs jobs past their start deadline, and does not obey max_per_worker.
-create or replace function {schema}.work(
-    p_session    bigint,
-    p_ids        bigint[],
-    p_claims     bigint[],
-    p_took       float8[],
-    p_keep       integer,
-    p_queues     text[],
-    p_priorities smallint[],
-    p_mark_at    timestamptz[],
-    p_mark_id    bigint[],
-    p_limit      integer,
-    p_lookback   interval,
-    p_hands      integer,
-    p_tids       tid[]
-) returns table (
-    lane integer, id bigint, claims bigint, kind text, payload text, headers text, attempts integer, max_attempts integer,
-    crashes integer, suspect boolean, timeout_s float8, created_at timestamptz, run_at timestamptz,
-    mark_at timestamptz, mark_id bigint, tid tid
-) language sql as $fn$
-    select w.lane, w.id, w.claims, w.kind, w.payload, w.headers, w.attempts, w.max_attempts, w.crashes, w.suspect,
-           nullif(w.timeout_s, 0), w.created_at, w.run_at, w.mark_at, w.mark_id, w.tid
-      from {schema}.work(p_session, p_ids, p_claims, p_took, p_keep, p_queues, p_priorities, p_mark_at, p_mark_id, p_limit,
-                         p_lookback, p_hands, p_tids, p_limit, '{}', '{}', null, null) w
 $fn$;

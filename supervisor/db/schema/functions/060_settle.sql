@@ -19,24 +19,6 @@ language sql immutable as $fn$
                 else p_errors end || p_entry
 $fn$;
 
--- due_at_gate, lacks_since: the real due time of a parked job. Internal; called by bury_jobs.
---
--- Locks    Planning a statement locks all indexes of its tables. Separate functions avoid those locks for ordinary
---          jobs.
-create or replace function {schema}.due_at_gate(p_id bigint) returns timestamptz
-language plpgsql stable as $fn$
-begin
-    return (select g.due_at from {schema}.gated g where g.job_id = p_id and g.gate is not null);
-end
-$fn$;
-
-create or replace function {schema}.lacks_since(p_id bigint) returns timestamptz
-language plpgsql stable as $fn$
-begin
-    return (select w.since from {schema}.need_job w where w.job_id = p_id);
-end
-$fn$;
-
 -- bury_jobs: move jobs to dead_letter, where they stay unless an operator retries them. Internal.
 --
 -- Only this function and bury_finished insert into dead_letter.

@@ -114,14 +114,6 @@ begin
 end
 $fn$;
 
--- low_water in the form that the published release calls. It has no foreign kinds.
-create or replace function {schema}.low_water(p_queues text[], p_priorities smallint[], p_at timestamptz[], p_id bigint[],
-                                              p_lookback interval)
-returns table (ord integer, mark_at timestamptz, mark_id bigint, due boolean, next_s float8, cost_ms float8)
-language sql as $fn$
-    select * from {schema}.low_water(p_queues, p_priorities, p_at, p_id, p_lookback, '{}')
-$fn$;
-
 -- sweep: move unclaimed jobs that claims would miss, and recover the jobs of closed sessions.
 --
 -- It reads a lane from lo up to, but excluding, hi. An unclaimed row there committed late or had its claim rolled back,

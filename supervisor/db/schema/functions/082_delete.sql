@@ -1,37 +1,5 @@
 -- Deleting jobs. Every table with per-job rows needs a line in delete_job; tests/db/test_delete.py searches all tables.
 
--- release_waiting: cancel or unblock the jobs that wait for jobs being deleted. Internal; called by delete_job.
---
--- Parents  The gate treats a missing prerequisite as successful. A waiting job is therefore cancelled here if its
---          prerequisite had not succeeded, unless it has after_failed = run.
--- Gathers  Without its link, a child job counts as gone rather than done, and the gather fails once the others finish.
--- Locks    the jobs that wait at the gate, as for any change of their links (features/keys/sql/gates.sql).
-create or replace function {schema}.release_waiting(p_ids bigint[], p_not_done bigint[]) returns void
-language plpgsql {pinned_joins} as $fn$
-declare
-    r record;
-begin
-    perform from {schema}.job j
-     where j.id = any (array(select l.child from {schema}.job_after l where l.parent = any (p_ids) and l.failed <> 'gather'))
-     order by j.id for update;
-    for r in
-        with gone as (delete from {schema}.job_after l where l.parent = any (p_ids) returning l.*)
-        select g.child, g.failed = 'gather' as gathers,
-               min(g.parent) filter (where g.failed in ('hold', 'cancel') and g.parent = any (p_not_done)) as lost
-          from gone g where g.child <> all (p_ids) group by 1, 2
-    loop
-        continue when not exists (select from {schema}.job j where j.id = r.child);
-        if r.lost is not null then
-            perform {schema}.cancel_child(r.child, format('prerequisite job %s was deleted', r.lost));
-        else
-            insert into {schema}.gate_note (gate, key)
-            values (case when r.gathers then {step_gate} else {parents_gate} end, case when r.gathers then 'j:' else '' end || r.child);
-            perform {schema}.tell_gates(date_trunc('second', clock_timestamp()));  -- one notification for many jobs
-        end if;
-    end loop;
-end
-$fn$;
-
 -- forget_notes: delete the notes that mention deleted jobs, or keys that only they had. Internal; called by delete_job.
 --
 -- Params   p_gates: the rows that the jobs had in gated.
@@ -67,44 +35,6 @@ begin
                     then not exists (select from {schema}.gated g where g.gate = {concurrency_gate} and g.concurrency_key = x.key offset 0)
                     else not exists (select from {schema}.gated g where g.gate = {rate_gate} and g.rate_key = x.key offset 0) end
            for update skip locked));
-end
-$fn$;
-
--- bequeath_tags: copy the tags of jobs being deleted to their failure handlers and own child jobs, so that deleting by
--- tag still finds those. Under the rules of release 0.3.0 they do not inherit tags. Internal.
-create or replace function {schema}.bequeath_tags(p_ids bigint[]) returns void
-language plpgsql {pinned_joins} as $fn$
-declare
-    r       record;
-    v_heirs bigint[];
-begin
-    for r in
-        select x.id, x.tags, f.id as follow_up,
-               array(select unnest(s.jobs) from {schema}.step s where s.job_id = x.id
-                      union select unnest(s.jobs) from {schema}.past_step s where s.job_id = x.id
-                      union select unnest(e.jobs) from json_to_recordset(x.steps) as e (jobs bigint[])) as members
-          from (select j.id, j.tags, j.headers, null::json as steps from {schema}.job j where j.id = any (p_ids)
-                 union all select d.id, d.tags, d.headers, null from {schema}.dead_letter d where d.id = any (p_ids)
-                 union all select h.id, h.tags, h.headers, h.steps from {schema}.done_jobs(p_ids) h) x
-         cross join lateral (select substring(x.headers -> {follow_up_header} ->> 'id' from '^[0-9]{1,18}$')::bigint) as f (id)
-         where x.tags <> '{}'
-    loop
-        continue when r.members = '{}' and r.follow_up is null;
-        loop  -- a job that moves to another table meanwhile is missed once
-            v_heirs := array(
-                select j.id from {schema}.jobs_of(r.members || r.follow_up) j
-                 where (j.tags @> r.tags) is not true
-                   and (r.id::text in (j.headers ->> {parent_header}, j.headers ->> {follows_header})
-                        or j.id = r.follow_up and j.headers is null));
-            exit when v_heirs = '{}';
-            perform from {schema}.job j where j.id = any (v_heirs) order by j.id for update;  -- see db/README.md
-            update {schema}.job j set tags = tsvector_to_array(array_to_tsvector(j.tags || r.tags)) where j.id = any (v_heirs);
-            update {schema}.dead_letter d set tags = tsvector_to_array(array_to_tsvector(d.tags || r.tags)) where d.id = any (v_heirs);
-            execute 'update {schema}.history h set tags = tsvector_to_array(array_to_tsvector(h.tags || $3))
-                      where h.id = any ($1) and cardinality($2) > 0 and h.finished_at = any ($2)'
-              using v_heirs, {schema}.done_at(v_heirs), r.tags;
-        end loop;
-    end loop;
 end
 $fn$;
 
@@ -197,32 +127,5 @@ begin
       from unnest(v_ids) as i (id)
         on conflict do nothing;
     return query select i.id, true from unnest(v_ids) as i (id) union all select i.id, false from unnest(v_left) as i (id) order by 1;
-end
-$fn$;
-
--- remove_signal: delete a signal and its value, so that the name can be sent again.
---
---     select supervisor.remove_signal('approval:17');
---
--- Workflows that are already waiting for the signal still receive it. Each keeps a copy of the value, which is deleted
--- with the workflow.
---
--- Returns  whether the signal existed.
--- Locks    the signal, and the waits that have not read it. Also their queued jobs, because a worker that claimed one
---          would block on the caller and stall the steps of all its jobs.
--- Rights   as signal.
-create or replace function {schema}.remove_signal(p_name text) returns boolean
-language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
-declare
-    v_signal {schema}.signal;
-begin
-    delete from {schema}.signal g where g.name = p_name returning g.* into v_signal;
-    if not found then
-        return false;
-    end if;
-    perform from {schema}.job j where j.id = any (array(select o.job_id from {schema}.owed_to(v_signal) o)) and j.lease is null
-        for no key update skip locked;
-    perform {schema}.hand_signal(v_signal, null);
-    return true;
 end
 $fn$;

@@ -1,10 +1,161 @@
--- Compatibility wrappers for internal functions of the published release. This release calls none of them.
+-- Wrappers for earlier releases. This release calls none of them. There are two groups:
 --
--- A call that begins during a migration waits for a table lock and then continues with its old function body, which
--- calls other functions by their old names and signatures. tests/upgrade/test_calls_under_way.py tests such calls.
+-- 1. Functions that the supervisors of an earlier release call during a rolling upgrade.
+-- 2. Functions that only other functions called. A call that begins during a migration waits for a table lock and then
+--    continues with its old function body, which calls other functions by their old names and signatures.
+--    tests/upgrade/test_calls_under_way.py tests such calls.
 --
 -- What must hold   The old callers never unpark a job, so each function here unparks the jobs that it admits.
--- Elsewhere        functions that no such call can reach (000_dropped.sql).
+-- Elsewhere        functions that no such call can reach (000_dropped.sql); workflows of earlier releases, which need
+--                  more than a wrapper (durable/sql/previous.sql).
+
+
+-- 1. Called by earlier releases.
+
+-- reap, without parameters. It calls look itself.
+create or replace function {schema}.reap() returns table (id bigint, name text)
+language sql as $fn$
+    select r.id, r.name from {schema}.look() at, {schema}.reap(at, '{}', '{}') r
+$fn$;
+
+-- work with the signature that releases 0.2 and 0.3 call. They need every payload.
+create or replace function {schema}.work(
+    p_session    bigint,
+    p_ids        bigint[],
+    p_claims     bigint[],
+    p_took       float8[],
+    p_keep       integer,
+    p_queues     text[],
+    p_priorities smallint[],
+    p_mark_at    timestamptz[],
+    p_mark_id    bigint[],
+    p_limit      integer,
+    p_lookback   interval,
+    p_hands      integer,
+    p_tids       tid[],
+    p_slots      integer,
+    p_foreign    text[],
+    p_running    integer[],
+    p_backlog    integer,
+    p_since      timestamptz
+) returns table (
+    lane integer, id bigint, claims bigint, kind text, payload text, headers text, attempts integer, max_attempts integer,
+    crashes integer, suspect boolean, timeout_s float8, created_at timestamptz, run_at timestamptz,
+    mark_at timestamptz, mark_id bigint, tid tid
+) language sql as $fn$
+    select * from {schema}.work(p_session, p_ids, p_claims, p_took, p_keep, p_queues, p_priorities, p_mark_at, p_mark_id, p_limit,
+                                p_lookback, p_hands, p_tids, p_slots, p_foreign, p_running, p_backlog, p_since, null)
+$fn$;
+
+-- work with the signature that release 0.1 calls. That release passes no slots, so all claimed jobs count as started.
+-- It has no foreign kinds, runs jobs past their start deadline, and does not obey max_per_worker.
+create or replace function {schema}.work(
+    p_session    bigint,
+    p_ids        bigint[],
+    p_claims     bigint[],
+    p_took       float8[],
+    p_keep       integer,
+    p_queues     text[],
+    p_priorities smallint[],
+    p_mark_at    timestamptz[],
+    p_mark_id    bigint[],
+    p_limit      integer,
+    p_lookback   interval,
+    p_hands      integer,
+    p_tids       tid[]
+) returns table (
+    lane integer, id bigint, claims bigint, kind text, payload text, headers text, attempts integer, max_attempts integer,
+    crashes integer, suspect boolean, timeout_s float8, created_at timestamptz, run_at timestamptz,
+    mark_at timestamptz, mark_id bigint, tid tid
+) language sql as $fn$
+    select w.lane, w.id, w.claims, w.kind, w.payload, w.headers, w.attempts, w.max_attempts, w.crashes, w.suspect,
+           nullif(w.timeout_s, 0), w.created_at, w.run_at, w.mark_at, w.mark_id, w.tid
+      from {schema}.work(p_session, p_ids, p_claims, p_took, p_keep, p_queues, p_priorities, p_mark_at, p_mark_id, p_limit,
+                         p_lookback, p_hands, p_tids, p_limit, '{}', '{}', null, null) w
+$fn$;
+
+-- low_water, without foreign kinds.
+create or replace function {schema}.low_water(p_queues text[], p_priorities smallint[], p_at timestamptz[], p_id bigint[],
+                                              p_lookback interval)
+returns table (ord integer, mark_at timestamptz, mark_id bigint, due boolean, next_s float8, cost_ms float8)
+language sql as $fn$
+    select * from {schema}.low_water(p_queues, p_priorities, p_at, p_id, p_lookback, '{}')
+$fn$;
+
+-- fire_schedule: fire_ticks, with fewer parameters and results.
+create or replace function {schema}.fire_schedule(
+    p_name text, p_revision bigint, p_at timestamptz, p_ticks timestamptz[], p_skipped bigint, p_following timestamptz
+) returns table (job bigint, late_s float8)
+language sql as $fn$
+    select f.job, f.late_s from {schema}.fire_ticks(p_name, p_revision, p_at, p_ticks, p_skipped, p_following) f
+$fn$;
+
+-- store_steps without idempotency keys and items.
+create or replace function {schema}.store_steps(
+    p_session bigint, p_ids bigint[], p_claims bigint[], p_names text[], p_numbers integer[], p_places integer[],
+    p_kinds text[], p_states text[], p_vals text[], p_failures integer[], p_errors text[], p_ran_s float8[],
+    p_origins text[], p_seens integer[], p_agains text[], p_pauses_s float8[]
+) returns setof integer
+language sql as $fn$
+    select * from {schema}.store_steps(p_session, p_ids, p_claims, p_names, p_numbers, p_places, p_kinds, p_states, p_vals,
+                                       p_failures, p_errors, p_ran_s, p_origins, p_seens, p_agains, p_pauses_s, '{}', '{}')
+$fn$;
+
+-- await_steps for one run, without idempotency keys and items.
+create or replace function {schema}.await_steps(
+    p_session bigint, p_id bigint, p_claims bigint, p_names text[], p_numbers integer[], p_places integer[], p_kinds text[],
+    p_origins text[], p_signals text[], p_untils timestamptz[], p_fors_s float8[]
+) returns table (nth integer, ends text, value text, ago_s float8, left_s float8)
+language sql as $fn$
+    select a.nth, a.ends, a.value, a.ago_s, a.left_s
+      from {schema}.await_steps(p_session, array[p_id], array[p_claims], array_fill(p_id, array[cardinality(p_names)]), p_names,
+                                p_numbers, p_places, p_kinds, p_origins, p_signals, p_untils, p_fors_s, '{}', '{}') a
+$fn$;
+
+-- note_steps: store steps that running jobs have begun or ended, as store_steps does, but without their origin and order.
+create or replace function {schema}.note_steps(
+    p_session bigint, p_ids bigint[], p_claims bigint[], p_names text[], p_numbers integer[], p_places integer[],
+    p_kinds text[], p_states text[], p_vals text[], p_failures integer[], p_errors text[], p_ran_s float8[]
+) returns setof integer
+language plpgsql as $fn$
+begin
+    return query select * from {schema}.store_steps(
+        p_session, p_ids, p_claims, p_names, p_numbers, p_places, p_kinds, p_states, p_vals, p_failures, p_errors, p_ran_s,
+        '{}', '{}', '{}', '{}');
+end
+$fn$;
+
+-- prune: one batch of every retention task, in one transaction.
+--
+-- Params   p_reach: for the status with the shorter retention, read only jobs that expired within this interval; null:
+--          all.
+-- Returns  how many rows were removed. The caller repeats this while it returns p_limit or more.
+create or replace function {schema}.prune(
+    p_keep_history interval, p_keep_dead interval, p_keep_cancelled interval, p_reach interval, p_limit integer
+) returns bigint
+language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
+declare
+    v_short constant timestamptz := clock_timestamp() - least(p_keep_dead, p_keep_cancelled);
+    v_keep  constant jsonb := jsonb_build_object('done', jsonb_build_object('*', extract(epoch from p_keep_history)));
+    v_total bigint := {schema}.prune_dead(null, null, clock_timestamp() - greatest(p_keep_dead, p_keep_cancelled), p_limit);
+begin
+    if p_keep_dead <> p_keep_cancelled then
+        v_total := v_total + {schema}.prune_dead(
+            case when p_keep_dead < p_keep_cancelled then 'dead' else 'cancelled' end, v_short - p_reach, v_short, p_limit);
+    end if;
+    return v_total + (select sum(greatest(0, {schema}.prune_piece(c, v_keep, case c when 'logs' then 10 else 1 end * p_limit)))
+                        from unnest(array[{pruned}]) as c where c <> 'dead');
+end
+$fn$;
+
+-- prune, with one time for dead and cancelled jobs.
+create or replace function {schema}.prune(p_keep_history interval, p_keep_dead interval, p_limit integer) returns bigint
+language sql security definer set search_path = pg_catalog, pg_temp as $fn$
+    select {schema}.prune(p_keep_history, p_keep_dead, p_keep_dead, null, p_limit)
+$fn$;
+
+
+-- 2. Called by the function bodies of earlier releases.
 
 -- options_problem, without tags and finish_within.
 create or replace function {schema}.options_problem(
@@ -157,35 +308,6 @@ $fn$;
 create or replace function {schema}.prune_sites(p_limit integer) returns void
 language sql as $fn$
     select {schema}.prune_piece('need_sites', null, p_limit)
-$fn$;
-
--- prune: one batch of every retention task, in one transaction.
---
--- Params   p_reach: for the status with the shorter retention, read only jobs that expired within this interval; null:
---          all.
--- Returns  how many rows were removed. The caller repeats this while it returns p_limit or more.
-create or replace function {schema}.prune(
-    p_keep_history interval, p_keep_dead interval, p_keep_cancelled interval, p_reach interval, p_limit integer
-) returns bigint
-language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
-declare
-    v_short constant timestamptz := clock_timestamp() - least(p_keep_dead, p_keep_cancelled);
-    v_keep  constant jsonb := jsonb_build_object('done', jsonb_build_object('*', extract(epoch from p_keep_history)));
-    v_total bigint := {schema}.prune_dead(null, null, clock_timestamp() - greatest(p_keep_dead, p_keep_cancelled), p_limit);
-begin
-    if p_keep_dead <> p_keep_cancelled then
-        v_total := v_total + {schema}.prune_dead(
-            case when p_keep_dead < p_keep_cancelled then 'dead' else 'cancelled' end, v_short - p_reach, v_short, p_limit);
-    end if;
-    return v_total + (select sum(greatest(0, {schema}.prune_piece(c, v_keep, case c when 'logs' then 10 else 1 end * p_limit)))
-                        from unnest(array[{pruned}]) as c where c <> 'dead');
-end
-$fn$;
-
--- prune, with one time for dead and cancelled jobs.
-create or replace function {schema}.prune(p_keep_history interval, p_keep_dead interval, p_limit integer) returns bigint
-language sql security definer set search_path = pg_catalog, pg_temp as $fn$
-    select {schema}.prune(p_keep_history, p_keep_dead, p_keep_dead, null, p_limit)
 $fn$;
 
 -- waits_until: note_waits and first_wait_end, for one job.

@@ -120,3 +120,35 @@ begin
     return v_count;
 end
 $fn$;
+
+-- release_waiting: cancel or unblock the jobs that wait for jobs being deleted. Internal; called by delete_job.
+--
+-- Parents  The gate treats a missing prerequisite as successful. A waiting job is therefore cancelled here if its
+--          prerequisite had not succeeded, unless it has after_failed = run.
+-- Gathers  Without its link, a child job counts as gone rather than done, and the gather fails once the others finish.
+-- Locks    the jobs that wait at the gate, as for any change of their links (features/keys/sql/gates.sql).
+create or replace function {schema}.release_waiting(p_ids bigint[], p_not_done bigint[]) returns void
+language plpgsql {pinned_joins} as $fn$
+declare
+    r record;
+begin
+    perform from {schema}.job j
+     where j.id = any (array(select l.child from {schema}.job_after l where l.parent = any (p_ids) and l.failed <> 'gather'))
+     order by j.id for update;
+    for r in
+        with gone as (delete from {schema}.job_after l where l.parent = any (p_ids) returning l.*)
+        select g.child, g.failed = 'gather' as gathers,
+               min(g.parent) filter (where g.failed in ('hold', 'cancel') and g.parent = any (p_not_done)) as lost
+          from gone g where g.child <> all (p_ids) group by 1, 2
+    loop
+        continue when not exists (select from {schema}.job j where j.id = r.child);
+        if r.lost is not null then
+            perform {schema}.cancel_child(r.child, format('prerequisite job %s was deleted', r.lost));
+        else
+            insert into {schema}.gate_note (gate, key)
+            values (case when r.gathers then {step_gate} else {parents_gate} end, case when r.gathers then 'j:' else '' end || r.child);
+            perform {schema}.tell_gates(date_trunc('second', clock_timestamp()));  -- one notification for many jobs
+        end if;
+    end loop;
+end
+$fn$;

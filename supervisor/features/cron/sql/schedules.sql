@@ -201,14 +201,6 @@ begin
 end
 $fn$;
 
--- fire_schedule: fire_ticks in the form that the previous release calls.
-create or replace function {schema}.fire_schedule(
-    p_name text, p_revision bigint, p_at timestamptz, p_ticks timestamptz[], p_skipped bigint, p_following timestamptz
-) returns table (job bigint, late_s float8)
-language sql as $fn$
-    select f.job, f.late_s from {schema}.fire_ticks(p_name, p_revision, p_at, p_ticks, p_skipped, p_following) f
-$fn$;
-
 -- check_schedule: lock and return a schedule. Raises an error if it does not exist or `by` is too long. Internal.
 create or replace function {schema}.check_schedule(p_name text, p_by text) returns {schema}.schedule
 language plpgsql as $fn$

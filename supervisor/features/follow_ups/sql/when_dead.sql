@@ -21,124 +21,6 @@ language sql as $fn$
         on conflict (kind) do update set job = excluded.job
 $fn$;
 
--- keeps_follow_ups: whether a kind keeps the failure handling of release 0.3.0 (model/follow_up_rules.py). Internal.
---
--- The kind's declaration decides. Workers of earlier releases send none, and then the database's expected release does.
-create or replace function {schema}.keeps_follow_ups(p_kind text) returns boolean
-language sql stable as $fn$
-    select coalesce((select f.job -> 'as_0_3' = 'true' from {schema}.follow_up f where f.kind = p_kind),
-                    (select min(m.as_release) = {exact_release} and max(m.as_release) = any ({keep_follow_ups}) from {schema}.migration m),
-                    false)
-$fn$;
-
--- kind_of_ended: the kind of a failed job, which may have been retried since; null if it is gone. Internal.
-create or replace function {schema}.kind_of_ended(p_id bigint) returns text
-language sql stable as $fn$
-    select coalesce((select d.kind from {schema}.dead_letter d where d.id = p_id), (select j.kind from {schema}.job j where j.id = p_id))
-$fn$;
-
--- pending_follow_up: the follow-up named in these headers, unless it has succeeded or is gone. Internal.
-create or replace function {schema}.pending_follow_up(p_headers jsonb) returns bigint
-language sql stable as $fn$
-    select f.id
-      from (select case when p_headers -> {follow_up_header} ->> 'id' ~ '^[0-9]{1,18}$'
-                        then (p_headers -> {follow_up_header} ->> 'id')::bigint end as id offset 0) f
-     where exists (select from {schema}.job j where j.id = f.id) or exists (select from {schema}.dead_letter d where d.id = f.id)
-$fn$;
-
--- follows_up: whether a job with these headers is a follow-up or a descendant of one. Cancelling by filter skips such
--- jobs, except under the rules of release 0.3.0.
-create or replace function {schema}.follows_up(p_headers jsonb) returns boolean
-language plpgsql stable {pinned_scans} as $fn$
-begin
-    for depth in 1 .. 100 loop
-        exit when p_headers ? {follows_header} or (p_headers ->> {parent_header} ~ '^[0-9]{1,18}$') is not true;
-        select j.headers into p_headers from {schema}.job j where j.id = (p_headers ->> {parent_header})::bigint;
-    end loop;
-    if (p_headers ->> {follows_header} ~ '^[0-9]{1,18}$') is not true then
-        return false;
-    end if;
-    return not {schema}.keeps_follow_ups({schema}.kind_of_ended((p_headers ->> {follows_header})::bigint));
-end
-$fn$;
-
--- as_stored: wrap a JSON text for a follow-up's payload. Internal.
---
--- It stays a string, because jsonb would reorder keys and cannot hold a NUL. An encrypted value becomes an object, so
--- that key rotation finds it.
-create or replace function {schema}.as_stored(p_value text) returns jsonb
-language sql immutable as $fn$
-    select case when p_value ~ ('^' || {encrypted_start} || '[A-Za-z0-9_=-]+"[}]$') then p_value::jsonb
-                else to_jsonb(coalesce(p_value, 'null')) end
-$fn$;
-
--- ended_jobs: a failed workflow's child jobs and their outcomes, for its follow-up. Internal.
---
--- Results  are omitted beyond a total of 8 MiB.
-create or replace function {schema}.ended_jobs(p_id bigint) returns jsonb
-language plpgsql stable {pinned_scans} as $fn$
-declare
-    v_left bigint[] := array(select l.parent from {schema}.job_after l where l.child = p_id and l.failed = 'gather'
-                              order by l.parent + 0 limit 50000);
-    v_jobs jsonb := '[]';
-    v_part jsonb;
-begin
-    while v_left <> '{}' loop
-        select jsonb_agg(jsonb_strip_nulls(jsonb_build_object(
-                   'id', e.id, 'kind', e.kind, 'status', e.status,
-                   'stored', case when v_jobs = '[]' and octet_length(e.value) <= 8388608 then {schema}.as_stored(e.value) end)))
-          into v_part from {schema}.gathered_ends(p_id, v_left) e;
-        v_jobs := v_jobs || v_part;
-        v_left := v_left[jsonb_array_length(v_part) + 1:];
-    end loop;
-    return v_jobs;
-end
-$fn$;
-
--- ended_steps: a failed workflow's steps, for its follow-up (`Ended` in model/ended.py). Internal.
---
--- Origins  are included for step_undone. A done step with the forgotten origin was repeated by a step that has its key.
-create or replace function {schema}.ended_steps(p_id bigint, p_room bigint) returns jsonb
-language plpgsql stable as $fn$
-declare
-    -- The job of `compensate=` reads from each identity whether its step had a compensation (model/compensation.py).
-    v_all constant boolean := exists (select from {schema}.follow_up f where f.job -> 'job' ->> 'kind' like '%.compensate'
-                                         and f.kind = (select d.kind from {schema}.dead_letter d where d.id = p_id));
-begin
-    if (select sum(100 + octet_length(s.name) + coalesce(octet_length(s.origin), 0) + coalesce(octet_length(s.value::text), 0)
-                   + case when s.item is null then 0 else 2 * octet_length(s.identity::text) end)
-          from {schema}.step s where s.job_id = p_id and s.kind in ('step', 'transaction')) > p_room then
-        return '{"steps": null}';
-    end if;
-    return (select jsonb_build_object(
-                'steps', coalesce(jsonb_agg(n.named || jsonb_build_object('stored', {schema}.as_stored(s.value::text))
-                                            order by s.ended_at, s.seen, s.place)
-                                  filter (where s.state = 'done' and s.kind <> 'jobs' and s.origin is distinct from {forgotten_origin}), '[]'),
-                'unfinished', coalesce(jsonb_agg(n.named || jsonb_build_object('interrupted',
-                                           s.state = 'begun' or (s.last_error ^@ 'StepTimeout:') is true) order by s.place)
-                                       filter (where s.state <> 'done' and s.kind = 'step'), '[]'),
-                'gathers', coalesce(jsonb_agg(n.named order by s.place) filter (where s.kind = 'jobs'), '[]'))
-              from {schema}.step s
-             cross join lateral jsonb_build_object('name', s.name, 'number', s.number, 'origin', s.origin,
-                                                   'identity', case when v_all or s.item is not null then s.identity end) as n (named)
-             where s.job_id = p_id and s.kind in ('step', 'transaction', 'jobs'));
-end
-$fn$;
-
--- as_ended: the argument of a when_dead or on_failure handler (`Ended` in model/ended.py). Internal.
-create or replace function {schema}.as_ended(p_job {schema}.dead_letter) returns jsonb
-language sql stable as $fn$
-    select {schema}.ended_steps(p_job.id, {max_ended_bytes} - octet_length(p_job.payload::text)) || jsonb_build_object(
-        'id', p_job.id, 'kind', p_job.kind, 'status', p_job.status, 'reason', p_job.reason, 'error', p_job.last_error, 'payload', p_job.payload)
-$fn$;
-
--- passed_on: the headers that a failure handler inherits from its job: all except the queue's internal ones. Internal.
-create or replace function {schema}.passed_on(p_headers jsonb) returns jsonb
-language sql immutable as $fn$
-    select coalesce(jsonb_object_agg(h.key, h.value), '{}') from jsonb_each(p_headers) h
-     where left(h.key, 11) <> 'supervisor-' or h.key = {inherited_header}
-$fn$;
-
 -- ready_follow_up: called before a job leaves the prerequisites gate. A follow-up keeps waiting until the failed job's
 -- child jobs have stopped, and then gets their outcomes in its payload. Internal; the caller has locked the job.
 --
@@ -279,5 +161,43 @@ begin
     delete from {schema}.job_after l
      where l.child = any (array(select d.id from {schema}.dead_letter d where d.id = any (p_ids) and d.headers ? {follow_up_header}))
        and l.failed = 'run' and not exists (select from {schema}.gated g where g.job_id = l.child offset 0);
+end
+$fn$;
+
+-- bequeath_tags: copy the tags of jobs being deleted to their failure handlers and own child jobs, so that deleting by
+-- tag still finds those. Under the rules of release 0.3.0 they do not inherit tags. Internal.
+create or replace function {schema}.bequeath_tags(p_ids bigint[]) returns void
+language plpgsql {pinned_joins} as $fn$
+declare
+    r       record;
+    v_heirs bigint[];
+begin
+    for r in
+        select x.id, x.tags, f.id as follow_up,
+               array(select unnest(s.jobs) from {schema}.step s where s.job_id = x.id
+                      union select unnest(s.jobs) from {schema}.past_step s where s.job_id = x.id
+                      union select unnest(e.jobs) from json_to_recordset(x.steps) as e (jobs bigint[])) as members
+          from (select j.id, j.tags, j.headers, null::json as steps from {schema}.job j where j.id = any (p_ids)
+                 union all select d.id, d.tags, d.headers, null from {schema}.dead_letter d where d.id = any (p_ids)
+                 union all select h.id, h.tags, h.headers, h.steps from {schema}.done_jobs(p_ids) h) x
+         cross join lateral (select substring(x.headers -> {follow_up_header} ->> 'id' from '^[0-9]{1,18}$')::bigint) as f (id)
+         where x.tags <> '{}'
+    loop
+        continue when r.members = '{}' and r.follow_up is null;
+        loop  -- a job that moves to another table meanwhile is missed once
+            v_heirs := array(
+                select j.id from {schema}.jobs_of(r.members || r.follow_up) j
+                 where (j.tags @> r.tags) is not true
+                   and (r.id::text in (j.headers ->> {parent_header}, j.headers ->> {follows_header})
+                        or j.id = r.follow_up and j.headers is null));
+            exit when v_heirs = '{}';
+            perform from {schema}.job j where j.id = any (v_heirs) order by j.id for update;  -- see db/README.md
+            update {schema}.job j set tags = tsvector_to_array(array_to_tsvector(j.tags || r.tags)) where j.id = any (v_heirs);
+            update {schema}.dead_letter d set tags = tsvector_to_array(array_to_tsvector(d.tags || r.tags)) where d.id = any (v_heirs);
+            execute 'update {schema}.history h set tags = tsvector_to_array(array_to_tsvector(h.tags || $3))
+                      where h.id = any ($1) and cardinality($2) > 0 and h.finished_at = any ($2)'
+              using v_heirs, {schema}.done_at(v_heirs), r.tags;
+        end loop;
+    end loop;
 end
 $fn$;

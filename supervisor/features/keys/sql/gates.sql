@@ -365,72 +365,6 @@ begin
 end
 $fn$;
 
--- free_keys: release the keys of gated jobs that have succeeded. Internal; the caller has deleted the jobs.
---
--- Params   p_started: when each job was claimed. p_hand_on: whether to admit the next jobs immediately. Pass false if
---          the transaction may stay open for long, because it would hold the key locks.
--- Returns  the ids that were admitted, as advance does.
--- Locks    tries at most 64 keys per gate, because the server's lock table has a fixed size.
-create or replace function {schema}.free_keys(p_ids bigint[], p_started timestamptz[], p_hand_on boolean) returns bigint[]
-language plpgsql {pinned_joins} as $fn$
-declare
-    v_orders        text[];
-    v_held          boolean;  -- each job held its ordering_key: none was run while it waited
-    v_concurrencies text[];
-    v_rated         {schema}.gated[];
-    v_mine          text[];
-    v_key           text;
-    v_in            bigint[] := '{}';
-begin
-    with gone as (delete from {schema}.gated g where g.job_id = any (p_ids) returning g.*)
-    select array_agg(g.ordering_key) filter (where g.ordering_key is not null), bool_and(g.gate is null),
-           array_agg(distinct g.concurrency_key) filter (where g.concurrency_key is not null),
-           array_agg(g::{schema}.gated) filter (where g.rate_key is not null)
-      into v_orders, v_held, v_concurrencies, v_rated from gone g;
-    if v_rated is not null then
-        perform {schema}.keep_starts(v_rated, p_ids, p_started);
-    end if;
-    if exists (select from {schema}.step s where s.job_id = any (p_ids)
-                union all select from {schema}.past_step s where s.job_id = any (p_ids)
-                union all select from {schema}.message m where m.job_id = any (p_ids)) then
-        perform {schema}.steps_ended(p_ids);
-    end if;
-    if p_hand_on and v_orders is not null and v_held then
-        v_in := {schema}.pass_order(v_orders, {schema}.lock_keys({order_gate}, v_orders[1:64]));
-        v_orders := null;
-    end if;
-    if p_hand_on and v_concurrencies is not null then
-        v_mine := {schema}.lock_keys({concurrency_gate}, v_concurrencies[1:64]);
-        v_in := v_in || {schema}.pass_concurrency(v_mine);
-        foreach v_key in array v_mine loop
-            v_concurrencies := array_remove(v_concurrencies, v_key);
-        end loop;
-    end if;
-    if v_orders <> '{}' or v_concurrencies <> '{}' then
-        perform {schema}.freed(v_orders, v_concurrencies);
-    end if;
-    return v_in;
-end
-$fn$;
-
--- buried: release the keys of a gated job that is now dead or cancelled. With on_dead = hold, a dead job keeps its
--- ordering_key until an operator acts. Internal; called by bury_jobs.
-create or replace function {schema}.buried(p_id bigint, p_status text) returns void
-language plpgsql as $fn$
-declare
-    v_gated {schema}.gated;
-begin
-    update {schema}.gated g set gate = case when p_status = 'dead' then {dead_gate} else {cancelled_gate} end, turn = null
-     where g.job_id = p_id
-    returning g.* into v_gated;
-    -- The job no longer waits in a step. If it is retried, its next run begins to wait again.
-    update {schema}.step s set state = 'woken' where s.job_id = p_id and s.state || '' = 'waiting';
-    perform {schema}.freed(
-        array[case when v_gated.gate = {cancelled_gate} or not v_gated.ordering_hold then v_gated.ordering_key end],
-        array[v_gated.concurrency_key]);
-end
-$fn$;
-
 -- go_back: return a requeued job to its gates. If it is due later, it gives up its concurrency permit and must wait for
 -- a new one. A rate_key applies to every start. Internal; the caller has locked the job and set its run_at.
 --
@@ -487,32 +421,12 @@ begin
 end
 $fn$;
 
--- prune_gates: delete the gate data of removed jobs, and expired rate limit records. Internal; called by prune_piece.
+-- due_at_gate: the real due time of a job that is parked at a gate. Internal; called by bury_jobs.
 --
--- Params   p_ids: jobs just deleted from dead_letter. p_limit: the most rate limit records to delete.
-create or replace function {schema}.prune_gates(p_ids bigint[], p_limit integer) returns bigint
-language plpgsql {pinned_joins} as $fn$
-declare
-    v_keys  text[];
-    v_count bigint;
-    v_debts bigint;
+-- Locks    Planning a statement locks all indexes of its tables. A separate function spares ordinary jobs those locks.
+create or replace function {schema}.due_at_gate(p_id bigint) returns timestamptz
+language plpgsql stable as $fn$
 begin
-    delete from {schema}.job_after l where l.child = any (p_ids);
-    perform {schema}.delete_steps(p_ids);
-    perform {schema}.release_keys(array(
-        select h.job_id from {schema}.key_hold h
-         where h.ended = any (p_ids) or not exists (select from {schema}.job j where j.id = h.job_id offset 0)), null);
-    with gone as (delete from {schema}.gated g where g.job_id = any (p_ids) returning g.ordering_key, g.gate, g.ordering_hold)
-    select array_agg(gone.ordering_key) filter (where gone.gate = {dead_gate} and gone.ordering_hold) into v_keys from gone;
-    perform {schema}.freed(v_keys, null);
-    delete from {schema}.rate s where s.ctid = any (array(
-        select x.ctid from {schema}.rate x where x.until < statement_timestamp() - interval '1 minute'
-           and not exists (select from {schema}.rate_owed o where o.key = x.key)
-         order by x.until limit p_limit for update skip locked));
-    get diagnostics v_count = row_count;
-    delete from {schema}.rate_owed o where o.id = any (array(
-        select x.id from {schema}.rate_owed x where x.until < statement_timestamp() order by x.until limit p_limit for update skip locked));
-    get diagnostics v_debts = row_count;
-    return v_count + v_debts;
+    return (select g.due_at from {schema}.gated g where g.job_id = p_id and g.gate is not null);
 end
 $fn$;

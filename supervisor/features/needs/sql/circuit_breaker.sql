@@ -30,6 +30,14 @@ begin
 end
 $fn$;
 
+-- lacks_since: when a job was parked for a dependency. Internal; called by bury_jobs, like due_at_gate.
+create or replace function {schema}.lacks_since(p_id bigint) returns timestamptz
+language plpgsql stable as $fn$
+begin
+    return (select w.since from {schema}.need_job w where w.job_id = p_id);
+end
+$fn$;
+
 -- wait_for_need: record that a job waits for a dependency, and schedule a check. Internal; called by move_jobs.
 --
 -- Params   p_tried: true if the job ran and failed, false if its worker held it back. p_after_s: the delay that the

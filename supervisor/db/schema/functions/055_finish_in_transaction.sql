@@ -1,0 +1,79 @@
+-- Acknowledging a job in its handler's transaction, so that the handler's writes and the job's success commit together.
+
+-- finish_job: acknowledge one job without a result, in its handler's transaction.
+--
+-- This is the single-job form of finish_with_results, whose array handling takes twice as long.
+-- Moves    running -> done.
+-- Params   as in work, for one job.
+-- Raises   QS004 if the job's lease was lost, or the session is closed.
+-- Locks    the job's row, until the handler's transaction ends.
+-- Index    job_pkey, session_pkey.
+create or replace function {schema}.finish_job(p_session bigint, p_id bigint, p_claims bigint, p_took float8, p_keep integer)
+returns void
+language plpgsql {pinned_scans} as $fn$
+declare
+    v_now timestamptz := clock_timestamp();
+    g     record;
+begin
+    if current_setting('transaction_isolation') <> 'read committed' then
+        raise exception 'finish_job needs READ COMMITTED, not %', current_setting('transaction_isolation') using errcode = 'QS002';
+    end if;
+    delete from {schema}.job j
+     where j.id = p_id and j.lease = p_session and j.claims = p_claims
+       and exists (select from {schema}.session s where s.id = p_session and s.closed_at is null)
+    returning {job_as_history}, j.gated, j.started_at into g;
+    if not found then
+        perform {schema}.refuse_commit();
+    end if;
+    if p_keep > 0 then
+        insert into {schema}.history (finished_at, started_at, {history_columns})
+        values (v_now, v_now - make_interval(secs => p_took), {g.history_columns});
+    end if;
+    if g.gated then
+        perform {schema}.free_keys(array[p_id], array[g.started_at], false);
+    end if;
+    if exists (select from {schema}.job_after l where l.parent = p_id) or exists (select from {schema}.awaited a where a.job_id = p_id) then
+        perform {schema}.parents_ended(array[p_id]);
+        perform {schema}.tell_awaited(array[p_id]);
+    end if;
+end
+$fn$;
+
+-- bury_finished: mark a job dead after its handler's transaction finished it, because a later step was rejected.
+--
+-- Moves    done -> dead, with the reason 'committed'. The job gets no when_dead job and cannot be retried, because
+--          either would compensate or repeat the committed transaction. The call is idempotent.
+-- Params   p_job: the columns of dead_letter that the run knows. p_keep: as in work.
+-- Rights   those of its owner: a worker may only add to the history.
+create or replace function {schema}.bury_finished(p_job jsonb, p_keep integer) returns void
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+declare
+    v_id   constant bigint := p_job ->> 'id';
+    v_done jsonb;
+begin
+    delete from {schema}.history h where h.id = v_id and h.claims = (p_job ->> 'claims')::bigint
+    returning jsonb_strip_nulls(to_jsonb(h)) into v_done;
+    insert into {schema}.dead_letter
+    select * from jsonb_populate_record(null::{schema}.dead_letter,
+        jsonb_build_object('run_at', now(), 'created_at', now(), 'max_crashes', 0, 'errors', '[]'::jsonb) || coalesce(v_done, '{}')
+        || p_job || jsonb_build_object('status', 'dead', 'reason', 'committed', 'finished_at', clock_timestamp()))
+     where v_done is not null or p_keep = 0
+        on conflict do nothing;
+    if found then
+        delete from {schema}.result r where r.job_id = v_id;
+        perform {schema}.note_failures(array[v_id], array[p_job ->> 'kind'], array[p_job ->> 'last_error'], true);
+        perform {schema}.add_alerts(array[v_id]);
+    end if;
+end
+$fn$;
+
+-- refuse_commit: raise QS004, because a run has lost its lease.
+--
+-- The COMMIT of a handler's transaction is sent together with the statement that finishes the job or step, so only an
+-- error can stop it.
+create or replace function {schema}.refuse_commit() returns void
+language plpgsql as $fn$
+begin
+    raise exception 'the run has lost the lease on its job, so the transaction of its handler is rolled back' using errcode = 'QS004';
+end
+$fn$;

@@ -1,0 +1,78 @@
+-- The argument of a when_dead or on_failure handler (`Ended` in model/ended.py), and the headers that it inherits.
+
+-- as_stored: wrap a JSON text for a follow-up's payload. Internal.
+--
+-- It stays a string, because jsonb would reorder keys and cannot hold a NUL. An encrypted value becomes an object, so
+-- that key rotation finds it.
+create or replace function {schema}.as_stored(p_value text) returns jsonb
+language sql immutable as $fn$
+    select case when p_value ~ ('^' || {encrypted_start} || '[A-Za-z0-9_=-]+"[}]$') then p_value::jsonb
+                else to_jsonb(coalesce(p_value, 'null')) end
+$fn$;
+
+-- ended_jobs: a failed workflow's child jobs and their outcomes, for its follow-up. Internal.
+--
+-- Results  are omitted beyond a total of 8 MiB.
+create or replace function {schema}.ended_jobs(p_id bigint) returns jsonb
+language plpgsql stable {pinned_scans} as $fn$
+declare
+    v_left bigint[] := array(select l.parent from {schema}.job_after l where l.child = p_id and l.failed = 'gather'
+                              order by l.parent + 0 limit 50000);
+    v_jobs jsonb := '[]';
+    v_part jsonb;
+begin
+    while v_left <> '{}' loop
+        select jsonb_agg(jsonb_strip_nulls(jsonb_build_object(
+                   'id', e.id, 'kind', e.kind, 'status', e.status,
+                   'stored', case when v_jobs = '[]' and octet_length(e.value) <= 8388608 then {schema}.as_stored(e.value) end)))
+          into v_part from {schema}.gathered_ends(p_id, v_left) e;
+        v_jobs := v_jobs || v_part;
+        v_left := v_left[jsonb_array_length(v_part) + 1:];
+    end loop;
+    return v_jobs;
+end
+$fn$;
+
+-- ended_steps: a failed workflow's steps, for its follow-up (`Ended` in model/ended.py). Internal.
+--
+-- Origins  are included for step_undone. A done step with the forgotten origin was repeated by a step that has its key.
+create or replace function {schema}.ended_steps(p_id bigint, p_room bigint) returns jsonb
+language plpgsql stable as $fn$
+declare
+    -- The job of `compensate=` reads from each identity whether its step had a compensation (model/compensation.py).
+    v_all constant boolean := exists (select from {schema}.follow_up f where f.job -> 'job' ->> 'kind' like '%.compensate'
+                                         and f.kind = (select d.kind from {schema}.dead_letter d where d.id = p_id));
+begin
+    if (select sum(100 + octet_length(s.name) + coalesce(octet_length(s.origin), 0) + coalesce(octet_length(s.value::text), 0)
+                   + case when s.item is null then 0 else 2 * octet_length(s.identity::text) end)
+          from {schema}.step s where s.job_id = p_id and s.kind in ('step', 'transaction')) > p_room then
+        return '{"steps": null}';
+    end if;
+    return (select jsonb_build_object(
+                'steps', coalesce(jsonb_agg(n.named || jsonb_build_object('stored', {schema}.as_stored(s.value::text))
+                                            order by s.ended_at, s.seen, s.place)
+                                  filter (where s.state = 'done' and s.kind <> 'jobs' and s.origin is distinct from {forgotten_origin}), '[]'),
+                'unfinished', coalesce(jsonb_agg(n.named || jsonb_build_object('interrupted',
+                                           s.state = 'begun' or (s.last_error ^@ 'StepTimeout:') is true) order by s.place)
+                                       filter (where s.state <> 'done' and s.kind = 'step'), '[]'),
+                'gathers', coalesce(jsonb_agg(n.named order by s.place) filter (where s.kind = 'jobs'), '[]'))
+              from {schema}.step s
+             cross join lateral jsonb_build_object('name', s.name, 'number', s.number, 'origin', s.origin,
+                                                   'identity', case when v_all or s.item is not null then s.identity end) as n (named)
+             where s.job_id = p_id and s.kind in ('step', 'transaction', 'jobs'));
+end
+$fn$;
+
+-- as_ended: the argument of a when_dead or on_failure handler (`Ended` in model/ended.py). Internal.
+create or replace function {schema}.as_ended(p_job {schema}.dead_letter) returns jsonb
+language sql stable as $fn$
+    select {schema}.ended_steps(p_job.id, {max_ended_bytes} - octet_length(p_job.payload::text)) || jsonb_build_object(
+        'id', p_job.id, 'kind', p_job.kind, 'status', p_job.status, 'reason', p_job.reason, 'error', p_job.last_error, 'payload', p_job.payload)
+$fn$;
+
+-- passed_on: the headers that a failure handler inherits from its job: all except the queue's internal ones. Internal.
+create or replace function {schema}.passed_on(p_headers jsonb) returns jsonb
+language sql immutable as $fn$
+    select coalesce(jsonb_object_agg(h.key, h.value), '{}') from jsonb_each(p_headers) h
+     where left(h.key, 11) <> 'supervisor-' or h.key = {inherited_header}
+$fn$;

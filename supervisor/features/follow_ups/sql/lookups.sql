@@ -1,0 +1,43 @@
+-- Questions about follow-ups that several files ask: which rules a kind has, and which follow-up belongs to which job.
+-- when_dead.sql explains the terms.
+
+-- keeps_follow_ups: whether a kind keeps the failure handling of release 0.3.0 (model/follow_up_rules.py). Internal.
+--
+-- The kind's declaration decides. Workers of earlier releases send none, and then the database's expected release does.
+create or replace function {schema}.keeps_follow_ups(p_kind text) returns boolean
+language sql stable as $fn$
+    select coalesce((select f.job -> 'as_0_3' = 'true' from {schema}.follow_up f where f.kind = p_kind),
+                    (select min(m.as_release) = {exact_release} and max(m.as_release) = any ({keep_follow_ups}) from {schema}.migration m),
+                    false)
+$fn$;
+
+-- kind_of_ended: the kind of a failed job, which may have been retried since; null if it is gone. Internal.
+create or replace function {schema}.kind_of_ended(p_id bigint) returns text
+language sql stable as $fn$
+    select coalesce((select d.kind from {schema}.dead_letter d where d.id = p_id), (select j.kind from {schema}.job j where j.id = p_id))
+$fn$;
+
+-- pending_follow_up: the follow-up named in these headers, unless it has succeeded or is gone. Internal.
+create or replace function {schema}.pending_follow_up(p_headers jsonb) returns bigint
+language sql stable as $fn$
+    select f.id
+      from (select case when p_headers -> {follow_up_header} ->> 'id' ~ '^[0-9]{1,18}$'
+                        then (p_headers -> {follow_up_header} ->> 'id')::bigint end as id offset 0) f
+     where exists (select from {schema}.job j where j.id = f.id) or exists (select from {schema}.dead_letter d where d.id = f.id)
+$fn$;
+
+-- follows_up: whether a job with these headers is a follow-up or a descendant of one. Cancelling by filter skips such
+-- jobs, except under the rules of release 0.3.0.
+create or replace function {schema}.follows_up(p_headers jsonb) returns boolean
+language plpgsql stable {pinned_scans} as $fn$
+begin
+    for depth in 1 .. 100 loop
+        exit when p_headers ? {follows_header} or (p_headers ->> {parent_header} ~ '^[0-9]{1,18}$') is not true;
+        select j.headers into p_headers from {schema}.job j where j.id = (p_headers ->> {parent_header})::bigint;
+    end loop;
+    if (p_headers ->> {follows_header} ~ '^[0-9]{1,18}$') is not true then
+        return false;
+    end if;
+    return not {schema}.keeps_follow_ups({schema}.kind_of_ended((p_headers ->> {follows_header})::bigint));
+end
+$fn$;
