@@ -4,6 +4,11 @@
     FEATURES                           each folder in the order of the list, and its files by name
     db/schema/functions/99N_name.sql   wrappers for earlier releases, and the removal of replaced functions
 
+Two kinds of file are not installed. They define blocks that are pasted into the functions (inline_blocks.py):
+
+    db/schema/functions/seams.sql      {seam.name(...)}: the places where the core uses features
+    inline.sql in any of the folders   {core.name(...)}, {needs.name(...)}, and so on
+
 The order matters only for a function in `language sql`: the functions that it calls must already exist.
 
 Always true: the files are only read. No package of a feature is imported.
@@ -14,6 +19,8 @@ Elsewhere: placeholders such as {schema} (db/statements.py); the installation (i
 from importlib.resources import files
 from pathlib import Path
 from typing import Final, cast
+
+from supervisor.db.schema import inline_blocks
 
 CORE: Final = "db/schema/functions"
 FEATURES: Final = {
@@ -37,13 +44,16 @@ _AFTER_FEATURES: Final = "990"
 
 
 def in_order() -> list[tuple[str, str]]:
-    """The (name, text) of every file to install. A feature's files have names such as `cron/timing`."""
-    core = read(CORE).items()
-    return [
-        *((name, text) for name, text in core if name < _AFTER_FEATURES),
-        *((f"{feature}/{name}", text) for feature, folder in FEATURES.items() for name, text in read(folder).items()),
-        *((name, text) for name, text in core if name >= _AFTER_FEATURES),
-    ]
+    """The (name, text) of each file to install, with blocks pasted in. Features have names like `cron/timing`."""
+    core = read(CORE)
+    blocks = inline_blocks.parse("seam", core.pop("seams")) | inline_blocks.parse("core", core.pop("inline"))
+    ordered = [(name, text) for name, text in core.items() if name < _AFTER_FEATURES]
+    for feature, folder in FEATURES.items():
+        texts = read(folder)
+        blocks |= inline_blocks.parse(feature, texts.pop("inline", ""))
+        ordered += [(f"{feature}/{name}", text) for name, text in texts.items()]
+    ordered += [(name, text) for name, text in core.items() if name >= _AFTER_FEATURES]
+    return [(name, inline_blocks.expand(text, blocks)) for name, text in ordered]
 
 
 def read(folder: str) -> dict[str, str]:

@@ -59,7 +59,7 @@ begin
             select c.kind, c.options from counts c where c.options <> '{}'
                 on conflict (kind) do update set options = excluded.options where h.options <> excluded.options)
         select coalesce(jsonb_object_agg(c.kind, c.when_dead), '{}') into v_follow_ups from counts c;
-        perform {schema}.declare_follow_ups(v_follow_ups);
+        {seam.kinds_declared(v_follow_ups)}
     end if;
     others := array(select k from unnest({schema}.running_kinds()) k where not p_kinds ? k);
 end

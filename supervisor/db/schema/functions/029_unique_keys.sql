@@ -91,12 +91,8 @@ begin
                     if not v_row_holds then
                         update {schema}.job j set unique_key = null where j.id = v_id;
                     end if;
-                    if p_gated then
-                        perform {schema}.add_gated(v_id, p_gate, p.after, p.after_failed);
-                    end if;
-                    if exists (select from {schema}.key_hold h where h.key = p.unique_key and not h.ordering) then
-                        perform {schema}.await_key(v_id, p.unique_key);
-                    end if;
+                    {seam.inserted(v_id, p, p_gated, p_gate)}
+                    {seam.unique_key_taken(v_id, p.unique_key)}
                     id := v_id;
                     created := true;
                     return next;
@@ -136,7 +132,7 @@ begin
             -- Another producer that had locked the job may have replaced it, which changes or clears its key.
             continue when v_key is distinct from p.unique_key
                       and not exists (select from {schema}.key_holder(p.unique_key) h where h.id = v_other);
-            v_problem := case when cardinality(p.after) > 0 then {schema}.circle_problem(v_other, p.after) end;
+            v_problem := {seam.validate_replacement(v_other, p.after)};
             if v_problem is not null then
                 raise exception '%', v_problem using errcode = '22023';
             end if;
@@ -155,14 +151,7 @@ begin
                     v_held := true;
                 end;
             end if;
-            if v_ungate then
-                perform {schema}.cancel_gathered(v_other);
-                perform {schema}.forget_received(v_other);
-                perform {schema}.take_back_all(v_other);
-                perform {schema}.delete_steps(array[v_other]);
-                perform {schema}.ungate(v_other);
-            end if;
-            delete from {schema}.need_job w where w.job_id = v_other;
+            {seam.before_replace(v_other, v_ungate)}
             -- The row becomes a new job with the same id, so attempts and crashes are reset. created_at changes too: it
             -- is part of idempotency keys, and a run may have used one without recording a step.
             update {schema}.job j
@@ -178,12 +167,8 @@ begin
             else
                 delete from {schema}.unique_hold h where h.unique_key = p.unique_key and h.job_id = v_other;
             end if;
-            if p_gated then
-                perform {schema}.add_gated(v_other, p_gate, p.after, p.after_failed);
-            end if;
-            if v_ungate then
-                perform {schema}.await_key(v_other, p.unique_key);
-            end if;
+            {seam.inserted(v_other, p, p_gated, p_gate)}
+            {seam.replaced(v_other, p.unique_key, v_ungate)}
             id := v_other;
             replaced := true;
             return next;

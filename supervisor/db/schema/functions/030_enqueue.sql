@@ -99,7 +99,7 @@ begin
         v_problem := coalesce(v_problem, {schema}.delay_problem(extract(epoch from enqueue.delay)::float8));
         if v_problem is null and num_nonnulls({enqueue.optional_names}, nullif(enqueue.after_failed, 'hold')) > 0 then
             v_problem := coalesce({schema}.options_problem(enqueue.unique_key, {enqueue.more_seconds}),
-                                  case when enqueue.after is not null then {schema}.parents_problem(enqueue.after) end);
+                                  {seam.validate(enqueue.after)});
         end if;
         if v_problem is not null then
             raise exception '%', v_problem using errcode = '22023';
@@ -116,9 +116,7 @@ begin
         return next;
         return;
     end if;
-    if enqueue.unique_key is not null and enqueue.on_conflict = 'replace' and cardinality(enqueue.after) > 0 then
-        perform {schema}.order_links();
-    end if;
+    {seam.before_enqueue(enqueue)}
     select enqueue.kind, enqueue.payload, enqueue.queue, enqueue.priority, v_run_at as run_at, v_now as created_at,
            enqueue.max_attempts, enqueue.max_crashes, enqueue.timeout, enqueue.headers, {enqueue.rest_names}
       into v_job;
@@ -149,26 +147,13 @@ declare
     v_holders  bigint[] := '{}';  -- the job being replaced, which must not count as ahead of it
     v_replaced boolean;
 begin
-    if v_gated then
-        v_gate := row(null, null, p.run_at, p.ordering_key, coalesce(p.on_dead = 'hold', false), p.concurrency_key, p.concurrency_limit,
-                      p.rate_key, p.rate_limit, p.rate_period, p.rate_cost, null, null, null);
-    end if;
-    -- Compute the fair position first. Moving the job later leaves a dead index entry for later enqueues to read.
-    if p.fair_key is not null and not v_gated and p.run_at <= p.created_at then
-        if p.on_conflict = 'replace' then
-            v_holders := {schema}.unique_holders(p.unique_key);
-        end if;
-        v_place := ({schema}.turn_places(array[p.queue], array[p.priority], array[p.fair_key], array[p.fair_weight], v_holders))[1];
-        p.run_at := v_place;
-    end if;
+    {seam.before_insert()}
     if p.unique_key is null then
         insert into {schema}.job as j (run_at, gated, {new_columns}, {kept_names})
         values (case when v_gated then {schema}.parked_at() else p.run_at end, nullif(v_gated, false),
                 {p.new_columns}, {p.kept_stored})
         returning j.id, true into id, created;
-        if v_gated then
-            perform {schema}.add_gated(id, v_gate, p.after, p.after_failed);
-        end if;
+        {seam.inserted(id, p, v_gated, v_gate)}
     else
         select x.id, x.created, x.replaced into id, created, v_replaced from {schema}.add_keyed(p_id, p, v_gated, v_gate) x;
         if not (created or v_replaced) then
@@ -178,15 +163,7 @@ begin
             perform {schema}.wake(p.queue, array[p.priority::smallint], p.run_at);
         end if;
     end if;
-    if p.finish_within is not null then
-        perform {schema}.limit_finish(array[id]);
-    end if;
-    if p.start_within is not null then
-        perform {schema}.limit_start(array[id], array[p.start_within], case when v_place is not null then p.created_at end);
-    end if;
-    if p.fair_key is not null and v_place is null then
-        perform {schema}.take_turns(array[id]);
-    end if;
+    {seam.added(id, p, v_place)}
     claimable := not v_gated;
 end
 $fn$;

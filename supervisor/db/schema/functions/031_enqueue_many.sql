@@ -206,10 +206,6 @@ declare
     v_ids        bigint[];        -- an id for each job
     v_answers    bigint[];        -- the same, with the holder's id where a job's unique_key was taken
     v_singly     boolean;         -- the jobs with a unique_key are added one by one
-    v_gates      {schema}.gated[];
-    v_children   bigint[];
-    v_parents    bigint[];
-    v_failed     text[];
     v_places     timestamptz[];   -- by fair_key; -infinity: the job has none yet
     v_queues     text[];          -- the queues to wake at the end, with their priorities and times
     v_priorities smallint[];
@@ -295,21 +291,11 @@ begin
         select (row_number() over (order by a.id))::integer, a.id, true from added a;
         return;
     end if;
-    if v_problem is null and enqueue_many.jobs @? '$[*].after' then
-        select array_agg(distinct a.id) into v_after
-          from jsonb_array_elements(enqueue_many.jobs) as e (value)
-         cross join lateral jsonb_to_record(e.value) as x (after bigint[])
-         cross join lateral unnest(x.after) as a (id);
-        v_problem := case when v_after is not null then {schema}.parents_problem(v_after) end;
-    end if;
+    {seam.validate_many()}
     if v_problem is not null then
         raise exception '%', v_problem using errcode = '22023';
     end if;
-    if v_after is not null and exists (
-        select from jsonb_array_elements(enqueue_many.jobs) as e (value)
-         where e.value ->> 'unique_key' is not null and e.value ->> 'on_conflict' = 'replace' and e.value ->> 'after' <> '[]') then
-        perform {schema}.order_links();
-    end if;
+    {seam.before_enqueue_many()}
 
     select count(*) * max(k.times) as jobs, count(e.job ->> 'unique_key') * max(k.times) as keyed,
            bool_and(e.job -> 'unique_states' is null or e.job -> 'unique_states' @> '["queued", "running"]') as keys_in_rows,
@@ -327,14 +313,7 @@ begin
     v_ids := array(select nextval('{schema}.job_id_seq') from (select generate_series(1, v_has.jobs)) n);
     v_answers := v_ids;
     if v_has.keyed < v_has.jobs then
-        if v_has.turns and v_has.keyed = 0 then  -- with unique keys, some jobs may yet be skipped
-            select {schema}.turn_places(array_agg(n.queue), array_agg(n.priority), array_agg(n.key), array_agg(n.fair_weight), '{}')
-              into v_places
-              from (select n.queue, n.priority, n.fair_weight,
-                           case when n.run_at <= v_now and not n.gated then n.fair_key end as key
-                      from {schema}.new_jobs(enqueue_many.jobs, case when v_each ? 'fair_key' then v_each - 'payload' else v_each end, v_now) n
-                     order by n.ord) n;
-        end if;
+        {seam.before_insert_many()}
         insert into {schema}.job (id, run_at, gated, {new_columns}, {kept_names})
         select v_ids[n.ord], case when n.gated then {schema}.parked_at() else coalesce(nullif(v_places[n.ord], '-infinity'), n.run_at) end,
                nullif(n.gated, false), {n.new_columns}, {n.kept_stored}
@@ -356,31 +335,7 @@ begin
         v_at := v_at || v_added.ats;
     end if;
 
-    -- Add gates and deadlines for the jobs that the set-based inserts created.
-    if v_has.gates then
-        select array_agg(row(v_ids[n.ord], null, n.run_at, n.ordering_key, coalesce(n.on_dead = 'hold', false), n.concurrency_key,
-                             n.concurrency_limit, n.rate_key, n.rate_limit, n.rate_period, n.rate_cost, null, null, null)::{schema}.gated
-                         order by n.ord)
-          into v_gates
-          from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
-         where n.gated and (n.unique_key is null or not v_singly and v_answers[n.ord] = v_ids[n.ord]);
-    end if;
-    if v_gates is not null then
-        select coalesce(array_agg(l.child), '{}'), coalesce(array_agg(l.parent), '{}'), coalesce(array_agg(l.failed), '{}')
-          into v_children, v_parents, v_failed
-          from (select distinct v_ids[n.ord] as child, a.id as parent, coalesce(n.after_failed, 'hold') as failed
-                  from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
-                 cross join lateral unnest(n.after) as a (id)
-                 where v_after is not null and (n.unique_key is null or not v_singly and v_answers[n.ord] = v_ids[n.ord])) l;
-        perform {schema}.add_gated_many(v_gates, v_children, v_parents, v_failed);
-    end if;
-    if v_has.limits then
-        perform {schema}.limit_finish(v_ids);  -- ids without a row are skipped
-        perform {schema}.limit_start(array_agg(v_ids[n.ord]), array_agg(n.start_within))
-           from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
-          where n.start_within is not null and (n.unique_key is null or not v_singly and v_answers[n.ord] = v_ids[n.ord])
-         having count(*) > 0;
-    end if;
+    {seam.inserted_many()}
 
     if v_singly then
         for r in
@@ -397,18 +352,7 @@ begin
             end if;
         end loop;
     end if;
-    if v_places is not null then
-        perform {schema}.await_place(v_places);
-    end if;
-    if v_has.turns and (v_places is null or '-infinity' = any (v_places)) then
-        -- add_job placed its due jobs in unique key order, so place them again by id. Later jobs already have notes.
-        perform {schema}.take_turns(array_agg(v_answers[n.ord]))
-           from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
-          where n.fair_key is not null and not n.gated and coalesce(v_places[n.ord], '-infinity') = '-infinity'
-            and (v_answers[n.ord] = v_ids[n.ord] or n.on_conflict = 'replace')
-            and (n.unique_key is null or not v_singly or n.run_at <= v_now)
-         having count(*) > 0;
-    end if;
+    {seam.added_many()}
     perform set_config('pg_supervisor.quiet', 'off', true);
     perform {schema}.wake(b.queue, array_agg(distinct b.priority), min(b.at))
        from unnest(v_queues, v_priorities, v_at) as b (queue, priority, at)

@@ -56,12 +56,8 @@ declare
     v_last  timestamptz;
     v_aside text[] := '{}';
     v_gates smallint[];
-    v_gate  integer;
     v_notes text[];
-    v_keys  text[];
-    v_got   text[];
     v_in    bigint[] := '{}';
-    v_key   text;
 begin
     if current_setting('transaction_isolation') <> 'read committed' then
         raise exception 'admitting jobs needs READ COMMITTED, not %', current_setting('transaction_isolation') using errcode = 'QS002';
@@ -91,72 +87,7 @@ begin
             select distinct v_now + interval '5 seconds', g.gate, g.key from gone g where g.aside)
         select array_agg(g.gate), array_agg(g.key) into v_gates, v_notes from gone g where not g.aside;
     end if;
-    foreach v_gate in array array[{gates}] loop
-        v_keys := array(
-            select distinct split_part(n.key, ':', 1) from unnest(v_gates, v_notes) as n (gate, key)
-             where n.gate = {parents_gate} and v_gate = {parents_gate}
-            union
-            select n.key from unnest(v_gates, v_notes) as n (gate, key) where n.gate = v_gate and v_gate <> {parents_gate});
-        continue when v_keys = '{}';
-        v_got := {schema}.lock_keys(v_gate, v_keys);
-        if cardinality(v_got) < cardinality(v_keys) then
-            insert into {schema}.gate_note (at, gate, key)
-            select distinct v_now + interval '100 ms', v_gate::smallint, n.key
-              from unnest(v_gates, v_notes) as n (gate, key)
-             where n.gate = v_gate and (case when v_gate = {parents_gate} then split_part(n.key, ':', 1) else n.key end) <> all (v_got);
-        end if;
-        continue when v_got = '{}';
-        case v_gate
-            when {order_gate} then v_in := v_in || {schema}.pass_order(v_got, v_got);
-            when {concurrency_gate} then v_in := v_in || {schema}.pass_concurrency(v_got);
-            when {rate_gate} then v_in := v_in || {schema}.pass_rate(v_got);
-            when {parents_gate} then
-                foreach v_key in array v_got loop
-                    v_in := v_in || {schema}.pass_child(v_key::bigint, (
-                        select case when bool_and(n.key like '%:%') then array_agg(nullif(split_part(n.key, ':', 2), '')::bigint) end
-                          from unnest(v_gates, v_notes) as n (gate, key)
-                         where n.gate = {parents_gate} and split_part(n.key, ':', 1) = v_key));
-                end loop;
-        end case;
-    end loop;
-    if v_in <> '{}' then
-        perform {schema}.unpark(v_in, null);
-    end if;
-    if {step_gate} = any (v_gates) then
-        perform {schema}.cancel_unwanted(array(
-            select distinct substr(n.key, 3)::bigint from unnest(v_gates, v_notes) as n (gate, key)
-             where n.gate = {step_gate} and n.key like 'c:%'));
-        v_in := v_in || {schema}.pass_steps(array(
-            select distinct n.key from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {step_gate} and n.key not like 'c:%'),
-            v_jobs, case when looked = p_most then v_first end, v_aside);  -- the rest of a burst keeps its age
-        perform set_config('pg_supervisor.unreceived', {schema}.pass_unreceived(array(
-            select distinct substr(n.key, 3)::bigint from unnest(v_gates, v_notes) as n (gate, key)
-             where n.gate = {step_gate} and n.key like 'j:%'))::text, true);
-    end if;
-    if {need_gate} = any (v_gates) then
-        v_keys := array(select distinct n.key from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {need_gate});
-        v_got := {schema}.lock_keys({need_gate}, v_keys);
-        insert into {schema}.gate_note (at, gate, key)
-        select clock_timestamp() + interval '100 ms', {need_gate}, k from unnest(v_keys) as k where k <> all (v_got);
-        foreach v_key in array v_got loop
-            if v_key = v_got[1] or cardinality(v_in) < v_jobs then
-                v_in := v_in || {schema}.pass_need(v_key);
-            else
-                insert into {schema}.gate_note (gate, key) values ({need_gate}, v_key);
-            end if;
-        end loop;
-    end if;
-    if {turn_gate} = any (v_gates) then
-        perform {schema}.take_turns(array(
-            select distinct n.key::bigint from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {turn_gate}));
-    end if;
-    if {start_gate} = any (v_gates) then
-        expired := {schema}.expire_jobs(array(
-            select distinct n.key::bigint from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {start_gate} order by 1));
-        overdue := {schema}.end_overdue(array(
-            select distinct n.key::bigint from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {start_gate}));
-    end if;
-    perform {schema}.tell_let_in(v_in);
+    {seam.timer_due()}
     let_in := cardinality(v_in);
     -- Notes that this call added are later than v_now. Notes that it left because of p_most may be earlier.
     select extract(epoch from n.at - clock_timestamp()) into next_s from {schema}.gate_note n
@@ -169,17 +100,18 @@ $fn$;
 -- pass_gates: the supervisors' entry point to pass_notes. Only one caller at a time does the work, because concurrent
 -- calls would each postpone the keys that the other has locked.
 --
--- Returns  as pass_notes. looked is -1 if another supervisor is doing the work. needs: see known_needs.
+-- Returns  as pass_notes. looked is -1 if another supervisor is doing the work. The seam dependency_states
+--          gives the additional column.
 create or replace function {schema}.pass_gates(p_from timestamptz, p_most integer)
 returns table (looked integer, let_in integer, next_s float8, read_ms float8, expired jsonb, needs jsonb, overdue jsonb)
 language plpgsql as $fn$
 begin
     if pg_try_advisory_xact_lock(hashtextextended('pg-supervisor gates ' || {schema_literal}, 0)) then
-        perform {schema}.recall_needs();
-        return query select n.looked, n.let_in, n.next_s, n.read_ms, n.expired, {schema}.known_needs(), n.overdue
+        {seam.before_timers()}
+        return query select n.looked, n.let_in, n.next_s, n.read_ms, n.expired, {seam.dependency_states()}, n.overdue
                        from {schema}.pass_notes(p_from, p_most) n;
     else
-        return query select -1, 0, null::float8, null::float8, null::jsonb, {schema}.known_needs(), null::jsonb;
+        return query select -1, 0, null::float8, null::float8, null::jsonb, {seam.dependency_states()}, null::jsonb;
     end if;
 end
 $fn$;
@@ -191,19 +123,12 @@ create or replace function {schema}.set_note_aside(p_from timestamptz) returns t
 language plpgsql {pinned_joins} as $fn$
 declare
     v_aside constant text[] := {schema}.items_aside('gates');
-    v_job   bigint;
 begin
     select n.gate, n.key into gate, key from {schema}.gate_note n where n.at >= p_from and n.at <= now() order by n.at, n.id limit 1;
     if not found then
         return;
     end if;
-    if gate = {step_gate} and key like 's:%' then
-        select w.job_id into v_job from {schema}.woken_by(substr(key, 3), v_aside) w limit 1;
-        if found then
-            key := 'j:' || v_job;
-            insert into {schema}.gate_note (gate, key) values (gate, key);
-        end if;
-    end if;
+    {seam.timer_failed(v_aside)}
     perform {schema}.put_aside('gates', gate || ' ' || key);
     return next;
 end

@@ -77,11 +77,8 @@ $fn$;
 --              limited    the queues in this call that have a concurrency or rate limit
 --              blocked    due jobs are waiting for a permit, so claim again soon
 --              left       due jobs could have had a permit, but p_hands did not allow more
--- Limits   Paused queues are skipped. A limited queue's lanes are read in a separate statement, under the queue's lock.
---          Other queues pay only for one probe of a usually empty index, and for a shared lock
---          (features/queue_limits/sql/settings.sql).
--- Gates    Jobs that the acknowledgements unblock are admitted first, so this claim can take them, often while they are
---          still parked (features/keys/sql/gates.sql).
+-- Seams    Features act only at the seams (seams.sql). If a queue has settings, they divide the lanes among several
+--          statements, and limit each. Jobs that the acknowledgements unblock can be claimed in the same call.
 -- Speed    Claims are frequent, small and latency-sensitive, and each PL/pgSQL expression costs about a microsecond.
 --          The expressions for acknowledgements and queue settings are therefore evaluated only when needed.
 -- Locks    only the rows that it takes; claims skip locked rows. Acknowledged rows are locked in id order, as in settle
@@ -139,32 +136,20 @@ declare
     v_lost    bigint[];
     v_gated   bigint[];                    -- the acknowledged jobs that had gates
     v_started timestamptz[];               -- and when they were claimed
-    v_let_in  bigint[];                    -- jobs that were admitted after them
-    v_parked  record;
+    -- set by the seams; all are null unless the acknowledged jobs had keys, or a queue has settings
+    v_let_in  bigint[];                    -- jobs that the acknowledgements have unblocked
     v_rows    tid[];                       -- those of them that the claim takes while they are parked,
     v_of      integer[];                   -- and their lanes
-    -- for queues with settings
     v_set     text[];                      -- the queues in this call that have settings
-    v_capped  text[];                      -- those of them with a limit
-    v_rated   text[];                      -- those of them with a rate
-    v_each    text[];                      -- those of them with a limit within each worker
-    v_shared  text[];                      -- those of them with max_running or a rate, whose claims are serialized
-    v_own     integer;                     -- how many more jobs of v_queue this worker may hold; null: no such limit
-    v_limited text[];                      -- by lane: its queue if that has a limit, otherwise null
     v_queue   text;                        -- the queue of the present lanes, if it has a limit
-    v_hands   integer;
-    v_free    integer;                     -- permits of v_queue that this call may give out; null: not read
-    v_turn    bigint;                      -- null: the queue has a rate, but no max_running
-    v_held    bigint[];
-    v_theirs  bigint[];
-    v_ids     bigint[];                    -- claimed jobs: of v_queue, or any if jobs were admitted
+    v_ids     bigint[];                    -- claimed jobs: of v_queue, or any if jobs were unblocked
     v_tokens  bigint[];
-    v_starts  integer;                     -- starts that the rate of v_queue allows; null: it has no rate
-    v_when    timestamptz;                 -- when the rate of v_queue allows more starts; null: no job waits for it
-    v_again   timestamptz;                 -- the earliest of these times
+    v_again   timestamptz;                 -- when a rate limit allows more starts
+    v_capped  text[];                      -- these four are returned as "limited", "unread", "blocked" and "left"
     v_unread  integer[];
     v_blocked boolean;
     v_left    boolean;
+    {seam.claim_variables()}
 begin
     if current_setting('transaction_isolation') <> 'read committed' then
         raise exception 'work needs READ COMMITTED, not %', current_setting('transaction_isolation') using errcode = 'QS002';
@@ -226,16 +211,8 @@ begin
         if cardinality(v_acked) < cardinality(p_ids) then
             select array_agg(x) into v_lost from unnest(p_ids) x where x <> all (v_acked);
         end if;
-        if exists (select from {schema}.job_after l where l.parent = any (v_acked)) then
-            perform {schema}.parents_ended(v_acked);
-        end if;
-        if v_gated is not null then
-            -- Admit jobs only if this call also claims. Otherwise it may be in a handler's long transaction.
-            v_let_in := {schema}.free_keys(v_gated, v_started, p_limit > 0 and p_queues <> '{}');
-        end if;
-        if exists (select from {schema}.awaited a where a.until > v_now) then
-            perform {schema}.tell_awaited(v_acked);
-        end if;
+        -- Unblock jobs only if this call also claims. Otherwise it may be in a handler's long transaction.
+        {seam.done(v_acked, v_gated, v_started, v_now, p_limit > 0 and p_queues <> '{}', v_let_in)}
         if p_limit > 0 then
             -- Lock before reading the settings, so that await_claims waits for claims that missed a new limit.
             perform pg_advisory_xact_lock_shared({schema}.claims_key());
@@ -245,105 +222,15 @@ begin
     -- Read the clock after the acknowledgements, because they may have waited for a lock.
     v_now := clock_timestamp();
     v_floor := v_now - p_lookback;
-    if p_limit > 0 then
-        if exists (select from {schema}.queue) then  -- usually there are no settings at all
-            select array_agg(q.name), array_agg(q.name) filter (where q.paused_at is null),
-                   array_agg(q.name) filter (where q.rate_limit is not null),
-                   array_agg(q.name) filter (where q.max_per_worker is not null),
-                   array_agg(q.name) filter (where q.max_running is not null or q.rate_limit is not null)
-              into v_set, v_capped, v_rated, v_each, v_shared
-              from {schema}.queue q
-             where q.name = any (p_queues)
-               and (q.paused_at is not null or num_nonnulls(q.max_running, q.rate_limit, q.max_per_worker) > 0);
-        end if;
-        if v_set is not null then
-            select array_agg(case when l.queue <> all (v_set) or l.queue = any (v_capped) then l.queue end order by l.ord),
-                   array_agg(case when l.queue = any (v_capped) then l.queue end order by l.ord)
-              into v_queues, v_limited
-              from unnest(p_queues) with ordinality as l (queue, ord);
-            v_unread := array(select i from generate_subscripts(v_queues, 1) i where v_queues[i] is null);
-            v_hands := p_hands;
-            v_blocked := false;
-            v_left := false;
-        end if;
-    end if;
+    {seam.before_claim()}
     if p_backlog is not null then
         v_start := {schema}.catch_up(p_queues[p_backlog], p_priorities[p_backlog], p_mark_at[p_backlog], p_mark_id[p_backlog], p_since);
         p_mark_at[p_backlog] := v_start.at;
         p_mark_id[p_backlog] := v_start.id;
     end if;
-    if v_let_in <> '{}' then
-        if v_set is null then
-            v_parked := {schema}.claimable_parked(v_let_in, p_queues, p_priorities, p_mark_at, p_mark_id, p_foreign, v_floor, v_now);
-            v_rows := v_parked.tids;
-            v_of := v_parked.lanes;
-        end if;
-        if v_rows is null then
-            perform {schema}.unpark(v_let_in, null);
-            v_now := clock_timestamp();
-        else
-            v_last := v_of[1];
-        end if;
-    end if;
+    {seam.claim_admitted()}
     while v_room > 0 loop
-        if v_set is not null then
-            v_queue := v_limited[v_first];
-            v_last := v_first;
-            while v_last < cardinality(v_queues) and v_limited[v_last + 1] is not distinct from v_queue loop
-                v_last := v_last + 1;
-            end loop;
-        end if;
-        if v_queue is not null then
-            v_ids := '{}';
-            v_tokens := '{}';
-            v_free := null;
-            v_own := null;
-            if v_queue = any (v_each) then
-                select q.max_per_worker - case when p_running is null then q.max_per_worker else coalesce(p_running[v_first], 0) end
-                  into v_own from {schema}.queue q where q.name = v_queue;
-            end if;
-            perform from unnest(p_priorities[v_first:v_last], p_mark_at[v_first:v_last], p_mark_id[v_first:v_last])
-                         as l (priority, at, id)
-              cross join lateral (
-                    select from {schema}.job j
-                     where j.queue = v_queue and j.priority = l.priority and j.lease is null and j.run_at <= v_now
-                       and (j.run_at, j.id + 0) >= (case when l.at < v_floor then l.at else v_floor end,
-                                                    case when l.at < v_floor then l.id else 0 end)
-                       and j.kind <> all (p_foreign)
-                     order by j.run_at, j.id + 0 limit 1) low
-              limit 1;
-            if not found then
-                v_room := 0;
-            elsif v_hands <= 0 then
-                v_left := v_left or coalesce({schema}.free_places(v_queue), 1) > 0;
-                if v_queue = any (v_rated) then
-                    v_again := least(v_again, {schema}.starts_again(v_queue, v_now));
-                end if;
-                v_room := 0;
-                v_unread := v_unread || array(select generate_series(v_first, v_last));
-            elsif v_own <= 0 then  -- another worker may have room, or this one in a moment
-                v_room := 0;
-                v_blocked := true;
-                v_unread := v_unread || array(select generate_series(v_first, v_last));
-            else
-                v_starts := null;
-                if v_queue = any (v_rated) then
-                    select p.free, p.again into v_starts, v_when from {schema}.pace_of(v_queue, v_now) p;
-                end if;
-                if v_starts = 0 then
-                    v_free := 0;
-                elsif v_shared is null or v_queue <> all (v_shared) then
-                    v_free := 2147483647;
-                    v_turn := null;
-                else
-                    select h.free, h.turn, h.ids, h.tokens into v_free, v_turn, v_held, v_theirs from {schema}.hold_places(v_queue) h;
-                    if v_starts is not null and v_free > 0 then  -- read it again, now that no other claim can take any
-                        v_free := least(v_free, (select p.free from {schema}.pace_of(v_queue, v_now) p));
-                    end if;
-                end if;
-                v_room := least(v_room, v_hands, v_free, v_own);
-            end if;
-        end if;
+        {seam.claim_limited()}
         if v_room > 0 then
             for lane, id, claims, kind, payload, headers, attempts, max_attempts, crashes, suspect, timeout_s, created_at, run_at,
                 mark_at, mark_id, tid in
@@ -405,37 +292,8 @@ begin
                 id := {schema}.note_front(p_queues[lane], id);  -- an assignment costs less than a statement
             end if;
         end if;
-        exit when v_set is null;
-        if v_queue is not null and v_free is not null then
-            if v_ids <> '{}' then
-                if v_turn is not null then
-                    perform {schema}.take_places(v_queue, v_turn, v_held || v_ids, v_theirs || v_tokens);
-                end if;
-                if v_starts is not null then
-                    perform {schema}.note_starts(v_queue, cardinality(v_ids), v_now);
-                end if;
-            end if;
-            if cardinality(v_ids) >= v_room then
-                v_unread := v_unread || array(select generate_series(v_first, v_last));
-                if cardinality(v_ids) >= v_free then
-                    if v_starts is distinct from 0 then
-                        v_when := case when v_starts is not null then {schema}.starts_again(v_queue, v_now) end;
-                    end if;
-                    v_again := least(v_again, v_when);
-                    v_blocked := v_blocked or v_when is null;
-                elsif cardinality(v_ids) >= least(v_hands, v_own) then
-                    v_left := true;
-                end if;
-            end if;
-            v_hands := v_hands - cardinality(v_ids);
-            if v_own is not null and v_ids <> '{}' then  -- the queue may have more lanes in this call
-                for i in v_last + 1 .. cardinality(v_queues) loop
-                    if v_queues[i] = v_queue then
-                        p_running[i] := coalesce(p_running[i], 0) + cardinality(v_ids);
-                    end if;
-                end loop;
-            end if;
-        end if;
+        exit when v_set is null;  -- without settings, one statement has read all lanes
+        {seam.claimed_limited()}
         v_first := v_last + 1;
         exit when v_first > cardinality(v_queues);
         v_room := p_limit - v_claimed;
@@ -454,13 +312,7 @@ begin
                 order by j.run_at, j.id + 0 limit 1) soon;
     end if;
 
-    if v_let_in is not null and not v_let_in <@ coalesce(v_ids, '{}') then
-        v_let_in := array(select unnest(v_let_in) except select unnest(v_ids));
-        if v_rows is not null then
-            perform {schema}.unpark(v_let_in, null);
-        end if;
-        perform {schema}.tell_let_in(v_let_in);
-    end if;
+    {seam.after_claim()}
     lane := null;
     payload := json_build_object(
         'acked', coalesce(cardinality(v_acked), 0),

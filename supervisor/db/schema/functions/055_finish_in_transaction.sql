@@ -29,13 +29,7 @@ begin
         insert into {schema}.history (finished_at, started_at, {history_columns})
         values (v_now, v_now - make_interval(secs => p_took), {g.history_columns});
     end if;
-    if g.gated then
-        perform {schema}.free_keys(array[p_id], array[g.started_at], false);
-    end if;
-    if exists (select from {schema}.job_after l where l.parent = p_id) or exists (select from {schema}.awaited a where a.job_id = p_id) then
-        perform {schema}.parents_ended(array[p_id]);
-        perform {schema}.tell_awaited(array[p_id]);
-    end if;
+    {seam.done_in_transaction(p_id, g.gated, g.started_at)}
 end
 $fn$;
 

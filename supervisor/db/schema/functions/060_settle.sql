@@ -26,8 +26,7 @@ $fn$;
 --          p_reasons: attempts, crashes, payload, cancel, unknown_kind, no_key, operator, parent, expired or deadline.
 --          p_attempts, p_crashes: the final counts. p_errors, p_entries: the last error, and its entry for `noted`. A
 --          null in these last four keeps the job's current value.
--- Gates    The jobs' keys are released, and jobs that wait for them are checked (features/keys/sql/gates.sql,
---          features/follow_ups/sql/reserved_keys.sql).
+-- Seams    `buried` releases the jobs' keys, enqueues their failure handlers, and unblocks what waits for them.
 create or replace function {schema}.bury_jobs(
     p_ids bigint[], p_statuses text[], p_reasons text[], p_attempts integer[], p_crashes integer[], p_errors text[], p_entries jsonb[]
 ) returns void
@@ -39,10 +38,9 @@ declare
     v_kinds    text[];    -- of the dead
     v_errors   text[];    -- of the dead
     v_cleared  bigint[];  -- cancelled after a failure
-    v_parked   bigint[];
-    v_gated    bigint[];
+    v_parked   bigint[];  -- those that were parked
+    v_gated    bigint[];  -- those that had job.gated set
     v_statuses text[];    -- of the gated
-    v_followed boolean;
 begin
     with gone as (
         delete from {schema}.job j
@@ -57,13 +55,12 @@ begin
                   coalesce(b.attempts, j.attempts) as attempts, coalesce(b.crashes, j.crashes) as crashes,
                   coalesce(b.error, j.last_error) as last_error,
                   case when b.entry is null then j.errors else {schema}.noted(j.errors, b.entry) end as errors,
-                  coalesce(case when j.gated then {schema}.due_at_gate(j.id) end, j.run_at) as run_at),
+                  coalesce({seam.blocked_due_at(j)}, j.run_at) as run_at),
     kept as (
         insert into {schema}.dead_letter (status, reason, finished_at, attempts, crashes, last_error, errors, priority, run_at,
                                           {buried_columns})
         select g.status, g.reason, clock_timestamp(), g.attempts, g.crashes, g.last_error, g.errors, {schema}.own_priority(g.priority),
-               -- The job may have been parked for a dependency (features/needs/sql/circuit_breaker.sql).
-               coalesce(case when g.run_at = {parked_at} then {schema}.lacks_since(g.id) end, g.run_at),
+               coalesce({seam.parked_since(g)}, g.run_at),
                {g.buried_columns}
           from gone g)
     select array_agg(g.id), array_agg(g.kind),
@@ -74,41 +71,13 @@ begin
            array_agg(g.id) filter (where g.gated), array_agg(g.status) filter (where g.gated)
       into v_buried, v_ended, v_dead, v_kinds, v_errors, v_cleared, v_parked, v_gated, v_statuses
       from gone g;
-    if v_parked is not null then
-        delete from {schema}.need_job w where w.job_id = any (v_parked);
-    end if;
     if v_dead is not null then
         perform {schema}.note_failures(v_dead, v_kinds, v_errors, true);
     end if;
     if v_cleared is not null then
         delete from {schema}.failed_job f where f.job_id = any (v_cleared);
     end if;
-    v_followed := exists (select from {schema}.follow_up f where f.kind = any (v_ended) and f.job ? 'job');
-    if v_gated is not null then
-        perform {schema}.cancel_gathered(b.id) from unnest(v_gated, v_statuses) as b (id, status)
-          where b.status = 'cancelled' or p_reasons[array_position(p_ids, b.id)] = 'deadline'
-             or v_followed and exists (select from {schema}.follow_up f where f.kind = v_ended[array_position(v_buried, b.id)]
-                                          and f.job ? 'job' and not {schema}.keeps_follow_ups(f.kind));
-    end if;
-    if v_followed then
-        perform {schema}.follow_up_jobs(v_buried);
-    end if;
-    if v_dead is not null and exists (select from {schema}.follow_up f where f.kind = any (v_kinds) and f.job ? 'on_failure') then
-        perform {schema}.add_alerts(v_dead);
-    end if;
-    if v_gated is not null or v_followed then
-        perform {schema}.hold_keys(v_buried);
-    end if;
-    if v_gated is not null then
-        perform {schema}.buried(b.id, b.status) from unnest(v_gated, v_statuses) as b (id, status);
-        perform {schema}.note_unreceived(v_gated);
-    end if;
-    if exists (select from {schema}.job_after l where l.parent = any (v_buried)) then
-        perform {schema}.parents_ended(v_buried);
-    end if;
-    if exists (select from {schema}.awaited a where a.until > clock_timestamp()) then
-        perform {schema}.tell_awaited(v_buried);
-    end if;
+    {seam.buried()}
 end
 $fn$;
 
@@ -124,7 +93,7 @@ $fn$;
 --
 -- Only this function decides the state after an unsuccessful run. The sweep calls it, and so do workers and the parents
 -- of dead workers, through settle. It implements TRANSITIONS in supervisor/model/transitions.py, and a test compares
--- the two. hold_jobs (features/needs/sql/circuit_breaker.sql) is a faster form for one event.
+-- the two. The seam before_settle has a faster form for one event.
 --
 -- Params   parallel arrays, with each job once. A shorter array is padded with nulls.
 --          p_ids: the caller has locked the rows and has checked that it may change them.
@@ -156,11 +125,7 @@ declare
     v_failed   bigint[];  -- to be tried again, with
     v_kinds    text[];
     v_failures text[];
-    v_waiting  bigint[];
-    v_limited  boolean;  -- by a concurrency_key or a rate_key
-    v_writes   boolean;  -- to a stream
-    v_gated    bigint[];  -- with the run_at that they had
-    v_due      timestamptz[];
+    {seam.move_variables()}
 begin
     if not p_events <@ array[{run_ends}] then
         raise exception 'unknown event %', (select quote_nullable(min(e)) from unnest(p_events) e where e not in ({run_ends}))
@@ -170,41 +135,28 @@ begin
         with reported as materialized (
             select j.tid, j.id, j.queue, j.run_at, j.started_at, j.claims, j.attempts, j.max_attempts, j.crashes, j.max_crashes,
                    j.priority, j.unknown_since, j.cancel_at, j.kind, j.gated, j.fair_key,
-                   m.event, m.reason, m.delay_s, m.base_s, m.cap_s,
-                   o.overdue,
-                   case when o.overdue then left({schema}.overdue_error(j.finish_by, coalesce(m.error, j.last_error)), 10000)
-                        when m.event = 'expired'
-                        then format('expired: it had to start by %s UTC', to_char(j.start_by at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS'))
-                        else left(m.error, 10000) end as error,
+                   m.event, m.reason, m.delay_s, m.base_s, m.cap_s, o.overdue,
+                   coalesce({seam.deadline_error(j, m.event, m.error, o.overdue)}, left(m.error, 10000)) as error,
                    j.attempts - (j.lease is not null)::integer as uncharged,
                    -- The worker died while running a job with max_crashes = 0. After a finished step, the event is
                    -- 'interrupted'.
                    j.max_crashes = 0 and (m.event = 'suspect' or m.event = 'interrupted' and m.reason = 'progress') as last,
-                   case when m.event = 'unavailable' then {schema}.lacks_alone(j.id, j.started_at, m.reason)
+                   case when m.event = 'unavailable' then {seam.fails_alone(j.id, j.started_at, m.reason)}
                         -- Its worker was recycled during this run and the previous two, and no step finished meanwhile.
                         when m.event = 'interrupted' and m.error like {interrupted_by_recycling}
                              and j.errors -> -1 ->> 'error' like {interrupted_by_recycling}
                              and j.errors -> -2 ->> 'error' like {interrupted_by_recycling}
-                        then not exists (select from {schema}.step s
-                                          where s.job_id = j.id and s.state = 'done'
-                                            and s.ended_at > (j.errors -> -2 ->> 'at')::timestamptz offset 0)
+                        then not {seam.made_progress(j.id, (j.errors -> -2 ->> 'at')::timestamptz)}
                         else false end as charged
               from unnest(p_ids, p_events, p_errors, p_reasons, p_delays_s, p_bases_s, p_caps_s)
                    as m (id, event, error, reason, delay_s, base_s, cap_s)
              cross join lateral (select x.ctid as tid, x.* from {schema}.job x where x.id = m.id offset 0) j
-             -- Overdue: finish_by asked the job to stop, or it expired and finish_by came before start_by
-             -- (features/deadlines/sql/finish_within.sql).
-             cross join lateral (select coalesce(j.cancel_at = j.finish_by, m.event = 'expired' and j.finish_by <= coalesce(j.start_by, 'infinity'))
-                                        as overdue) o),
+             cross join lateral (select {seam.is_overdue(j, m.event)} as overdue) o),
         counted as (
             select x.*, case when x.charged then 'failed' else x.event end as ends,
                    case when x.charged or x.event in ('failed', 'dead') then x.attempts
                         when x.event <> 'waiting' then x.uncharged
-                        -- Reaching a wait while another step is in backoff is not progress, because every attempt would
-                        -- get that far and the job would never run out of attempts.
-                        when exists (select from {schema}.step s
-                                      where s.job_id = x.id and s.state = 'begun' and s.failures > 0 and s.until is not null
-                                        and s.origin is not null and s.seen is null offset 0) then x.uncharged
+                        when {seam.wait_is_no_progress(x.id)} then x.uncharged
                         else 0 end as new_attempts,  -- reaching a wait is progress, so attempts are reset
                    case when x.event = 'waiting' then 0
                         when x.event = 'crashed' or x.last then x.crashes + 1
@@ -250,8 +202,7 @@ begin
                             where l.queue = x.queue and l.priority = x.priority and (l.mark_at, l.mark_id) > (x.run_at, x.id)
                            ), j.run_at)
                        when x.ends in ('unavailable', 'held') then {parked_at}
-                       when x.ends = 'waiting' then greatest(v_now, least(
-                           (select w.at from {schema}.first_wait_end(x.id) w), v_now + make_interval(secs => x.delay_s)))
+                       when x.ends = 'waiting' then greatest(v_now, least({seam.wait_ends_at(x.id)}, v_now + make_interval(secs => x.delay_s)))
                        -- The delay is clamped between zero and ten years, so any value can be stored, even NaN.
                        when x.delay_s is not null and not x.charged then v_now + make_interval(secs => least(greatest(x.delay_s, 0), 315360000))
                        when x.ends = 'failed' then v_now + {schema}.backoff(x.attempts, x.base_s, x.cap_s)
@@ -272,19 +223,7 @@ begin
           from judged x where x.over is not null
     loop
         id := r.id;
-        if r.gated then
-            v_gated := v_gated || id;
-            v_due := v_due || r.was_due;
-            select exists (select from {schema}.gated g where g.job_id = r.id and num_nonnulls(g.concurrency_key, g.rate_key) > 0),
-                   exists (select from {schema}.stream_part p where p.job_id = r.id and p.state = 'open')
-              into v_limited, v_writes;
-            if v_limited then
-                perform {schema}.run_started(r.id, r.started_at);
-            end if;
-            if v_writes then
-                perform {schema}.close_parts(r.id);
-            end if;
-        end if;
+        {seam.run_ended(r)}
         if r.over is not null then
             status := case when r.over in ('operator', 'expired') then 'cancelled' else 'dead' end;
             v_over := v_over || id;
@@ -297,44 +236,23 @@ begin
             return next;
             continue;
         end if;
-        if r.fair_key is not null and r.run_at > v_now then
-            perform {schema}.take_turns(array[r.id]);
-        end if;
         if r.ends in ('failed', 'crashed') and r.error is not null then
             v_failed := v_failed || id;
             v_kinds := v_kinds || r.kind;
             v_failures := v_failures || r.error;
         end if;
-        if r.gated and v_limited then
-            perform {schema}.go_back(r.id, r.run_at, r.ends not in ('released', 'interrupted', 'suspect'));
-        end if;
-        if r.ends = 'waiting' then
-            v_waiting := v_waiting || id;
-        elsif r.ends in ('unavailable', 'held') then
-            perform {schema}.wait_for_need(r.id, r.started_at, r.reason, r.ends = 'unavailable', r.delay_s);
-        end if;
-        if r.start_by is not null then
-            insert into {schema}.gate_note (at, gate, key)
-            values (greatest(clock_timestamp(), r.start_by) + interval '1 second', {start_gate}, r.id);
-        end if;
+        {seam.requeued(r, v_now)}
         status := 'queued';
         return next;
     end loop;
-    if v_gated is not null then  -- a job with steps but no keys gets its row only now (durable/sql/journal.sql)
-        insert into {schema}.gated (job_id, gate, due_at)
-        select n.id, null, greatest(n.due_at, 'epoch') from unnest(v_gated, v_due) as n (id, due_at)
-         where not exists (select from {schema}.gated g where g.job_id = n.id offset 0);
-    end if;
+    {seam.runs_ended()}
     if v_failed is not null then
         perform {schema}.note_failures(v_failed, v_kinds, v_failures, false);
     end if;
     if v_over is not null then
         perform {schema}.bury_jobs(v_over, v_statuses, v_reasons, v_attempts, v_crashes, v_errors, v_entries);
     end if;
-    if v_waiting is not null then
-        perform {schema}.note_waits(v_waiting);
-        perform {schema}.drop_given_up(v_waiting);
-    end if;
+    {seam.moved()}
 end
 $fn$;
 
@@ -367,10 +285,10 @@ create or replace function {schema}.settle(
 language plpgsql {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
-    v_held    bigint[] := '{}';
     v_done    bigint[];
     v_gated   bigint[];
     v_started timestamptz[];
+    v_let_in  bigint[];
     v_ends    record;
     v_queued  bigint[];
     r         record;
@@ -381,10 +299,7 @@ begin
     if current_setting('transaction_isolation') <> 'read committed' then
         raise exception 'settle needs READ COMMITTED, not %', current_setting('transaction_isolation') using errcode = 'QS002';
     end if;
-    if 'held' = any (p_events) then
-        v_held := array(select {schema}.hold_jobs(p_session, p_ids, p_claims, p_events, p_reasons));
-        return query select unnest(v_held), 'queued', null::float8;
-    end if;
+    {seam.before_settle()}
     select array_agg(m.id) filter (where m.done) as done, array_agg(m.id) filter (where not m.done) as ids,
            array_agg(m.event) filter (where not m.done) as events, array_agg(m.error) filter (where not m.done) as errors,
            array_agg(m.reason) filter (where not m.done) as reasons, array_agg(m.delay_s) filter (where not m.done) as delays_s,
@@ -403,15 +318,7 @@ begin
             select clock_timestamp(), g.started_at, {g.history_columns} from gone g where p_keep > 0)
         select array_agg(g.id) filter (where g.gated), array_agg(g.started_at) filter (where g.gated)
           into v_gated, v_started from gone g;
-        if v_gated is not null then
-            perform {schema}.free_keys(v_gated, v_started, false);
-        end if;
-        if exists (select from {schema}.job_after l where l.parent = any (v_done)) then
-            perform {schema}.parents_ended(v_done);
-        end if;
-        if exists (select from {schema}.awaited a where a.until > clock_timestamp()) then
-            perform {schema}.tell_awaited(v_done);
-        end if;
+        {seam.done(v_done, v_gated, v_started, clock_timestamp(), false, v_let_in)}
         return query select unnest(v_done), 'done', null::float8;
     end if;
     if v_ends.ids is null then

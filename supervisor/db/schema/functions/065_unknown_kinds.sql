@@ -58,7 +58,7 @@ begin
                array_agg(p.run_at order by p.id) filter (where p.gated)
           into v_seen, v_moved, v_gated, v_at from put p;
         for n in 1 .. coalesce(cardinality(v_gated), 0) loop
-            perform {schema}.go_back(v_gated[n], v_at[n], true);
+            {seam.postponed(v_gated[n], v_at[n])}
         end loop;
         v_left := v_left - v_seen;
         moved := moved + v_moved;

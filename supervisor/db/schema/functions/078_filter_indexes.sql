@@ -122,26 +122,16 @@ $fn$;
 -- few_queued: all rows of `job` that may match, from an index that is not ordered by id.
 --
 -- Returns  null if there are more than p_most, or if no such index fits.
--- Index    need_job_waits, step_waiting, gated_*_waiting, job_lane.
+-- Index    job_lane, and those of the seam.
 create or replace function {schema}.few_queued(p_filter jsonb, p_most integer) returns bigint[]
 language plpgsql stable as $fn$
 declare
-    c_wait constant text := p_filter ->> 'waits_for';
-    v_ids  bigint[];
+    v_ids bigint[];
 begin
     if not p_filter -> 'status' ?| '{queued, scheduled, waiting, running}' then
         return null;
-    elsif p_filter ? 'need' then
-        v_ids := array(select n.job_id from {schema}.need_job n where n.waits and n.need = p_filter ->> 'need' order by n.tries limit p_most + 1);
-    elsif c_wait = 'order' then
-        v_ids := array(select g.job_id from {schema}.gated g where g.gate = {order_gate} order by g.ordering_key limit p_most + 1);
-    elsif c_wait = 'concurrency' then
-        v_ids := array(select g.job_id from {schema}.gated g where g.gate = {concurrency_gate} order by g.concurrency_key limit p_most + 1);
-    elsif c_wait = 'rate' then
-        v_ids := array(select g.job_id from {schema}.gated g where g.gate = {rate_gate} order by g.rate_key limit p_most + 1);
-    elsif c_wait <> 'parents' then
-        v_ids := array(select s.job_id from {schema}.step s where s.state = 'waiting' and s.kind = c_wait order by s.began_at limit p_most + 1);
     end if;
+    {seam.find_waiting(p_filter, p_most, v_ids)}
     if p_filter ? 'queue' and not p_filter ? 'kind' and (v_ids is null or cardinality(v_ids) > p_most) then  -- job_by_kind is in order
         v_ids := array(select j.id from {schema}.job j where j.queue = p_filter ->> 'queue'
                         order by j.priority, j.run_at, j.id + 0 limit p_most + 1);

@@ -54,20 +54,7 @@ language sql immutable as $fn$
                  select from {schema}.gated g
                   where g.job_id = x.id and $1 ->> 'key' in (g.ordering_key, g.concurrency_key, g.rate_key) offset 0))
         and (not $1 ? 'tags' or x.tags @> array(select jsonb_array_elements_text($1 -> 'tags')))
-        and (not $1 ? 'waits_for' or x.finished_at is null and x.gated and (
-                 exists (select from {schema}.gated g where g.job_id = x.id and ({gate_names})[g.gate] = $1 ->> 'waits_for'
-                            and not (g.gate in ({concurrency_gate}, {rate_gate}) and {in_step}) offset 0)
-              or exists (select from {schema}.step s where s.job_id = x.id and s.kind = $1 ->> 'waits_for' and s.state || '' = 'waiting'
-                            and (s.until is null or s.until > now()) offset 0)))
-        and (not $1 ? 'need' or exists (
-                 select from {schema}.need_job n where n.job_id = x.id and coalesce(n.waits, false) and n.need = $1 ->> 'need' offset 0))
-        and (not $1 ? 'parent' or x.id = any ($9))
-        and (not $1 ? 'is_gathered' or exists (
-                 select from {schema}.job_after l where l.parent = x.id and l.failed = 'gather' offset 0))
-        and (not $1 ? 'holds_order' or exists (
-                 select from {schema}.gated g
-                  where g.job_id = x.id and g.gate = {dead_gate} and coalesce(g.ordering_hold, false) and g.ordering_key is not null offset 0))
-        and (not $1 ? 'no_follow_ups' or not x.headers ?| array[{follows_header}, {parent_header}] or not {schema}.follows_up(x.headers))
+        {seam.filter_conditions()}
         and (not $1 ? 'failure' or $1 ->> 'failure' = (select f.failure from {schema}.failed_job f where f.job_id = x.id))
         and (not $1 ? 'older_than' or x.created_at < $6 - make_interval(secs => ($1 ->> 'older_than')::float8))
         and (not $1 ? 'within'

@@ -14,16 +14,7 @@ declare
     v_back  bigint[];
     v_gated bigint[];
 begin
-    update {schema}.dead_letter d set unique_key = null
-     where d.id = any (p_ids) and exists (
-           select from {schema}.job j
-             join lateral (select x.* from {schema}.gated x where x.job_id = j.id offset 0) w on w.gate in ({parents_gate}, {order_gate})
-            where j.unique_key = d.unique_key
-              and (exists (select from {schema}.gated g where g.job_id = d.id and g.gate = {dead_gate} and coalesce(g.ordering_hold, false)
-                                                          and g.ordering_key = w.ordering_key offset 0)
-                   or exists (select from {schema}.job_after l where l.parent = d.id and l.child = j.id and l.failed = 'hold' offset 0))
-           offset 0);
-    perform {schema}.await_follow_ups(p_ids);
+    {seam.before_retry(p_ids)}
     with back as (delete from {schema}.dead_letter d where d.id = any (p_ids) and d.reason <> 'committed' returning d.*),
     added as (
         insert into {schema}.job (run_at, gated, errors, {retried_columns})
@@ -38,13 +29,7 @@ begin
         returning id, gated)
     select array_agg(a.id), array_agg(a.id) filter (where a.gated) into v_back, v_gated from added a;
     update {schema}.failed_job f set dead = false where f.job_id = any (v_back) and f.dead;
-    perform {schema}.take_turns(array_agg(j.id)) from {schema}.job j
-     where j.id = any (v_back) and num_nonnulls(j.fair_key) = 1 having count(*) > 0;
-    if v_gated is not null then
-        perform {schema}.reopen_steps(v_gated);
-        perform {schema}.enter_gates(v_gated);
-    end if;
-    perform {schema}.limit_finish(v_back);
+    {seam.retried(v_back, v_gated)}
     return query select unnest(v_back);
 end
 $fn$;
@@ -168,31 +153,14 @@ begin
          order by {schema}.key_of(j.id, j.unique_key) nulls first, j.id
            for update  -- a weaker lock is not enough: see db/README.md
     loop
-        if v_job.start_by is not null then  -- the deadline moves with the due time
-            -- A job from an earlier release has only start_by. If it waits for a dependency, it has no due time either.
-            v_left := coalesce(v_job.start_within, v_job.start_by - greatest(v_job.created_at, nullif(
-                coalesce((select g.due_at from {schema}.gated g where g.job_id = v_job.id), v_job.run_at), {schema}.parked_at())));
-            insert into {schema}.gate_note (at, gate, key) values (v_at + v_left + interval '1 second', {start_gate}, v_job.id);
-        end if;
-        if v_job.gated then
-            perform {schema}.move_waits(v_job.id, v_at);
-        end if;
-        if v_job.run_at = {schema}.parked_at() then  -- otherwise it could be chosen as a probe
-            update {schema}.need_job w set waits = false where w.job_id = v_job.id and coalesce(w.waits, false);
-        end if;
-        v_was := case when v_job.gated then {schema}.set_due(v_job.id, v_at) end;
+        {seam.before_reschedule(v_job, v_at, v_left, v_was)}
         update {schema}.job j
            set run_at = case when v_was is null then v_at else j.run_at end,
                start_by = case when v_job.start_by is not null then least(v_at + v_left, {schema}.parked_at()) end,
                errors = {schema}.noted(j.errors, jsonb_build_object(
                    'at', v_now, 'event', 'rescheduled', 'by', session_user, 'was', coalesce(v_was, v_job.run_at), 'to', v_at))
          where j.id = v_job.id;
-        if v_job.finish_by is not null and v_job.claims = 0 then  -- once it has begun, its deadline stays
-            perform {schema}.limit_finish(array[v_job.id]);
-        end if;
-        if v_job.fair_key is not null then
-            perform {schema}.take_turns(array[v_job.id]);
-        end if;
+        {seam.rescheduled(v_job)}
         if v_was is null then
             v_back := v_back || jsonb_build_object('queue', v_job.queue, 'priority', v_job.priority);
         end if;

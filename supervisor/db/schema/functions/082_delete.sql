@@ -1,4 +1,5 @@
--- Deleting jobs. Every table with per-job rows needs a line in delete_job; tests/db/test_delete.py searches all tables.
+-- Deleting jobs. A feature with per-job rows erases them in the seam `deleted`. tests/db/test_delete.py searches all
+-- tables for what is left.
 
 -- forget_notes: delete the notes that mention deleted jobs, or keys that only they had. Internal; called by delete_job.
 --
@@ -44,8 +45,8 @@ $fn$;
 -- A queued job is cancelled first, with the usual effects of a cancellation. Only the id is kept, in `deleted_job`.
 -- Returns  one row for each id that had any data. `deleted` is false if the job is running or was retried during the
 --          call, in which case it is left unchanged.
--- Locks    the lock that store_logs takes in shared mode, so that no log is stored unseen before the commit. Then
---          queued jobs, as in cancel_job, and rows of dead_letter. It can deadlock like cancel_job.
+-- Locks    those of the seam lock_for_delete, then queued jobs as in cancel_job, and then rows of dead_letter. It can
+--          deadlock like cancel_job.
 -- Rights   as retry_job.
 create or replace function {schema}.delete_job(p_ids bigint[]) returns table (id bigint, deleted boolean)
 language plpgsql security definer
@@ -64,7 +65,7 @@ begin
         raise exception 'delete_job needs READ COMMITTED, not %: it must see all that a job has written',
                         current_setting('transaction_isolation') using errcode = 'QS002';
     end if;
-    perform pg_advisory_xact_lock(hashtextextended('pg-supervisor logs ' || {schema_literal}, 0));
+    {seam.lock_for_delete()}
     select coalesce(array_agg(q.id), '{}'), bool_or(q.gated or num_nonnulls(q.start_by, q.finish_by) > 0 or q.fair_key is not null)
       into v_queued, v_noted
       from (select j.id, j.gated, j.start_by, j.finish_by, j.fair_key from {schema}.job j where j.id = any (p_ids) and j.lease is null
@@ -79,42 +80,23 @@ begin
            array(select l.id from living l
                   union select h.id from {schema}.done_jobs(p_ids) h
                   -- These rows may outlive the job's history row.
-                  union select r.job_id from {schema}.result r where r.job_id = any (p_ids)
-                  union select l.job_id from {schema}.run_log l where l.job_id = any (p_ids)
-                  union select m.job_id from {schema}.message m where m.job_id = any (p_ids)
-                  union select p.job_id from {schema}.stream_part p where p.job_id = any (p_ids)
+                  {seam.ids_with_data(p_ids)}
                   union select f.job_id from {schema}.failed_job f where f.job_id = any (p_ids)
                   union select u.job_id from {schema}.unique_hold u where u.job_id = any (p_ids)
                  except select b.id from busy b)
       into v_left, v_ids;
     v_gates := array(select g from {schema}.gated g where g.job_id = any (v_ids));
 
-    if exists (select from {schema}.celery_state s order by s.key) then  -- the label of a task: celery/message.py
-        delete from {schema}.celery_state s where s.key = any (array(
-            select 'celery-task-meta-' || substr(label, 8) from {schema}.jobs_of(v_ids) j, unnest(j.tags || j.unique_key) label
-             where starts_with(label, 'celery:')));
-    end if;
-    perform {schema}.bequeath_tags(v_ids);
-    perform {schema}.release_waiting(v_ids, v_queued || v_buried);
+    {seam.before_delete(v_ids, v_queued || v_buried)}
     perform {schema}.cancel_job(v_queued, null);
     execute 'with done as (delete from {schema}.history h
                             where h.id = any ($1) and cardinality($2) > 0 and h.finished_at = any ($2) returning h.last_error)
              select array(table done)'
        into v_errors using v_ids, {schema}.done_at(v_ids);
     with buried as (delete from {schema}.dead_letter d where d.id = any (v_ids) returning d.last_error)
-    update {schema}.need n set error = null  -- need.error quotes the error of one of its jobs
-     where n.error in (select left(split_part(e.last_error, e'\n', 1), 500) from (table buried union all select unnest(v_errors)) e);
-    perform {schema}.prune_gates(v_ids, 0);  -- steps, links and keys
-    delete from {schema}.result r where r.job_id = any (v_ids);
-    delete from {schema}.message m where m.job_id = any (v_ids);
-    delete from {schema}.stream_event e where e.job_id = any (v_ids);
-    delete from {schema}.stream_part p where p.job_id = any (v_ids);
-    delete from {schema}.run_log l  -- each job of a batch has the lines of the whole call
-     where l.call_id = any (array(select x.call_id from {schema}.run_log x where x.job_id = any (v_ids)));
-    delete from {schema}.run_log l where l.job_id = any (v_ids);
-    delete from {schema}.stack s where s.job_id = any (v_ids);
+    select v_errors || array(table buried) into v_errors;
+    {seam.deleted(v_ids, v_errors)}
     delete from {schema}.failed_job f where f.job_id = any (v_ids);
-    delete from {schema}.need_job w where w.job_id = any (v_ids);
     delete from {schema}.unique_hold u where u.job_id = any (v_ids);
     if v_noted or v_gates <> '{}' then
         perform {schema}.forget_notes(v_ids, v_gates);

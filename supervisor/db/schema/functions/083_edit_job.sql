@@ -178,9 +178,7 @@ begin
          where j.id = p_id
         returning j.run_at, j.priority into v_run_at, v_lane;
         if v_run_at < {parked_at} then  -- also if it stays: a claim may have skipped the locked row
-            if v_moves and v_keys ->> 'fair_key' is not null then
-                perform {schema}.take_turns(array[p_id]);
-            end if;
+            {seam.edited(p_id, v_moves, v_keys ->> 'fair_key')}
             perform {schema}.wake(p_queue, array[v_lane], v_run_at);
         end if;
     elsif changed then

@@ -1,16 +1,13 @@
 -- Retention: deleting old rows. Each kind of row has its own maintenance task (PRUNED in constants.py, db/chores.py).
+-- The features add their tasks in the seam `prune`.
 --
 -- p_keep has the rules of kept_for (090_history.sql) for each of "done", "dead" and "cancelled".
 
--- is_still_needed: whether a dead or cancelled job must be kept, because it is a child job of a retained workflow or an
--- unfinished job holds keys on its behalf. Internal.
+-- is_still_needed: whether a dead or cancelled job must be kept beyond its retention period. Internal.
 create or replace function {schema}.is_still_needed(p_id bigint) returns boolean
 language plpgsql stable {pinned_joins} as $fn$
 begin
-    return exists (select from {schema}.job_after l where l.parent = p_id and l.failed = 'gather')
-        or exists (select from {schema}.job_after l
-                    cross join lateral (select from {schema}.key_hold h where h.job_id = l.parent and h.ended = p_id offset 0) h
-                    where l.child = p_id and exists (select from {schema}.job j where j.id = l.parent offset 0));
+    return {seam.keeps_dead(p_id)};
 end
 $fn$;
 
@@ -63,16 +60,14 @@ declare
 begin
     v_ids := array(select d.id from {schema}.dead_letter d where d.id = any (p_ids) and (d.finished_at < p_before) is true
                       for update skip locked);
-    v_links := {schema}.cancel_waiting(v_ids, p_limit);
+    {seam.before_prune_dead(v_ids, p_limit, v_links)}
     with gone as (
         delete from {schema}.dead_letter d
          where d.id = any (v_ids) and not exists (select from {schema}.job_after l where l.parent = d.id offset 0)
         returning d.id)
     select coalesce(array_agg(gone.id), '{}') into v_ids from gone;
     delete from {schema}.failed_job f where f.job_id = any (v_ids);
-    delete from {schema}.message m where m.job_id = any (v_ids);
-    update {schema}.stream_part p set expires_at = now() where p.job_id = any (v_ids);
-    perform {schema}.prune_gates(v_ids, 0);
+    {seam.pruned_dead(v_ids)}
     return cardinality(v_ids) + v_links;
 end
 $fn$;
@@ -108,10 +103,6 @@ begin
     when 'dead' then return {schema}.remove_dead({schema}.overdue_dead(p_keep, p_limit), now(), p_limit);
     when 'done' then return {schema}.thin_history(p_keep -> 'done', p_limit)::integer * p_limit;
     when 'unique_keys' then return {schema}.prune_holds(p_limit);
-    when 'rates' then return {schema}.prune_gates('{}', p_limit);
-    when 'signals' then return {schema}.prune_signals(p_limit);
-    when 'messages' then return {schema}.prune_messages(p_limit);
-    when 'streams' then return {schema}.prune_streams(p_limit);
     when 'history_default' then
         delete from {schema}.history_default h where h.ctid = any (array(
             select x.ctid from {schema}.history_default x
@@ -132,34 +123,14 @@ begin
         delete from {schema}.failed_job f where f.ctid = any (array(
             select x.ctid from {schema}.failed_job x where not x.dead and x.at < v_now - interval '7 days'
              order by x.at limit p_limit for update skip locked));
-    when 'celery' then
-        delete from {schema}.celery_state s where s.ctid = any (array(
-            select x.ctid from {schema}.celery_state x where x.expires_at < v_now order by x.expires_at limit p_limit for update skip locked));
-    when 'results' then
-        delete from {schema}.result r where r.ctid = any (array(
-            select x.ctid from {schema}.result x
-             where x.expires_at < v_now
-               and not exists (select from {schema}.job_after l where l.parent = x.job_id and l.failed = 'gather' offset 0)
-             order by x.expires_at limit p_limit for update skip locked));
-    when 'logs' then
-        delete from {schema}.run_log l where l.ctid = any (array(
-            select x.ctid from {schema}.run_log x where x.expires_at < v_now order by x.expires_at limit p_limit for update skip locked));
-    when 'need_sites' then
-        delete from {schema}.need_site s where s.ctid = any (array(
-            select x.ctid from {schema}.need_site x
-             where x.at < v_now - interval '1 hour'
-               and not exists (select from {schema}.need n where n.name = x.need and n.state <> 'watched')
-             limit p_limit for update skip locked));
-    when 'awaited' then
-        delete from {schema}.awaited a where a.ctid = any (array(
-            select x.ctid from {schema}.awaited x where x.until < v_now limit p_limit for update skip locked));
     when 'sessions' then  -- with the other tables that have few rows
-        delete from {schema}.stack s where s.at < v_now - interval '1 minute';
+        {seam.prune_small_tables(v_now)}
         delete from {schema}.set_aside a where a.until < v_now - interval '5 minutes';
         delete from {schema}.waiting w where not exists (select from {schema}.parent p where p.id = w.parent and p.expires_at > v_now);
         delete from {schema}.parent p where p.expires_at < v_now - interval '1 hour';
         delete from {schema}.session s where s.id = any (array(
             select x.id from {schema}.session x where x.closed_at < v_now - interval '1 hour' limit p_limit));
+    {seam.prune(v_now, p_limit)}
     end case;
     get diagnostics v_count = row_count;
     return v_count;

@@ -48,16 +48,7 @@ begin
            set value = excluded.value, stored_at = excluded.stored_at, expires_at = excluded.expires_at)
     select coalesce(array_agg(g.id), '{}'), array_agg(g.id) filter (where g.gated), array_agg(g.started_at) filter (where g.gated)
       into v_acked, v_gated, v_started from gone g;
-    if exists (select from {schema}.job_after l where l.parent = any (v_acked)) then
-        perform {schema}.parents_ended(v_acked);
-    end if;
-    if v_gated is not null then
-        v_let_in := {schema}.free_keys(v_gated, v_started, false);
-        perform {schema}.tell_let_in(v_let_in);
-    end if;
-    if exists (select from {schema}.awaited a where a.until > v_now) then
-        perform {schema}.tell_awaited(v_acked);
-    end if;
+    {seam.done(v_acked, v_gated, v_started, v_now, false, v_let_in)}
     if cardinality(v_acked) < cardinality(p_ids) then
         return query
         update {schema}.result r

@@ -1,0 +1,1 @@
+-- Blocks that any function may use (db/schema/inline_blocks.py).

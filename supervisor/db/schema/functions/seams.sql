@@ -1,0 +1,442 @@
+-- The seams: the places where the core uses its optional features, and the order in which the features run there.
+--
+-- A seam is a block of SQL that is pasted into a core function at installation (db/schema/inline_blocks.py), so it costs
+-- no call. The core writes {seam.name(arguments)}. Longer SQL of a feature is in the inline.sql of its folder.
+--
+--   handlers          kinds_declared
+--   enqueue           validate, before_enqueue, before_insert, inserted, added; replacing a job; bulk enqueues
+--   claim             before_claim, claim_admitted, claim_limited, claimed_limited, after_claim
+--   a run succeeds    done
+--   any other end     before_settle, run_ended, requeued, moved, buried; the values that move_jobs asks for
+--   commands          postponed, retried, rescheduled, edited
+--   timers            timer_due
+--   finding jobs      filter_conditions, find_waiting
+--   deleting jobs     before_delete, deleted
+--   retention         pruned_dead, prune
+--
+-- What must hold   No other core file calls a feature, except as listed in tests/unit/test_sql_calls.py.
+--                  A job that uses no feature pays at most for a condition or one index probe per feature.
+--                  The order within a seam is also the order in which locks are taken.
+
+
+-- kinds_declared(when_dead): the handlers' declarations were stored. when_dead: the failure handlers of each kind.
+perform {schema}.declare_follow_ups($when_dead);
+
+
+-- validate(after): an error text if the options of a new job refer to something invalid, otherwise null.
+case when $after is not null then {schema}.parents_problem($after) end
+
+
+-- before_enqueue(job): a valid job is about to be added. No key is locked yet.
+if $job.unique_key is not null and $job.on_conflict = 'replace' and cardinality($job.after) > 0 then
+    perform {schema}.order_links();
+end if;
+
+
+-- before_insert(): add_job is about to insert its job, and features may change its run_at.
+{keys.prepare_job()}
+
+
+-- inserted(id, job, gated, gate): a job's row was inserted or overwritten. If it is gated, it is parked.
+if $gated then
+    perform {schema}.add_gated($id, $gate, $job.after, $job.after_failed);
+end if;
+
+
+-- unique_key_taken(id, key): a new job has taken a unique key, which a failed job's cleanup may still reserve.
+if exists (select from {schema}.key_hold h where h.key = $key and not h.ordering) then
+    perform {schema}.await_key($id, $key);
+end if;
+
+
+-- added(id, job, place): a job was created or replaced. place: its fair position, if before_insert computed one.
+if $job.finish_within is not null then
+    perform {schema}.limit_finish(array[$id]);
+end if;
+if $job.start_within is not null then
+    perform {schema}.limit_start(array[$id], array[$job.start_within], case when $place is not null then $job.created_at end);
+end if;
+if $job.fair_key is not null and $place is null then
+    perform {schema}.take_turns(array[$id]);
+end if;
+
+
+-- validate_replacement(id, after): an error text if a queued job cannot get these options, otherwise null.
+case when cardinality($after) > 0 then {schema}.circle_problem($id, $after) end
+
+
+-- before_replace(id, was_gated): a locked, queued job is about to be overwritten, so its old state is discarded.
+if $was_gated then
+    perform {schema}.cancel_gathered($id);
+    perform {schema}.forget_received($id);
+    perform {schema}.take_back_all($id);
+    perform {schema}.delete_steps(array[$id]);
+    perform {schema}.ungate($id);
+end if;
+{needs.forget_job($id)}
+
+
+-- replaced(id, key, was_gated): a job was overwritten. If it waited for a reserved unique key, it must wait again.
+if $was_gated then
+    perform {schema}.await_key($id, $key);
+end if;
+
+
+-- validate_many(): as validate, for a bulk enqueue.
+{after.validate_many()}
+
+
+-- before_enqueue_many(): as before_enqueue.
+{after.lock_links()}
+
+
+-- before_insert_many(): as before_insert, for the jobs without a unique key.
+{keys.place_many()}
+
+
+-- inserted_many(): the set-based inserts of a bulk enqueue are done. Jobs for add_job may follow.
+{keys.add_gates_many()}
+{deadlines.add_many()}
+
+
+-- added_many(): all jobs of a bulk enqueue are added. The wake-ups follow.
+{keys.place_remaining()}
+
+
+-- claim_variables(): the features' own declarations in work.
+{queue_limits.variables()}
+v_parked  record;
+
+
+-- before_claim(): work holds the shared claims lock, and has not read any lane yet.
+{queue_limits.read_settings()}
+
+
+-- claim_admitted(): make the jobs that `done` has unblocked available to this claim.
+{keys.offer_admitted()}
+
+
+-- claim_limited(): work is about to claim up to v_room jobs from the lanes v_first to v_last. Both may be reduced.
+{queue_limits.limit_claim()}
+
+
+-- claimed_limited(): one statement of work has claimed its jobs. This runs only if a queue has settings.
+{queue_limits.record_claim()}
+
+
+-- after_claim(): work has claimed all that it will.
+{keys.announce_admitted()}
+
+
+-- done(ids, gated, started, now, admit, admitted): jobs have succeeded, and an earlier statement has deleted their rows.
+--
+-- Params   gated, started: those of the jobs that had job.gated set, and when they were claimed. admit: whether to
+--          admit the next jobs of their keys now. admitted: the variable that receives the ids of those jobs.
+if exists (select from {schema}.job_after l where l.parent = any ($ids)) then
+    perform {schema}.parents_ended($ids);
+end if;
+if $gated is not null then
+    $admitted := {schema}.free_keys($gated, $started, $admit);
+end if;
+if exists (select from {schema}.awaited a where a.until > $now) then
+    perform {schema}.tell_awaited($ids);
+end if;
+
+
+-- done_in_transaction(id, gated, started): as done, for one job in its handler's transaction, with one statement fewer.
+if $gated then
+    perform {schema}.free_keys(array[$id], array[$started], false);
+end if;
+if exists (select from {schema}.job_after l where l.parent = $id) or exists (select from {schema}.awaited a where a.job_id = $id) then
+    perform {schema}.parents_ended(array[$id]);
+    perform {schema}.tell_awaited(array[$id]);
+end if;
+
+
+-- before_settle(): a feature may settle some jobs itself, faster than move_jobs would.
+{needs.park_held()}
+
+
+-- move_variables(): the features' own declarations in move_jobs.
+v_limited  boolean;        -- the present job has a concurrency_key or a rate_key
+v_writes   boolean;        -- it has an open part of a stream
+v_gated    bigint[];       -- the jobs that have job.gated set,
+v_due      timestamptz[];  -- and the run_at that they had
+v_waiting  bigint[];       -- the workflows that are suspended
+
+
+-- is_overdue(job, event): whether the job is dead because of its deadline, whatever the event.
+{deadlines.is_overdue($job, $event)}
+
+
+-- deadline_error(job, event, error, overdue): the error to store if the job has missed a deadline, otherwise null.
+{deadlines.error($job, $event, $error, $overdue)}
+
+
+-- fails_alone(id, started, dependency): whether the job reports a dependency as unavailable that works for others.
+{schema}.lacks_alone($id, $started, $dependency)
+
+
+-- made_progress(id, since): whether a step of the job has succeeded since that time.
+{durable.made_progress($id, $since)}
+
+
+-- wait_is_no_progress(id): whether a workflow that has reached a wait keeps its count of attempts.
+{durable.step_in_backoff($id)}
+
+
+-- wait_ends_at(id): when the first wait of a suspended workflow is over.
+(select w.at from {schema}.first_wait_end($id) w)
+
+
+-- run_ended(job): a run has ended without success. job: its row in the loop of move_jobs.
+if $job.gated then
+    v_gated := v_gated || $job.id;
+    v_due := v_due || $job.was_due;
+    select exists (select from {schema}.gated g where g.job_id = $job.id and num_nonnulls(g.concurrency_key, g.rate_key) > 0),
+           exists (select from {schema}.stream_part p where p.job_id = $job.id and p.state = 'open')
+      into v_limited, v_writes;
+    if v_limited then
+        perform {schema}.run_started($job.id, $job.started_at);
+    end if;
+    if v_writes then
+        perform {schema}.close_parts($job.id);
+    end if;
+end if;
+
+
+-- requeued(job, now): the job of run_ended is queued again, and has its new run_at.
+if $job.fair_key is not null and $job.run_at > $now then
+    perform {schema}.take_turns(array[$job.id]);
+end if;
+if $job.gated and v_limited then
+    perform {schema}.go_back($job.id, $job.run_at, $job.ends not in ('released', 'interrupted', 'suspect'));
+end if;
+if $job.ends = 'waiting' then
+    v_waiting := v_waiting || $job.id;
+elsif $job.ends in ('unavailable', 'held') then
+    perform {schema}.wait_for_need($job.id, $job.started_at, $job.reason, $job.ends = 'unavailable', $job.delay_s);
+end if;
+{deadlines.requeued($job)}
+
+
+-- runs_ended(): move_jobs has requeued its jobs, and has not buried any yet.
+{durable.add_gated_rows(v_gated, v_due)}
+
+
+-- moved(): move_jobs has moved all of its jobs, so it is now safe to cancel others.
+if v_waiting is not null then
+    perform {schema}.note_waits(v_waiting);
+    perform {schema}.drop_given_up(v_waiting);
+end if;
+
+
+-- blocked_due_at(job): the real due time of a job that is parked at a gate, otherwise null.
+case when $job.gated then {schema}.due_at_gate($job.id) end
+
+
+-- parked_since(job): when a job was parked for a dependency, otherwise null.
+case when $job.run_at = {parked_at} then {schema}.lacks_since($job.id) end
+
+
+-- buried(): jobs are now dead or cancelled, and their rows are in dead_letter.
+--
+-- Uses     the variables of bury_jobs.
+-- Order    Child jobs are cancelled before failure handlers are enqueued, because those wait for them to stop. The
+--          failure handlers reserve the keys before these are released.
+declare
+    v_followed boolean;  -- one of the kinds has a when_dead handler
+begin
+    if v_parked is not null then
+        {needs.forget_jobs(v_parked)}
+    end if;
+    v_followed := exists (select from {schema}.follow_up f where f.kind = any (v_ended) and f.job ? 'job');
+    if v_gated is not null then
+        perform {schema}.cancel_gathered(b.id) from unnest(v_gated, v_statuses) as b (id, status)
+          where b.status = 'cancelled' or p_reasons[array_position(p_ids, b.id)] = 'deadline'
+             or v_followed and exists (select from {schema}.follow_up f where f.kind = v_ended[array_position(v_buried, b.id)]
+                                          and f.job ? 'job' and not {schema}.keeps_follow_ups(f.kind));
+    end if;
+    if v_followed then
+        perform {schema}.follow_up_jobs(v_buried);
+    end if;
+    if v_dead is not null and exists (select from {schema}.follow_up f where f.kind = any (v_kinds) and f.job ? 'on_failure') then
+        perform {schema}.add_alerts(v_dead);
+    end if;
+    if v_gated is not null or v_followed then
+        perform {schema}.hold_keys(v_buried);
+    end if;
+    if v_gated is not null then
+        perform {schema}.buried(b.id, b.status) from unnest(v_gated, v_statuses) as b (id, status);
+        perform {schema}.note_unreceived(v_gated);
+    end if;
+    if exists (select from {schema}.job_after l where l.parent = any (v_buried)) then
+        perform {schema}.parents_ended(v_buried);
+    end if;
+    if exists (select from {schema}.awaited a where a.until > clock_timestamp()) then
+        perform {schema}.tell_awaited(v_buried);
+    end if;
+end;
+
+
+-- postponed(id, at): a gated job of an unknown kind is now due later, without having been claimed.
+perform {schema}.go_back($id, $at, true);
+
+
+-- before_retry(ids): dead or cancelled jobs are about to be requeued.
+{keys.drop_blocked_unique_keys($ids)}
+perform {schema}.await_follow_ups($ids);
+
+
+-- retried(ids, gated): an operator has requeued these jobs. The gated ones are parked.
+perform {schema}.take_turns(array_agg(j.id)) from {schema}.job j
+ where j.id = any ($ids) and num_nonnulls(j.fair_key) = 1 having count(*) > 0;
+if $gated is not null then
+    perform {schema}.reopen_steps($gated);
+    perform {schema}.enter_gates($gated);
+end if;
+perform {schema}.limit_finish($ids);
+
+
+-- before_reschedule(job, at, left, was): a locked, queued job is about to get the due time `at`.
+--
+-- Params   left: the variable that receives the time from `at` to its start deadline. was: the variable that receives
+--          the previous due time if the job stays parked, and null if the caller must set its run_at.
+{deadlines.move_start($job, $at, $left)}
+if $job.gated then
+    perform {schema}.move_waits($job.id, $at);
+end if;
+{needs.stop_waiting($job)}
+$was := case when $job.gated then {schema}.set_due($job.id, $at) end;
+
+
+-- rescheduled(job): the job has its new due time.
+if $job.finish_by is not null and $job.claims = 0 then  -- once it has begun, its deadline stays
+    perform {schema}.limit_finish(array[$job.id]);
+end if;
+if $job.fair_key is not null then
+    perform {schema}.take_turns(array[$job.id]);
+end if;
+
+
+-- edited(id, changed_lane, fair_key): an operator has edited a queued job that is not parked.
+if $changed_lane and $fair_key is not null then
+    perform {schema}.take_turns(array[$id]);
+end if;
+
+
+-- before_timers(): one supervisor is about to take the timers that are due.
+perform {schema}.recall_needs();
+
+
+-- timer_due(): timers were taken, and each feature handles its own.
+--
+-- Uses     the variables of pass_notes. v_gates and v_notes have the type and the key of each timer. Features add the
+--          jobs that they unblock to v_in.
+{keys.check_gates()}
+{durable.timers_due()}
+{needs.timers_due()}
+{keys.place_due_jobs()}
+{deadlines.timers_due()}
+perform {schema}.tell_let_in(v_in);
+
+
+-- dependency_states(): what supervisors pass on to their workers after each check of the timers.
+{schema}.known_needs()
+
+
+-- timer_failed(aside): a timer is about to be set aside. A feature may narrow it down to one job first.
+{durable.isolate_signal($aside)}
+
+
+-- filter_conditions(): the features' conditions in fits_filter, for the job x and the filter $1.
+and (not $1 ? 'waits_for' or x.finished_at is null and x.gated and (
+         exists (select from {schema}.gated g where g.job_id = x.id and ({gate_names})[g.gate] = $1 ->> 'waits_for'
+                    and not (g.gate in ({concurrency_gate}, {rate_gate}) and {in_step}) offset 0)
+      or exists (select from {schema}.step s where s.job_id = x.id and s.kind = $1 ->> 'waits_for' and s.state || '' = 'waiting'
+                    and (s.until is null or s.until > now()) offset 0)))
+and {needs.filter_condition()}
+and (not $1 ? 'parent' or x.id = any ($9))
+and (not $1 ? 'is_gathered' or exists (
+         select from {schema}.job_after l where l.parent = x.id and l.failed = 'gather' offset 0))
+and (not $1 ? 'holds_order' or exists (
+         select from {schema}.gated g
+          where g.job_id = x.id and g.gate = {dead_gate} and coalesce(g.ordering_hold, false) and g.ordering_key is not null offset 0))
+and (not $1 ? 'no_follow_ups' or not x.headers ?| array[{follows_header}, {parent_header}] or not {schema}.follows_up(x.headers))
+
+
+-- find_waiting(filter, most, ids): if the filter says what jobs wait for, set `ids` to up to most + 1 such jobs.
+--
+-- Index    need_job_waits, gated_*_waiting, step_waiting.
+declare
+    c_wait constant text := $filter ->> 'waits_for';
+begin
+    if $filter ? 'need' then
+        $ids := array(select n.job_id from {schema}.need_job n where n.waits and n.need = $filter ->> 'need' order by n.tries limit $most + 1);
+    elsif c_wait = 'order' then
+        $ids := array(select g.job_id from {schema}.gated g where g.gate = {order_gate} order by g.ordering_key limit $most + 1);
+    elsif c_wait = 'concurrency' then
+        $ids := array(select g.job_id from {schema}.gated g where g.gate = {concurrency_gate} order by g.concurrency_key limit $most + 1);
+    elsif c_wait = 'rate' then
+        $ids := array(select g.job_id from {schema}.gated g where g.gate = {rate_gate} order by g.rate_key limit $most + 1);
+    elsif c_wait <> 'parents' then
+        $ids := array(select s.job_id from {schema}.step s where s.state = 'waiting' and s.kind = c_wait order by s.began_at limit $most + 1);
+    end if;
+end;
+
+
+-- lock_for_delete(): delete_job has not locked any job yet.
+{job_logs.block_writers()}
+
+
+-- ids_with_data(ids): more branches for a union, with the ids whose data in a feature's tables may outlive the job.
+union {results.ids_with_data($ids)}
+union {job_logs.ids_with_data($ids)}
+union {durable.ids_with_data($ids)}
+
+
+-- before_delete(ids, not_done): these jobs are about to be deleted. not_done: those that have not succeeded.
+{celery.erase($ids)}
+perform {schema}.bequeath_tags($ids);
+perform {schema}.release_waiting($ids, $not_done);
+
+
+-- deleted(ids, errors): the rows of these jobs are deleted, and each feature erases its data about them.
+--
+-- Params   errors: their last errors.
+{needs.erase_errors($errors)}
+perform {schema}.prune_gates($ids, 0);  -- steps, links and keys
+{results.erase($ids)}
+{durable.erase($ids)}
+{job_logs.erase($ids)}
+{stacks.erase($ids)}
+{needs.forget_jobs($ids)}
+
+
+-- keeps_dead(id): whether retention must keep a dead or cancelled job.
+{durable.keeps_dead($id)}
+or {follow_ups.keeps_dead($id)}
+
+
+-- before_prune_dead(ids, limit, links): retention has locked these jobs. Sets `links` to how many links were removed.
+$links := {schema}.cancel_waiting($ids, $limit);
+
+
+-- pruned_dead(ids): retention has deleted these dead or cancelled jobs.
+{durable.pruned_dead($ids)}
+perform {schema}.prune_gates($ids, 0);
+
+
+-- prune(now, limit): the features' retention tasks, as `when` branches of prune_piece.
+--
+-- A branch returns its count, or ends with the statement whose rows count. Its name must be in PRUNED (constants.py).
+{keys.prune($limit)}
+{durable.prune($limit)}
+{celery.prune($now, $limit)}
+{results.prune($now, $limit)}
+{job_logs.prune($now, $limit)}
+{needs.prune($now, $limit)}
+
+
+-- prune_small_tables(now): retention for tables that are too small for a task of their own.
+{stacks.prune($now)}

@@ -1,0 +1,80 @@
+-- The SQL for workflows that is pasted into core functions (db/schema/functions/seams.sql).
+
+
+-- made_progress(id, since): whether a step of the job has succeeded since that time.
+exists (select from {schema}.step s where s.job_id = $id and s.state = 'done' and s.ended_at > $since offset 0)
+
+
+-- step_in_backoff(id): whether a step of the job has failed and waits for its next attempt.
+--
+-- Reaching a wait is then no progress, because every attempt would get that far and the job would never run out of
+-- attempts.
+exists (select from {schema}.step s
+         where s.job_id = $id and s.state = 'begun' and s.failures > 0 and s.until is not null
+           and s.origin is not null and s.seen is null offset 0)
+
+
+-- add_gated_rows(ids, due): a job with steps but no keys gets its row in `gated` only when a run fails or waits.
+if $ids is not null then
+    insert into {schema}.gated (job_id, gate, due_at)
+    select n.id, null, greatest(n.due_at, 'epoch') from unnest($ids, $due) as n (id, due_at)
+     where not exists (select from {schema}.gated g where g.job_id = n.id offset 0);
+end if;
+
+
+-- timers_due(): cancel unwanted child jobs, resume waiting workflows, and handle unreceived messages.
+--
+-- Uses     the variables of pass_notes.
+if {step_gate} = any (v_gates) then
+    perform {schema}.cancel_unwanted(array(
+        select distinct substr(n.key, 3)::bigint from unnest(v_gates, v_notes) as n (gate, key)
+         where n.gate = {step_gate} and n.key like 'c:%'));
+    v_in := v_in || {schema}.pass_steps(array(
+        select distinct n.key from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {step_gate} and n.key not like 'c:%'),
+        v_jobs, case when looked = p_most then v_first end, v_aside);  -- the rest of a burst keeps its age
+    perform set_config('pg_supervisor.unreceived', {schema}.pass_unreceived(array(
+        select distinct substr(n.key, 3)::bigint from unnest(v_gates, v_notes) as n (gate, key)
+         where n.gate = {step_gate} and n.key like 'j:%'))::text, true);
+end if;
+
+
+-- isolate_signal(aside): if a signal's timer has failed, blame only its first job, so that the others still wake.
+--
+-- Uses     the results `gate` and `key` of set_note_aside, and changes `key`.
+if gate = {step_gate} and key like 's:%' then
+    declare
+        v_job bigint;
+    begin
+        select w.job_id into v_job from {schema}.woken_by(substr(key, 3), $aside) w limit 1;
+        if found then
+            key := 'j:' || v_job;
+            insert into {schema}.gate_note (gate, key) values (gate, key);
+        end if;
+    end;
+end if;
+
+
+-- ids_with_data(ids): those of these jobs that have messages or streams.
+select m.job_id from {schema}.message m where m.job_id = any ($ids)
+union select p.job_id from {schema}.stream_part p where p.job_id = any ($ids)
+
+
+-- erase(ids): delete the messages and streams of these jobs. prune_gates deletes their steps.
+delete from {schema}.message m where m.job_id = any ($ids);
+delete from {schema}.stream_event e where e.job_id = any ($ids);
+delete from {schema}.stream_part p where p.job_id = any ($ids);
+
+
+-- keeps_dead(id): whether a dead or cancelled job is a child job of a workflow that still exists.
+exists (select from {schema}.job_after l where l.parent = $id and l.failed = 'gather')
+
+
+-- pruned_dead(ids): delete the messages of these jobs, and leave their streams to prune_streams.
+delete from {schema}.message m where m.job_id = any ($ids);
+update {schema}.stream_part p set expires_at = now() where p.job_id = any ($ids);
+
+
+-- prune(limit): the retention tasks of workflows.
+when 'signals' then return {schema}.prune_signals($limit);
+when 'messages' then return {schema}.prune_messages($limit);
+when 'streams' then return {schema}.prune_streams($limit);

@@ -1,0 +1,71 @@
+-- The SQL for dependencies that is pasted into core functions (db/schema/functions/seams.sql).
+
+
+-- forget_job(id): a job no longer waits for a dependency.
+delete from {schema}.need_job w where w.job_id = $id;
+
+
+-- park_held(): park the jobs that a worker did not start because their dependency is unavailable, and return them.
+--
+-- Uses     the parameters of settle.
+if 'held' = any (p_events) then
+    declare
+        v_held bigint[];
+    begin
+        v_held := array(select {schema}.hold_jobs(p_session, p_ids, p_claims, p_events, p_reasons));
+        return query select unnest(v_held), 'queued', null::float8;
+    end;
+end if;
+
+
+-- forget_jobs(ids): these jobs no longer wait for a dependency.
+delete from {schema}.need_job w where w.job_id = any ($ids);
+
+
+-- stop_waiting(job): a rescheduled job no longer waits for a dependency. Otherwise it could be chosen as a probe.
+if $job.run_at = {schema}.parked_at() then
+    update {schema}.need_job w set waits = false where w.job_id = $job.id and coalesce(w.waits, false);
+end if;
+
+
+-- timers_due(): check the dependencies whose timers are due.
+--
+-- Uses     the variables of pass_notes.
+if {need_gate} = any (v_gates) then
+    declare
+        v_keys text[];
+        v_got  text[];  -- those that are locked
+        v_key  text;
+    begin
+        v_keys := array(select distinct n.key from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {need_gate});
+        v_got := {schema}.lock_keys({need_gate}, v_keys);
+        insert into {schema}.gate_note (at, gate, key)
+        select clock_timestamp() + interval '100 ms', {need_gate}, k from unnest(v_keys) as k where k <> all (v_got);
+        foreach v_key in array v_got loop
+            if v_key = v_got[1] or cardinality(v_in) < v_jobs then
+                v_in := v_in || {schema}.pass_need(v_key);
+            else
+                insert into {schema}.gate_note (gate, key) values ({need_gate}, v_key);
+            end if;
+        end loop;
+    end;
+end if;
+
+
+-- filter_condition(): whether the job x waits for the dependency that the filter $1 names.
+(not $1 ? 'need' or exists (
+     select from {schema}.need_job n where n.job_id = x.id and coalesce(n.waits, false) and n.need = $1 ->> 'need' offset 0))
+
+
+-- erase_errors(errors): need.error quotes the error of one job, so clear it if that job is deleted.
+update {schema}.need n set error = null
+ where n.error in (select left(split_part(e.last_error, e'\n', 1), 500) from unnest($errors) as e (last_error));
+
+
+-- prune(now, limit): the retention task for call sites, which are kept while their dependency is unavailable.
+when 'need_sites' then
+    delete from {schema}.need_site s where s.ctid = any (array(
+        select x.ctid from {schema}.need_site x
+         where x.at < $now - interval '1 hour'
+           and not exists (select from {schema}.need n where n.name = x.need and n.state <> 'watched')
+         limit $limit for update skip locked));

@@ -1,0 +1,148 @@
+-- How a claim obeys the settings of its queues. These blocks are pasted into work (db/schema/functions/seams.sql).
+--
+--   read_settings --> for each run of lanes: limit_claim --> work claims up to v_room jobs --> record_claim
+--
+-- What must hold   Paused queues are skipped. The lanes of a limited queue are read in a statement of their own, under
+--                  the queue's lock. Without settings, a claim pays for one probe of a usually empty table.
+
+
+-- variables(): the declarations that only the blocks of this file use.
+v_rated   text[];       -- the queues in this call that have a rate limit
+v_each    text[];       -- those with max_per_worker
+v_shared  text[];       -- those with max_running or a rate limit, whose claims are serialized
+v_limited text[];       -- by lane: its queue if that has a limit, otherwise null
+v_hands   integer;      -- how many more jobs of limited queues the worker can start
+v_own     integer;      -- how many more jobs of v_queue this worker may hold; null: no such limit
+v_free    integer;      -- permits of v_queue that this call may give out; null: not read
+v_turn    bigint;       -- the latest row of `place`; null: the queue has no max_running
+v_held    bigint[];     -- the jobs that have permits of v_queue,
+v_theirs  bigint[];     -- and their tokens
+v_starts  integer;      -- starts that the rate of v_queue allows; null: it has no rate
+v_when    timestamptz;  -- when the rate of v_queue allows more starts; null: no job waits for it
+
+
+-- read_settings(): find the queues of this claim that are paused or limited.
+--
+-- Uses     the variables of work. Leaves v_set null if there are none. Removes paused queues from v_queues.
+if p_limit > 0 then
+    if exists (select from {schema}.queue) then  -- usually there are no settings at all
+        select array_agg(q.name), array_agg(q.name) filter (where q.paused_at is null),
+               array_agg(q.name) filter (where q.rate_limit is not null),
+               array_agg(q.name) filter (where q.max_per_worker is not null),
+               array_agg(q.name) filter (where q.max_running is not null or q.rate_limit is not null)
+          into v_set, v_capped, v_rated, v_each, v_shared
+          from {schema}.queue q
+         where q.name = any (p_queues)
+           and (q.paused_at is not null or num_nonnulls(q.max_running, q.rate_limit, q.max_per_worker) > 0);
+    end if;
+    if v_set is not null then
+        select array_agg(case when l.queue <> all (v_set) or l.queue = any (v_capped) then l.queue end order by l.ord),
+               array_agg(case when l.queue = any (v_capped) then l.queue end order by l.ord)
+          into v_queues, v_limited
+          from unnest(p_queues) with ordinality as l (queue, ord);
+        v_unread := array(select i from generate_subscripts(v_queues, 1) i where v_queues[i] is null);
+        v_hands := p_hands;
+        v_blocked := false;
+        v_left := false;
+    end if;
+end if;
+
+
+-- limit_claim(): choose the lanes for the next statement, and how many jobs it may claim.
+--
+-- The lanes are the next run of consecutive lanes that belong to one limited queue, or to queues without limits.
+-- Uses     the variables of work. Sets v_queue and v_last, and lowers v_room.
+-- Locks    the queue's row, if it has a due job and max_running or a rate limit (hold_places).
+if v_set is not null then
+    v_queue := v_limited[v_first];
+    v_last := v_first;
+    while v_last < cardinality(v_queues) and v_limited[v_last + 1] is not distinct from v_queue loop
+        v_last := v_last + 1;
+    end loop;
+end if;
+if v_queue is not null then
+    v_ids := '{}';
+    v_tokens := '{}';
+    v_free := null;
+    v_own := null;
+    if v_queue = any (v_each) then
+        select q.max_per_worker - case when p_running is null then q.max_per_worker else coalesce(p_running[v_first], 0) end
+          into v_own from {schema}.queue q where q.name = v_queue;
+    end if;
+    perform from unnest(p_priorities[v_first:v_last], p_mark_at[v_first:v_last], p_mark_id[v_first:v_last])
+                 as l (priority, at, id)
+      cross join lateral (
+            select from {schema}.job j
+             where j.queue = v_queue and j.priority = l.priority and j.lease is null and j.run_at <= v_now
+               and (j.run_at, j.id + 0) >= (case when l.at < v_floor then l.at else v_floor end,
+                                            case when l.at < v_floor then l.id else 0 end)
+               and j.kind <> all (p_foreign)
+             order by j.run_at, j.id + 0 limit 1) low
+      limit 1;
+    if not found then
+        v_room := 0;
+    elsif v_hands <= 0 then
+        v_left := v_left or coalesce({schema}.free_places(v_queue), 1) > 0;
+        if v_queue = any (v_rated) then
+            v_again := least(v_again, {schema}.starts_again(v_queue, v_now));
+        end if;
+        v_room := 0;
+        v_unread := v_unread || array(select generate_series(v_first, v_last));
+    elsif v_own <= 0 then  -- another worker may have room, or this one in a moment
+        v_room := 0;
+        v_blocked := true;
+        v_unread := v_unread || array(select generate_series(v_first, v_last));
+    else
+        v_starts := null;
+        if v_queue = any (v_rated) then
+            select p.free, p.again into v_starts, v_when from {schema}.pace_of(v_queue, v_now) p;
+        end if;
+        if v_starts = 0 then
+            v_free := 0;
+        elsif v_shared is null or v_queue <> all (v_shared) then
+            v_free := 2147483647;
+            v_turn := null;
+        else
+            select h.free, h.turn, h.ids, h.tokens into v_free, v_turn, v_held, v_theirs from {schema}.hold_places(v_queue) h;
+            if v_starts is not null and v_free > 0 then  -- read it again, now that no other claim can take any
+                v_free := least(v_free, (select p.free from {schema}.pace_of(v_queue, v_now) p));
+            end if;
+        end if;
+        v_room := least(v_room, v_hands, v_free, v_own);
+    end if;
+end if;
+
+
+-- record_claim(): store the permits and starts that the claimed jobs use, and why jobs were left.
+--
+-- Uses     the variables of work. Reads v_ids and v_tokens. Sets v_again, v_unread, v_blocked and v_left.
+if v_queue is not null and v_free is not null then
+    if v_ids <> '{}' then
+        if v_turn is not null then
+            perform {schema}.take_places(v_queue, v_turn, v_held || v_ids, v_theirs || v_tokens);
+        end if;
+        if v_starts is not null then
+            perform {schema}.note_starts(v_queue, cardinality(v_ids), v_now);
+        end if;
+    end if;
+    if cardinality(v_ids) >= v_room then
+        v_unread := v_unread || array(select generate_series(v_first, v_last));
+        if cardinality(v_ids) >= v_free then
+            if v_starts is distinct from 0 then
+                v_when := case when v_starts is not null then {schema}.starts_again(v_queue, v_now) end;
+            end if;
+            v_again := least(v_again, v_when);
+            v_blocked := v_blocked or v_when is null;
+        elsif cardinality(v_ids) >= least(v_hands, v_own) then
+            v_left := true;
+        end if;
+    end if;
+    v_hands := v_hands - cardinality(v_ids);
+    if v_own is not null and v_ids <> '{}' then  -- the queue may have more lanes in this call
+        for i in v_last + 1 .. cardinality(v_queues) loop
+            if v_queues[i] = v_queue then
+                p_running[i] := coalesce(p_running[i], 0) + cardinality(v_ids);
+            end if;
+        end loop;
+    end if;
+end if;
