@@ -1,36 +1,5 @@
--- Deleting jobs. Every table with per-job rows needs a line in delete_job; tests/db/test_delete.py searches all tables.
-
--- release_waiting: cancel or unblock the jobs that wait for jobs being deleted. Internal; called by delete_job.
---
--- Parents  The gate treats a missing prerequisite as successful. A waiting job is therefore cancelled here if its
---          prerequisite had not succeeded, unless it has after_failed = run.
--- Gathers  Without its link, a child job counts as gone rather than done, and the gather fails once the others finish.
--- Locks    the jobs that wait at the gate, as for any change of their links (features/keys/sql/gates.sql).
-create or replace function {schema}.release_waiting(p_ids bigint[], p_not_done bigint[]) returns void
-language plpgsql {pinned_joins} as $fn$
-declare
-    r record;
-begin
-    perform from {schema}.job j
-     where j.id = any (array(select l.child from {schema}.job_after l where l.parent = any (p_ids) and l.failed <> 'gather'))
-     order by j.id for update;
-    for r in
-        with gone as (delete from {schema}.job_after l where l.parent = any (p_ids) returning l.*)
-        select g.child, g.failed = 'gather' as gathers,
-               min(g.parent) filter (where g.failed in ('hold', 'cancel') and g.parent = any (p_not_done)) as lost
-          from gone g where g.child <> all (p_ids) group by 1, 2
-    loop
-        continue when not exists (select from {schema}.job j where j.id = r.child);
-        if r.lost is not null then
-            perform {schema}.cancel_child(r.child, format('prerequisite job %s was deleted', r.lost));
-        else
-            insert into {schema}.gate_note (gate, key)
-            values (case when r.gathers then {step_gate} else {parents_gate} end, case when r.gathers then 'j:' else '' end || r.child);
-            perform {schema}.tell_gates(date_trunc('second', clock_timestamp()));  -- one notification for many jobs
-        end if;
-    end loop;
-end
-$fn$;
+-- Deleting jobs. A feature with per-job rows erases them in the seam `deleted`. tests/db/test_delete.py searches all
+-- tables for what is left.
 
 -- forget_notes: delete the notes that mention deleted jobs, or keys that only they had. Internal; called by delete_job.
 --
@@ -70,52 +39,14 @@ begin
 end
 $fn$;
 
--- bequeath_tags: copy the tags of jobs being deleted to their failure handlers and own child jobs, so that deleting by
--- tag still finds those. Under the rules of release 0.3.0 they do not inherit tags. Internal.
-create or replace function {schema}.bequeath_tags(p_ids bigint[]) returns void
-language plpgsql {pinned_joins} as $fn$
-declare
-    r       record;
-    v_heirs bigint[];
-begin
-    for r in
-        select x.id, x.tags, f.id as follow_up,
-               array(select unnest(s.jobs) from {schema}.step s where s.job_id = x.id
-                      union select unnest(s.jobs) from {schema}.past_step s where s.job_id = x.id
-                      union select unnest(e.jobs) from json_to_recordset(x.steps) as e (jobs bigint[])) as members
-          from (select j.id, j.tags, j.headers, null::json as steps from {schema}.job j where j.id = any (p_ids)
-                 union all select d.id, d.tags, d.headers, null from {schema}.dead_letter d where d.id = any (p_ids)
-                 union all select h.id, h.tags, h.headers, h.steps from {schema}.done_jobs(p_ids) h) x
-         cross join lateral (select substring(x.headers -> {follow_up_header} ->> 'id' from '^[0-9]{1,18}$')::bigint) as f (id)
-         where x.tags <> '{}'
-    loop
-        continue when r.members = '{}' and r.follow_up is null;
-        loop  -- a job that moves to another table meanwhile is missed once
-            v_heirs := array(
-                select j.id from {schema}.jobs_of(r.members || r.follow_up) j
-                 where (j.tags @> r.tags) is not true
-                   and (r.id::text in (j.headers ->> {parent_header}, j.headers ->> {follows_header})
-                        or j.id = r.follow_up and j.headers is null));
-            exit when v_heirs = '{}';
-            perform from {schema}.job j where j.id = any (v_heirs) order by j.id for update;  -- see db/README.md
-            update {schema}.job j set tags = tsvector_to_array(array_to_tsvector(j.tags || r.tags)) where j.id = any (v_heirs);
-            update {schema}.dead_letter d set tags = tsvector_to_array(array_to_tsvector(d.tags || r.tags)) where d.id = any (v_heirs);
-            execute 'update {schema}.history h set tags = tsvector_to_array(array_to_tsvector(h.tags || $3))
-                      where h.id = any ($1) and cardinality($2) > 0 and h.finished_at = any ($2)'
-              using v_heirs, {schema}.done_at(v_heirs), r.tags;
-        end loop;
-    end loop;
-end
-$fn$;
-
 -- delete_job: permanently delete jobs that are not running, with their steps, messages, streams, logs, results and
 -- errors.
 --
 -- A queued job is cancelled first, with the usual effects of a cancellation. Only the id is kept, in `deleted_job`.
 -- Returns  one row for each id that had any data. `deleted` is false if the job is running or was retried during the
 --          call, in which case it is left unchanged.
--- Locks    the lock that store_logs takes in shared mode, so that no log is stored unseen before the commit. Then
---          queued jobs, as in cancel_job, and rows of dead_letter. It can deadlock like cancel_job.
+-- Locks    those of the seam lock_for_delete, then queued jobs as in cancel_job, and then rows of dead_letter. It can
+--          deadlock like cancel_job.
 -- Rights   as retry_job.
 create or replace function {schema}.delete_job(p_ids bigint[]) returns table (id bigint, deleted boolean)
 language plpgsql security definer
@@ -134,7 +65,7 @@ begin
         raise exception 'delete_job needs READ COMMITTED, not %: it must see all that a job has written',
                         current_setting('transaction_isolation') using errcode = 'QS002';
     end if;
-    perform pg_advisory_xact_lock(hashtextextended('pg-supervisor logs ' || {schema_literal}, 0));
+    {seam.lock_for_delete()}
     select coalesce(array_agg(q.id), '{}'), bool_or(q.gated or num_nonnulls(q.start_by, q.finish_by) > 0 or q.fair_key is not null)
       into v_queued, v_noted
       from (select j.id, j.gated, j.start_by, j.finish_by, j.fair_key from {schema}.job j where j.id = any (p_ids) and j.lease is null
@@ -149,42 +80,23 @@ begin
            array(select l.id from living l
                   union select h.id from {schema}.done_jobs(p_ids) h
                   -- These rows may outlive the job's history row.
-                  union select r.job_id from {schema}.result r where r.job_id = any (p_ids)
-                  union select l.job_id from {schema}.run_log l where l.job_id = any (p_ids)
-                  union select m.job_id from {schema}.message m where m.job_id = any (p_ids)
-                  union select p.job_id from {schema}.stream_part p where p.job_id = any (p_ids)
+                  {seam.ids_with_data(p_ids)}
                   union select f.job_id from {schema}.failed_job f where f.job_id = any (p_ids)
                   union select u.job_id from {schema}.unique_hold u where u.job_id = any (p_ids)
                  except select b.id from busy b)
       into v_left, v_ids;
     v_gates := array(select g from {schema}.gated g where g.job_id = any (v_ids));
 
-    if exists (select from {schema}.celery_state s order by s.key) then  -- the label of a task: celery/message.py
-        delete from {schema}.celery_state s where s.key = any (array(
-            select 'celery-task-meta-' || substr(label, 8) from {schema}.jobs_of(v_ids) j, unnest(j.tags || j.unique_key) label
-             where starts_with(label, 'celery:')));
-    end if;
-    perform {schema}.bequeath_tags(v_ids);
-    perform {schema}.release_waiting(v_ids, v_queued || v_buried);
+    {seam.before_delete(v_ids, v_queued || v_buried)}
     perform {schema}.cancel_job(v_queued, null);
     execute 'with done as (delete from {schema}.history h
                             where h.id = any ($1) and cardinality($2) > 0 and h.finished_at = any ($2) returning h.last_error)
              select array(table done)'
        into v_errors using v_ids, {schema}.done_at(v_ids);
     with buried as (delete from {schema}.dead_letter d where d.id = any (v_ids) returning d.last_error)
-    update {schema}.need n set error = null  -- need.error quotes the error of one of its jobs
-     where n.error in (select left(split_part(e.last_error, e'\n', 1), 500) from (table buried union all select unnest(v_errors)) e);
-    perform {schema}.prune_gates(v_ids, 0);  -- steps, links and keys
-    delete from {schema}.result r where r.job_id = any (v_ids);
-    delete from {schema}.message m where m.job_id = any (v_ids);
-    delete from {schema}.stream_event e where e.job_id = any (v_ids);
-    delete from {schema}.stream_part p where p.job_id = any (v_ids);
-    delete from {schema}.run_log l  -- each job of a batch has the lines of the whole call
-     where l.call_id = any (array(select x.call_id from {schema}.run_log x where x.job_id = any (v_ids)));
-    delete from {schema}.run_log l where l.job_id = any (v_ids);
-    delete from {schema}.stack s where s.job_id = any (v_ids);
+    select v_errors || array(table buried) into v_errors;
+    {seam.deleted(v_ids, v_errors)}
     delete from {schema}.failed_job f where f.job_id = any (v_ids);
-    delete from {schema}.need_job w where w.job_id = any (v_ids);
     delete from {schema}.unique_hold u where u.job_id = any (v_ids);
     if v_noted or v_gates <> '{}' then
         perform {schema}.forget_notes(v_ids, v_gates);
@@ -197,32 +109,5 @@ begin
       from unnest(v_ids) as i (id)
         on conflict do nothing;
     return query select i.id, true from unnest(v_ids) as i (id) union all select i.id, false from unnest(v_left) as i (id) order by 1;
-end
-$fn$;
-
--- remove_signal: delete a signal and its value, so that the name can be sent again.
---
---     select supervisor.remove_signal('approval:17');
---
--- Workflows that are already waiting for the signal still receive it. Each keeps a copy of the value, which is deleted
--- with the workflow.
---
--- Returns  whether the signal existed.
--- Locks    the signal, and the waits that have not read it. Also their queued jobs, because a worker that claimed one
---          would block on the caller and stall the steps of all its jobs.
--- Rights   as signal.
-create or replace function {schema}.remove_signal(p_name text) returns boolean
-language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
-declare
-    v_signal {schema}.signal;
-begin
-    delete from {schema}.signal g where g.name = p_name returning g.* into v_signal;
-    if not found then
-        return false;
-    end if;
-    perform from {schema}.job j where j.id = any (array(select o.job_id from {schema}.owed_to(v_signal) o)) and j.lease is null
-        for no key update skip locked;
-    perform {schema}.hand_signal(v_signal, null);
-    return true;
 end
 $fn$;
