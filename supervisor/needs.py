@@ -1,8 +1,8 @@
 """Inspect and control dependencies (`needs=`): list the unavailable ones, and block or release their jobs.
 
-This is the public import path. The implementation is in control/needs.py.
+This is the public import path. The implementation is in features/needs/api.py.
 """
 
-from supervisor.control.needs import Need, close_need, needs, open_need
+from supervisor.features.needs.api import Need, close_need, needs, open_need
 
 __all__ = ["Need", "close_need", "needs", "open_need"]

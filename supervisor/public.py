@@ -20,7 +20,7 @@ from supervisor.client.streams import server_sent_events, stream_of
 from supervisor.control.correction import correct_job
 from supervisor.control.jobs import answer_step, cancel_jobs, delete_jobs, release_order, reschedule_jobs, retry_jobs
 from supervisor.control.reading import JobInfo, JobList, get_job, list_jobs
-from supervisor.control.stacks import JobStack, job_stack
+from supervisor.features.stacks.api import JobStack, job_stack
 from supervisor.handler import Handler, Job, handler
 from supervisor.model.backoff import Backoff
 from supervisor.model.batch import Batch

@@ -27,13 +27,13 @@ from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.queries import sessions as sessions_sql
 from supervisor.db.queries import worker as worker_sql
 from supervisor.durable.host import Store
+from supervisor.features.needs.worker import KnownNeeds
 from supervisor.metrics import metrics
 from supervisor.model.claims import Lane, Mark
 from supervisor.model.handler import registry
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.executor import Executor
 from supervisor.worker.job_services import Offers
-from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.run import Run
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.transactions import Transactions

@@ -103,8 +103,8 @@ def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: 
     from supervisor.db.queries import forecast as forecast_sql
     from supervisor.db.queries import gates as gates_sql
     from supervisor.db.queries import messages as messages_sql
-    from supervisor.db.queries import needs as needs_sql
     from supervisor.db.queries import operator as operator_sql
+    from supervisor.features.needs import queries as needs_sql
 
     with db.connect() as conn:
         row = operator_sql.show_job(conn, db.schema, job_id)

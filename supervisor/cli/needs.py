@@ -18,7 +18,7 @@ NeedArgument = Annotated[
 def list_(db: DatabaseOptions, as_json: Json = False) -> None:
     """List the dependencies that are unavailable or were recently. Any that are not listed are available."""
     from supervisor.cli import output
-    from supervisor.control.needs import needs
+    from supervisor.features.needs.api import needs
 
     with db.connect() as conn:
         found = needs(conn, schema=db.schema)
@@ -64,7 +64,7 @@ def close(
     from supervisor.cli import output
     from supervisor.cli.queues import user_name
     from supervisor.cli.selection import read_length
-    from supervisor.control.needs import MAX_CLOSED_S, close_need
+    from supervisor.features.needs.api import MAX_CLOSED_S, close_need
 
     for_s = read_length("--for", for_, MAX_CLOSED_S)
     with db.connect(dry_run=dry_run) as conn:
@@ -83,7 +83,7 @@ def open_(db: DatabaseOptions, name: NeedArgument, dry_run: DryRun = False, as_j
     If the jobs find that the dependency is still down, it is marked as unavailable again.
     """
     from supervisor.cli import output
-    from supervisor.control.needs import open_need
+    from supervisor.features.needs.api import open_need
 
     with db.connect(dry_run=dry_run) as conn:
         changed = open_need(conn, name, schema=db.schema)

@@ -28,7 +28,7 @@ def stack(
     from supervisor.cli import output
     from supervisor.cli.error_report import CommandFailed
     from supervisor.cli.jobs import no_such_job
-    from supervisor.control.stacks import job_stack
+    from supervisor.features.stacks.api import job_stack
 
     with db.connect() as conn:
         found = job_stack(conn, job_id, timeout=timeout, schema=db.schema)

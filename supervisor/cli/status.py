@@ -75,8 +75,8 @@ class DatabaseStatus(NamedTuple):
 
 def _read(settings: Settings, dead: int, fresh: bool) -> DatabaseStatus:
     from supervisor.cli.common import connection
-    from supervisor.db.queries import needs as needs_sql
     from supervisor.db.queries import status as status_sql
+    from supervisor.features.needs import queries as needs_sql
 
     with connection(settings) as conn:
         return DatabaseStatus(

@@ -17,7 +17,6 @@ from starlette.datastructures import QueryParams
 
 from supervisor.control import job_commands, jobs, signals
 from supervisor.control.commands import JobCommand
-from supervisor.control.needs import close_need, open_need
 from supervisor.control.queues import pause_queue, read_rate, resume_queue, set_queue, unset_queue
 from supervisor.control.schedules import pause_schedule, resume_schedule, run_schedule
 from supervisor.dashboard import parameters
@@ -29,6 +28,7 @@ from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.db.queries import outbox as outbox_sql
 from supervisor.db.queries.failures import check_failure
 from supervisor.errors import InvalidJob, InvalidQueue, InvalidSchedule, MessageRefused
+from supervisor.features.needs.api import close_need, open_need
 from supervisor.model.payload import parse_json
 from supervisor.runtime.durations import SECONDS
 from supervisor.runtime.log import get_logger

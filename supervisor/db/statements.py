@@ -34,6 +34,9 @@ from supervisor.errors import InvalidJob, SettingsInvalid
 
 DEFAULT_SCHEMA: Final = "supervisor"
 
+_STATEMENT_FOLDERS: Final = ("db/queries", "features/needs", "features/stacks")
+"""The folders below supervisor/ whose SQL files have named statements."""
+
 #: What separates two statements of a file: two empty lines, followed by the name of the next statement.
 _HEADERS: Final = re.compile(r"\n\n\n(?=-- [a-z_]+: )")
 _PLACEHOLDER: Final = re.compile(r"\{(?:([a-z]+)\.)?([a-z_]+)\}")
@@ -128,7 +131,7 @@ def texts() -> dict[str, str]:
         for part in _HEADERS.split(text.strip()):
             name = part.removeprefix("-- ").partition(":")[0]
             if name in found or not _HEADERS.match(f"\n\n\n{part}"):
-                raise RuntimeError(f"queries/{file}.sql: {name!r} exists twice, or is not the start of a header")
+                raise RuntimeError(f"{file}.sql: {name!r} exists twice, or is not the start of a header")
             found[name] = part
     return found
 
@@ -137,7 +140,12 @@ def scripts(folder: str) -> list[tuple[str, str]]:
     """The (name, text) of every SQL file in *folder* below supervisor/db, sorted by name.
 
     "schema/functions" stands for all files of functions, including those of the features, in the order of installation.
+    "queries" also includes the statements of the features.
     """
     if folder == "schema/functions":
         return function_files.in_order()
+    if folder == "queries":
+        return [
+            (f"{one}/{name}", text) for one in _STATEMENT_FOLDERS for name, text in function_files.read(one).items()
+        ]
     return list(function_files.read(f"db/{folder}").items())

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from supervisor.db.queries.gathering import GatheredJob
     from supervisor.db.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
     from supervisor.db.queries.streams import StreamChange
-    from supervisor.durable.sites import StepCalls
+    from supervisor.features.needs.call_sites import StepCalls
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.handler import Handler
     from supervisor.model.new_job import NewJob

@@ -20,6 +20,7 @@ from typing import (
 )
 
 from supervisor.errors import InvalidHandler, InvalidJob, InvalidSchedule, InvalidStep
+from supervisor.features.needs.model import Needs
 from supervisor.model.annotations import inspected
 from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.batch import headers_of_batch, signature_of
@@ -32,7 +33,6 @@ from supervisor.model.intervals import check_jitter
 from supervisor.model.job import Job
 from supervisor.model.job_options import check_int, check_seconds
 from supervisor.model.keys import Arguments, arguments_of, filled, named_in, warn_if_named, with_braces
-from supervisor.model.needs import Needs
 from supervisor.model.options import OPTIONS, USUAL, EnqueueOptions, check_each, check_more, combined
 from supervisor.model.parameters import parameters_of
 from supervisor.model.payload import JsonText, check_key, check_name, check_text

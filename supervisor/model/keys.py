@@ -8,7 +8,7 @@ Always true: the database and this module make the same key of the same argument
 it mean nothing. Braces that name no argument stay as they are. A key that names an argument is filled or refused.
 Only in a fair_key and in a tag, which cannot lose a job, braces that cannot be filled stay too, with a warning.
 
-Elsewhere: the same rule in SQL (filled_key in functions/025_kinds.sql); braces in `needs` (needs.py).
+Elsewhere: the same rule in SQL (filled_key in functions/025_kinds.sql); braces in `needs` (features/needs/model.py).
 """
 
 from __future__ import annotations

@@ -24,6 +24,7 @@ from typing import Final, Protocol
 from supervisor.db.connections.link import RETRYABLE, DatabaseError, Link, first_line
 from supervisor.db.queries import worker as worker_sql
 from supervisor.errors import DatabaseUnavailable, SessionClosed
+from supervisor.features.needs.worker import KnownNeeds
 from supervisor.metrics import metrics
 from supervisor.model.claims import ClaimedJob, Guard, Lane, Mark, SettledJob, WorkAnswer, mark_at
 from supervisor.model.outcome import Outcome
@@ -33,7 +34,6 @@ from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.lane_marks import LaneMarks
-from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.result_writer import ResultWriter
 from supervisor.worker.run import Run, RunKey
 from supervisor.worker.run_metrics import RunMetrics

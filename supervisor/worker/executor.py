@@ -14,7 +14,7 @@ Always true:
 * A suspect runs alone.
 * A job whose handler has `max_crashes=0` does not wait in the backlog (prefetch_guard.py).
 * The jobs of one call of a batch handler take one slot. Each has its own run.
-* A job that was claimed too late to start ends without a run. So does a job whose need is closed (needs.py).
+* A job that was claimed too late to start ends without a run. So does a job whose need is closed (features/needs/).
 * Whatever a handler raises, SystemExit included, is the outcome of its job.
 * Each start and each end is on the scoreboard before anything else happens.
 * If there is no thread or no memory for a job, the job is released without a charge, and no job starts for a moment.
@@ -35,6 +35,7 @@ from functools import partial
 from typing import Protocol
 
 from supervisor.errors import UnknownKind
+from supervisor.features.needs.worker import KnownNeeds
 from supervisor.metrics import metrics
 from supervisor.model.claims import ClaimedJob, Guard
 from supervisor.model.finders import find
@@ -55,7 +56,6 @@ from supervisor.worker.job_services import Offers
 from supervisor.worker.leftovers import context
 from supervisor.worker.leftovers.directory import Directory
 from supervisor.worker.leftovers.programs import Programs
-from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.prefetch_guard import PrefetchGuard
 from supervisor.worker.recycling import WorkerLimits
 from supervisor.worker.run import Run, RunKey

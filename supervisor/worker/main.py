@@ -36,6 +36,8 @@ from supervisor.db.connections.link import Link, first_line
 from supervisor.durable.inferred.watch import around_start_hooks
 from supervisor.durable.worker.step_store import StepStore
 from supervisor.errors import DatabaseUnavailable
+from supervisor.features.needs.worker import KnownNeeds
+from supervisor.features.stacks.worker import answer_questions
 from supervisor.model import follow_up_rules
 from supervisor.model.claims import Lane, Mark, mark_at
 from supervisor.model.handler import Handler
@@ -76,14 +78,12 @@ from supervisor.worker.leftovers import programs
 from supervisor.worker.log_store import LogStore
 from supervisor.worker.main_thread import MainThread, needs_main_thread
 from supervisor.worker.main_thread_executor import MainThreadExecutor
-from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.orphan import keep_alive
 from supervisor.worker.prefetch_guard import PrefetchGuard, guarded_kinds
 from supervisor.worker.progress import Progress
 from supervisor.worker.recycling import WorkerLimits
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
-from supervisor.worker.stack_answers import answer_questions
 from supervisor.worker.starting import green_threads
 from supervisor.worker.starting.probes import probe_patches
 from supervisor.worker.starting.start_hooks import StartHooks

@@ -29,8 +29,9 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
 from supervisor.db.connections.service_connection import hang_up
 from supervisor.db.schema.constants import WANTED_HEADER
-from supervisor.durable.sites import StepCalls
 from supervisor.errors import InvalidHandler, InvalidResult
+from supervisor.features.needs.call_sites import StepCalls
+from supervisor.features.stacks.collect import last_stack
 from supervisor.model.claims import Ack, ClaimedJob
 from supervisor.model.handler import Handler, Job
 from supervisor.model.hooks import hooks
@@ -43,7 +44,6 @@ from supervisor.model.task_rules import TaskRules
 from supervisor.runtime.encryption import seal
 from supervisor.runtime.log import get_logger
 from supervisor.worker.leftovers.programs import Programs, hit_by_sigterm
-from supervisor.worker.stacks import last_stack
 
 if TYPE_CHECKING:
     from supervisor.durable.root import Root

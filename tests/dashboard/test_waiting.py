@@ -7,10 +7,10 @@ import httpx
 import pytest
 
 from supervisor import adapters, cancel_jobs
-from supervisor.control.needs import close_need
 from supervisor.db.queries import status as status_sql
 from supervisor.db.queries.steps import StepNote, StoredStep, Wait, await_steps, store_steps_sync
 from supervisor.errors import InvalidJob
+from supervisor.features.needs.api import close_need
 from supervisor.runtime import encryption
 from tests.db.test_begun import running, waiting
 from tests.e2e.test_cli import Cli

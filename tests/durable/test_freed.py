@@ -12,12 +12,12 @@ from structlog.testing import capture_logs
 from supervisor import Job, handler, signal
 from supervisor.db.connections.link import Link
 from supervisor.durable.worker.step_store import StepStore
+from supervisor.features.needs.worker import KnownNeeds
 from supervisor.metrics import metrics
 from supervisor.model.handler import registry
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.executor import Executor
 from supervisor.worker.job_services import Offers
-from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.run_metrics import RunMetrics
 from tests.support.database import Database
 from tests.support.jobs import enqueue

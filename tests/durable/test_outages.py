@@ -5,7 +5,7 @@ import math
 import pytest
 
 from supervisor import Unavailable, signal
-from supervisor.durable.sites import BETWEEN_STEPS, StepCalls
+from supervisor.features.needs.call_sites import BETWEEN_STEPS, StepCalls
 from tests.db.test_needs import later, look, state
 from tests.durable.outage_handlers import REFUSED
 from tests.support.jobs import enqueue_all

@@ -17,8 +17,8 @@ from supervisor.durable.inferred.error_texts import from_text
 from supervisor.durable.inferred.local_classes import variables_in
 from supervisor.durable.values.stored_classes import callers_variables
 from supervisor.durable.values.stored_errors import MAX_BYTES, decode, encode
+from supervisor.features.needs.model import says_away
 from supervisor.model.backoff import Backoff
-from supervisor.model.needs import says_away
 from supervisor.model.outcome import Outcome
 from supervisor.model.retry_on import judged
 from tests.durable import sample_errors as samples

@@ -14,6 +14,7 @@ from typing import Any
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.connections.link import Link
 from supervisor.durable.worker.step_store import StepStore
+from supervisor.features.needs.worker import KnownNeeds
 from supervisor.metrics import metrics
 from supervisor.model.claims import Lane, Mark, mark_at
 from supervisor.model.handler import registry
@@ -23,7 +24,6 @@ from supervisor.worker.claim_loop import ClaimLoop
 from supervisor.worker.executor import Executor
 from supervisor.worker.job_services import Offers
 from supervisor.worker.lane_marks import LaneMarks
-from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
 from supervisor.worker.transactions import Transactions

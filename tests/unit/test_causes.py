@@ -9,7 +9,7 @@ import pytest
 from supervisor import Backoff, Cancel, InDoubt, Retry, Snooze, Unavailable, handler
 from supervisor.adapters.operation import sqlstate
 from supervisor.errors import InvalidStep, JobsFailed, SignalTimeout
-from supervisor.model.needs import says_away
+from supervisor.features.needs.model import says_away
 from supervisor.model.outcome import Outcome, is_failure
 from supervisor.model.retry_on import judged
 from supervisor.runtime.causes import kept_in, leaves, with_causes

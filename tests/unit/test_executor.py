@@ -15,6 +15,7 @@ import pytest
 from supervisor import Batch, Job, Snooze, handler, on_enqueue
 from supervisor.client.inheriting import with_inherited
 from supervisor.errors import InvalidHandler, LeaseLost
+from supervisor.features.needs.worker import KnownNeeds
 from supervisor.metrics import metrics
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import registry
@@ -24,7 +25,6 @@ from supervisor.settings import PREFETCH, PREFETCH_SHORT
 from supervisor.wire.scoreboard import Phase, Scoreboard
 from supervisor.worker.executor import Executor
 from supervisor.worker.job_services import Offers
-from supervisor.worker.needs import KnownNeeds
 from supervisor.worker.run import Run
 from supervisor.worker.run_metrics import RunMetrics
 from tests.support.waiting import wait_until_async

@@ -9,7 +9,7 @@ import pytest
 
 from supervisor import Batch, Unavailable, handler, testing
 from supervisor.errors import InvalidHandler
-from supervisor.model.needs import says_away
+from supervisor.features.needs.model import says_away
 
 
 def _http(status: int) -> Exception:

@@ -17,7 +17,7 @@ import httpx
 import pytest
 
 from supervisor import Retry, Unavailable
-from supervisor.model.needs import says_away
+from supervisor.features.needs.model import says_away
 from supervisor.model.outcome import MAX_DELAY_S
 from tests.support.tools import missing
 

@@ -11,7 +11,6 @@ from typing import Any, Final
 from supervisor.client.signals import KEPT_S
 from supervisor.control.handler_steps import steps_of
 from supervisor.control.signals import awaited
-from supervisor.control.stacks import LOOK_EVERY_S, JobStack, described
 from supervisor.control.story import tell
 from supervisor.control.time_spent import Period, fine_length, summary
 from supervisor.dashboard.actions import FORCE_S, JOB_COMMANDS
@@ -28,9 +27,10 @@ from supervisor.db.queries import gates as gates_sql
 from supervisor.db.queries import logs as logs_sql
 from supervisor.db.queries import messages as messages_sql
 from supervisor.db.queries import operator as operator_sql
-from supervisor.db.queries import stacks as stacks_sql
 from supervisor.db.schema.constants import TIMER_STEP
 from supervisor.errors import SupervisorError
+from supervisor.features.stacks import queries as stacks_sql
+from supervisor.features.stacks.api import LOOK_EVERY_S, JobStack, described
 from supervisor.model.forecast import words
 from supervisor.runtime.encryption import key_of
 from supervisor.runtime.tracebacks import shorten_traceback

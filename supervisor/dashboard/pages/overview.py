@@ -11,9 +11,9 @@ from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.db.queries import dashboard as dashboard_sql
-from supervisor.db.queries import needs as needs_sql
 from supervisor.db.queries import status as status_sql
 from supervisor.db.queries.backlog import ALL_QUEUES
+from supervisor.features.needs import queries as needs_sql
 from supervisor.runtime.formatting import count, length
 
 _SHOWN: Final = 50

@@ -18,7 +18,6 @@ from supervisor.db.queries import backlog as backlog_sql
 from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.db.queries import figures
 from supervisor.db.queries import gates as gates_sql
-from supervisor.db.queries import needs as needs_sql
 from supervisor.db.queries import queues as queues_sql
 from supervisor.db.queries import status as status_sql
 from supervisor.db.queries.backlog import BacklogSample
@@ -26,6 +25,7 @@ from supervisor.db.queries.dashboard import MinuteCount
 from supervisor.db.queries.queues import QueueSettings
 from supervisor.db.queries.run_stats import MINUTE_S
 from supervisor.db.queries.status import QueueDepth
+from supervisor.features.needs import queries as needs_sql
 from supervisor.runtime.formatting import rate
 
 MINUTES: Final = 60

@@ -39,8 +39,8 @@ from supervisor.durable.journal.journal import Journal
 from supervisor.durable.journal.keys import Keys, Use
 from supervisor.durable.journal.notes import Notes
 from supervisor.durable.journal.versions import code_of_version, version_of
-from supervisor.durable.sites import StepCalls
 from supervisor.errors import InvalidStep
+from supervisor.features.needs.call_sites import StepCalls
 from supervisor.model.outcome import Outcome
 from supervisor.model.steps import MAX_STEPS, WARN_STEPS, Waiting
 from supervisor.model.transitions import JobEvent

@@ -17,6 +17,7 @@ from typing import Final
 
 from supervisor.db.queries import parent as parent_sql
 from supervisor.db.queries.queues import QueueSettings
+from supervisor.features.stacks.parent import StackQuestions
 from supervisor.metrics import metrics
 from supervisor.model.claims import Lane, Mark
 from supervisor.parent.common import Common
@@ -28,7 +29,6 @@ from supervisor.parent.dispatch.notifications import Notifications
 from supervisor.parent.dispatch.own_marks import OwnMarks
 from supervisor.parent.dispatch.poller import Poller
 from supervisor.parent.dispatch.queue_settings import KnownQueues
-from supervisor.parent.dispatch.stack_questions import StackQuestions
 from supervisor.parent.dispatch.waker import Waker
 from supervisor.parent.health import Degraded
 from supervisor.parent.parts import Parts

@@ -17,10 +17,10 @@ from supervisor.db.queries.depths import Depths
 from supervisor.db.queries.failures import Failure
 from supervisor.db.queries.forecast import Recent
 from supervisor.db.queries.gates import Gates
-from supervisor.db.queries.needs import Need
 from supervisor.db.queries.queues import QueueSettings
 from supervisor.db.queries.schedules import Counts
 from supervisor.db.queries.stuck import StuckJob
+from supervisor.features.needs.queries import Need
 from supervisor.metrics import OTHER, bounded_label, known_labels, learned_label
 from supervisor.metrics.gauges import Values
 

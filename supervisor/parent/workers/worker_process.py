@@ -11,10 +11,10 @@ import time
 from collections.abc import Callable, Iterable
 from typing import Final
 
+from supervisor.features.stacks.model import for_error
+from supervisor.features.stacks.worker_socket import StackReader
 from supervisor.metrics import OTHER
-from supervisor.model.stacks import for_error
 from supervisor.parent.workers.spawning import Spawned
-from supervisor.parent.workers.stack_reader import StackReader
 from supervisor.parent.workers.worker_states import NEXT, Happened, ProcessState
 from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import get_logger

@@ -5,7 +5,7 @@ from the name, so "charge:17" and "charge:18" are one site if they call the same
 
 Always true: a replayed step is not tracked. Any thread of the handler may report calls.
 
-Elsewhere: the circuit breaker that uses this information (worker/needs.py).
+Elsewhere: the circuit breaker that uses this information (worker.py).
 """
 
 import re
@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from functools import lru_cache, partial
 from typing import Any, Final
 
-from supervisor.model.needs import says_away
+from supervisor.features.needs.model import says_away
 from supervisor.model.outcome import Unavailable
 from supervisor.runtime.causes import leaves
 

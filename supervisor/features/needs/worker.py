@@ -18,11 +18,11 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from supervisor.db.connections.link import DatabaseError, Link, first_line
-from supervisor.db.queries import needs as needs_sql
-from supervisor.db.queries.needs import Evidence
 from supervisor.db.schema.constants import NEED_HEADER
-from supervisor.durable.sites import BETWEEN_STEPS
 from supervisor.errors import DatabaseUnavailable
+from supervisor.features.needs import queries as needs_sql
+from supervisor.features.needs.call_sites import BETWEEN_STEPS
+from supervisor.features.needs.queries import Evidence
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import Handler
 from supervisor.model.transitions import JobEvent

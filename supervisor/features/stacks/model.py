@@ -2,8 +2,8 @@
 
 Always true: a stack has files, lines, functions and source text, and no value of a variable.
 
-Elsewhere: reading them (worker/stacks.py, parent/workers/stack_reader.py); asking for them (control/stacks.py); the
-place by which failures are grouped (db/schema/functions/058_failures.sql).
+Elsewhere: reading them (features/stacks/collect.py, features/stacks/worker_socket.py); asking for them
+(features/stacks/api.py); the place by which failures are grouped (db/schema/functions/058_failures.sql).
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ MOST_STACKS: Final = 20
 _MOST_FRAMES: Final = 40
 _MOST_CHARS: Final = 200
 _MOST_IN_ERROR: Final = 6000
-_PACKAGE: Final = str(Path(__file__).parents[1]) + os.sep
+_PACKAGE: Final = str(Path(__file__).parents[2]) + os.sep
 _INSTALLED: Final = ("/site-packages/", "/dist-packages/", "/lib/python3", "<frozen")
 
 Position = tuple[str, int, str]

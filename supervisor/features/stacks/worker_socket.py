@@ -8,7 +8,7 @@
 Always true: the signal is the last resort, because faulthandler reads frames without a lock. It goes to the
 thread that answers, so it interrupts no system call of a job. Every wait has a limit.
 
-Elsewhere: the worker's side and the lines (worker/stack_answers.py); the marks (patches/stacks.py).
+Elsewhere: the worker's side and the lines (features/stacks/worker.py); the marks (patches/stacks.py).
 """
 
 import asyncio
@@ -21,7 +21,7 @@ import time
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from supervisor.model.stacks import Position, Stack, from_data, gathered
+from supervisor.features.stacks.model import Position, Stack, from_data, gathered
 from supervisor.patches.stacks import DUMP_SIGNAL, mark_of
 from supervisor.runtime.log import get_logger
 from supervisor.wire.scoreboard import Scoreboard, ScoreboardEntry

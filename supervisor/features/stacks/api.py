@@ -4,7 +4,7 @@
 
 Always true: an answer is about the job's present run, and `job_stack` takes none that was stored before it asked.
 
-Elsewhere: who answers (parent/dispatch/stack_questions.py); what a stack is (model/stacks.py).
+Elsewhere: who answers (features/stacks/parent.py); what a stack is (features/stacks/model.py).
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from typing import TYPE_CHECKING, Any, Final, overload
 from supervisor import adapters
 from supervisor.adapters.operation import while_listening
 from supervisor.control.jobs import ids_of
-from supervisor.db.queries import stacks as stacks_sql
 from supervisor.db.statements import queue_schema
 from supervisor.errors import CannotWait
+from supervisor.features.stacks import queries as stacks_sql
+from supervisor.features.stacks.model import Stack, from_data
 from supervisor.model.job_options import Enqueued, Seconds, check_timeout
-from supervisor.model.stacks import Stack, from_data
 
 if TYPE_CHECKING:
     from supervisor.adapters.base import Adapter

@@ -19,10 +19,10 @@ from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Final, overload
 
 from supervisor import adapters
-from supervisor.db.queries import needs as needs_sql
-from supervisor.db.queries.needs import Need
 from supervisor.db.sending import ask
 from supervisor.db.statements import queue_schema
+from supervisor.features.needs import queries as needs_sql
+from supervisor.features.needs.queries import Need
 from supervisor.model.job_options import Seconds, check_seconds
 from supervisor.model.outcome import MAX_NEED_BYTES
 from supervisor.model.payload import check_name, check_text

@@ -5,7 +5,7 @@
 
 Always true: it only reads, and any thread may call it while the event loop runs or is blocked.
 
-Elsewhere: who asks (stack_answers.py, `Run.stop`); if C code holds the interpreter (parent/workers/stack_reader.py).
+Elsewhere: who asks (stack_answers.py, `Run.stop`); if C code holds the interpreter (features/stacks/worker_socket.py).
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import time
 from typing import Any, Final, Protocol
 
 from supervisor.durable.branches.tree import running
-from supervisor.model.stacks import Stack, for_error, gathered
+from supervisor.features.stacks.model import Stack, for_error, gathered
 from supervisor.patches.stacks import Census, Thread, of_task, patch, work_awaited_by
 from supervisor.runtime import log
 

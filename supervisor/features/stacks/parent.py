@@ -5,8 +5,8 @@
 
 Always true: no decision depends on it. A question that is lost is asked again by its caller.
 
-Elsewhere: the table (functions/056_stacks.sql); asking (control/stacks.py); the worker
-(parent/workers/stack_reader.py).
+Elsewhere: the table (functions/056_stacks.sql); asking (features/stacks/api.py); the worker
+(features/stacks/worker_socket.py).
 """
 
 import asyncio
@@ -17,8 +17,8 @@ from functools import partial
 from typing import Final
 
 from supervisor.db.connections.shared_links import Caller
-from supervisor.db.queries import stacks as stacks_sql
-from supervisor.model.stacks import to_data
+from supervisor.features.stacks import queries as stacks_sql
+from supervisor.features.stacks.model import to_data
 from supervisor.parent.health import HealthState
 from supervisor.parent.periodic import Periodic, wait_at_most
 from supervisor.parent.workers.worker_process import WorkerProcess

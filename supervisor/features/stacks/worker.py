@@ -6,7 +6,7 @@
 
 Always true: the thread sleeps until it is asked. An application that has a handler for the signal keeps that.
 
-Elsewhere: the parent's side (parent/workers/stack_reader.py); reading stacks (stacks.py).
+Elsewhere: the parent's side (features/stacks/worker_socket.py); reading stacks (stacks.py).
 """
 
 import _thread
@@ -19,12 +19,12 @@ import threading
 import time
 from collections.abc import Mapping
 
-from supervisor.model.stacks import to_data
+from supervisor.features.stacks.collect import stacks_of
+from supervisor.features.stacks.model import to_data
 from supervisor.patches.stacks import DUMP_SIGNAL, patch
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform import has_proc, this_process
 from supervisor.worker.run import Run, RunKey
-from supervisor.worker.stacks import stacks_of
 
 log = get_logger("worker")
 
