@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from supervisor.durable.branches import ending
 from supervisor.durable.branches.conductor import Conductor
-from supervisor.durable.branches.tree import Tree, follow, running
+from supervisor.durable.branches.tree import Branch, Tree, follow, running
 from supervisor.durable.calls.steps import WorkerSteps
 from supervisor.model.steps import UNDONE_HEADER
 
@@ -76,6 +76,11 @@ class Root:
     def is_durable(self) -> bool:
         """Whether the handler has called a step."""
         return self._steps is not None
+
+    @staticmethod
+    def branch_of(task_or_thread: asyncio.Task[Any] | int) -> Branch | None:
+        """The branch, of any run in this process, that this task or the thread with this id executes."""
+        return running.get(task_or_thread)
 
     async def awaited(self, coroutine: Coroutine[Any, Any, Any]) -> Any:
         """Await the *coroutine* of a handler in the current task."""

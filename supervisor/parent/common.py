@@ -1,4 +1,4 @@
-"""What the four groups of a service share: settings, connections, clock and health.
+"""What the groups of a service share: settings, connections, clock and health.
 
 Always true: nothing here depends on a group. If one group learns something that the others need, it writes it here.
 """

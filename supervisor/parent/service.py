@@ -1,6 +1,6 @@
-"""The parent process: it starts its four groups and stops them in order.
+"""The parent process: it starts its five groups and stops them in order.
 
-    common --> workers --> dispatch --> maintenance --> reporting      each is built from those before it
+    common --> workers --> dispatch --> maintenance --> features --> reporting      each is built from those before it
     serve health --> check the schema --> start the groups --> start workers --> ready --> drain --> exit
 
 Always true: no handler runs here. Nothing here waits for a worker, a slow log reader or a scrape, and nothing waits for
@@ -25,6 +25,7 @@ from supervisor.errors import (
 )
 from supervisor.parent.common import Common
 from supervisor.parent.dispatch.dispatch import Dispatch
+from supervisor.parent.features import ParentFeatures
 from supervisor.parent.health import Degraded, ServiceState
 from supervisor.parent.maintenance.maintenance import Maintenance
 from supervisor.parent.parts import Parts
@@ -61,8 +62,9 @@ class Parent:
         self._workers = Workers(self._common)
         self._dispatch = Dispatch(self._common, self._workers)
         self._maintenance = Maintenance(self._common, self._workers, self._dispatch)
-        self._reporting = Reporting(self._common, self._workers, self._dispatch)
-        self._groups = (self._workers, self._dispatch, self._maintenance, self._reporting)
+        self._features = ParentFeatures(self._common, self._workers, self._dispatch, self._maintenance)
+        self._reporting = Reporting(self._common, self._workers, self._dispatch, self._features)
+        self._groups = (self._workers, self._dispatch, self._maintenance, self._features, self._reporting)
         self.on_ready: Callbacks[[]] = Callbacks()
         """Called once, when every worker takes jobs."""
         self.refusal: SupervisorError | None = None

@@ -24,7 +24,6 @@ from typing import Final, Protocol
 from supervisor.db.connections.link import RETRYABLE, DatabaseError, Link, first_line
 from supervisor.db.queries import worker as worker_sql
 from supervisor.errors import DatabaseUnavailable, SessionClosed
-from supervisor.features.needs.worker import KnownNeeds
 from supervisor.metrics import metrics
 from supervisor.model.claims import ClaimedJob, Guard, Lane, Mark, SettledJob, WorkAnswer, mark_at
 from supervisor.model.outcome import Outcome
@@ -86,7 +85,6 @@ class ClaimLoop:
         board: Scoreboard,
         counts: RunMetrics,
         known: Collection[str],
-        needs: KnownNeeds,
         on_short: Callable[[float | None, bool, bool], None],
         on_full: Callable[[], None],
     ) -> None:
@@ -100,7 +98,6 @@ class ClaimLoop:
         self._board = board
         self._counts = counts
         self._known = known
-        self._needs = needs
         self._on_short = on_short
         self._on_full = on_full
         self.executor: JobExecutor | None = None
@@ -126,8 +123,6 @@ class ClaimLoop:
 
     def returned(self, run: Run) -> None:
         """Store the outcome of *run*, unless the run is already settled or has lost its lease."""
-        if self._needs.known or (run.outcome is not None and run.outcome.need):
-            self._needs.ended(run)
         self._results.add(run)
         if not self._collecting or self._collect_for() <= 0:
             self._event.set()

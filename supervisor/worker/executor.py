@@ -35,7 +35,6 @@ from functools import partial
 from typing import Protocol
 
 from supervisor.errors import UnknownKind
-from supervisor.features.needs.worker import KnownNeeds
 from supervisor.metrics import metrics
 from supervisor.model.claims import ClaimedJob, Guard
 from supervisor.model.finders import find
@@ -49,6 +48,7 @@ from supervisor.runtime.log import LogThrottle, enabled, get_logger
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.batch_call import call_together
 from supervisor.worker.capacity import Capacity
+from supervisor.worker.features import KnownNeeds
 from supervisor.worker.frameworks import IDLE_S, give_back_connections, give_back_pooled_connections
 from supervisor.worker.hooks import HandlerThread, in_thread
 from supervisor.worker.invoke import Invoker
@@ -562,6 +562,8 @@ class Executor:
         if not self.running:
             self._all_ended.set()
         self._directory.run_ended(run, self.running.values())
+        if self._needs.known or (run.outcome is not None and run.outcome.need):
+            self._needs.ended(run)
         self._sink.returned(run)
         if self._worker_limits is not None:
             self._worker_limits.ended(run, len(self.running))
@@ -585,6 +587,8 @@ class Executor:
         self._sharing_slots -= len(rest)
         for run in rest:
             self._leave_slot(run)
+            if self._needs.known or (run.outcome is not None and run.outcome.need):
+                self._needs.ended(run)
             self._sink.returned(run)
 
     def _leave_slot(self, run: Run) -> None:

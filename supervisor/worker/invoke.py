@@ -23,7 +23,6 @@ import time
 from collections.abc import Awaitable
 from concurrent.futures import Future
 from contextlib import suppress
-from dataclasses import replace
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Final
@@ -41,6 +40,7 @@ from supervisor.model.steps import INHERITED_HEADER, is_wait
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import bind, get_logger
 from supervisor.wire.scoreboard import Scoreboard
+from supervisor.worker.features import reclassify
 from supervisor.worker.frameworks import AsyncConnections, close_stale_connections, give_back_pooled_connections
 from supervisor.worker.hooks import HandlerThread, in_thread
 from supervisor.worker.job_services import Offers, WorkerRunServices
@@ -260,7 +260,7 @@ def judge(run: Run, error: BaseException) -> Outcome:
             late = Outcome.timed_out(timeout or 0.0).at(run.stack)
         if run.task_rules is not None:  # it ends as after a kill, so that its follow-up reports the timeout
             return late
-        return _lacking(run, _by_class(run, late, TimeoutError()), TimeoutError())
+        return reclassify(run, _by_class(run, late, TimeoutError()), TimeoutError())
     if run.stop_reason == "cancel" and isinstance(error, asyncio.CancelledError):
         return Outcome.failed(error).at(run.stack)
     if run.stop_reason == "recycle":
@@ -272,7 +272,7 @@ def judge(run: Run, error: BaseException) -> Outcome:
         # it. The error of another job, whose `Job` the handler has kept, is a failure like any other.
         return Outcome(JobEvent.INTERRUPTED, reason="lease_lost")
     if run.calls is None:
-        return _lacking(run, _by_class(run, Outcome.from_exception(error), error), error)
+        return reclassify(run, _by_class(run, Outcome.from_exception(error), error), error)
     return _of_durable(run, error)
 
 
@@ -281,18 +281,10 @@ def _of_durable(run: Run, error: BaseException) -> Outcome:
     with probing():
         outcome = Outcome.from_exception(error)
         with suppress(NotKept):
-            outcome = _lacking(run, _by_class(run, outcome, error), error)
+            outcome = reclassify(run, _by_class(run, outcome, error), error)
     if run.handled is None or outcome.event == JobEvent.DEAD:
         return outcome
     return Outcome.handled(error, run.handled)
-
-
-def _lacking(run: Run, outcome: Outcome, error: BaseException) -> Outcome:
-    """Return *outcome*, or that the job lacks the one thing that its handler needs, if *error* says so."""
-    if outcome.event != JobEvent.FAILED or outcome.reason == "retry" or run.handler is None:
-        return outcome
-    name = run.handler.needs.lacked(run.job.payload, error)
-    return outcome if name is None else replace(outcome, event=JobEvent.UNAVAILABLE, reason="need", need=name)
 
 
 def _by_class(run: Run, outcome: Outcome, error: BaseException) -> Outcome:

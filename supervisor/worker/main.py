@@ -36,8 +36,6 @@ from supervisor.db.connections.link import Link, first_line
 from supervisor.durable.inferred.watch import around_start_hooks
 from supervisor.durable.worker.step_store import StepStore
 from supervisor.errors import DatabaseUnavailable
-from supervisor.features.needs.worker import KnownNeeds
-from supervisor.features.stacks.worker import answer_questions
 from supervisor.model import follow_up_rules
 from supervisor.model.claims import Lane, Mark, mark_at
 from supervisor.model.handler import Handler
@@ -60,7 +58,6 @@ from supervisor.wire.messages import (
     LimitReached,
     Message,
     More,
-    NeedStates,
     Ready,
     Slots,
     Stop,
@@ -71,6 +68,7 @@ from supervisor.wire.worker_config import WorkerConfig
 from supervisor.worker import application_choices, companion, tracing
 from supervisor.worker.claim_loop import ClaimLoop
 from supervisor.worker.executor import Executor
+from supervisor.worker.features import WorkerFeatures
 from supervisor.worker.hooks import RunningHooks, in_one_context
 from supervisor.worker.job_services import Offers
 from supervisor.worker.lane_marks import LaneMarks
@@ -174,7 +172,7 @@ class Worker:
             lease_s=settings.lease_s,
             board=self._board,
         )
-        self._needs = KnownNeeds(link, settings.schema_)
+        self._features = WorkerFeatures(config, link)
         self._claim_loop = ClaimLoop(
             link=link,
             session=self._session,
@@ -183,7 +181,6 @@ class Worker:
             board=self._board,
             counts=counts,
             known=self._handlers.keys(),
-            needs=self._needs,
             on_short=self._claim_was_short,
             on_full=self._claim_was_full,
         )
@@ -227,7 +224,7 @@ class Worker:
             sink=self._claim_loop,
             lease_until=self._session.lease_until,
             kill_after_s=settings.kill_after_s,
-            needs=self._needs,
+            needs=self._features.needs,
             guard=PrefetchGuard(guarded) if (guarded := guarded_kinds(self._handlers)) else None,
             limits=self._limits if self._limits.apply else None,
         )
@@ -242,7 +239,7 @@ class Worker:
         if hooks().life:
             self._executor.adopt_context()
             application_choices.adopt_logging(settings)
-        answer_questions(self._questions, self._executor.running)
+        self._features.start(self._questions, self._executor.running)
         await probe_patches()
         await companion.wait_until_ready(config.metrics_dir, self._channel.send, self._draining)
         ticker = loop.create_task(self._tick(pools))
@@ -372,8 +369,6 @@ class Worker:
                 )
             case Foreign():
                 self._marks.leave_to_others(message.kinds)
-            case NeedStates():
-                self._needs.learn(message.known)
             case Slots():
                 self._executor.set_slots(message.count)
             case CancelJob():
@@ -391,7 +386,7 @@ class Worker:
             case Stop():
                 self._drain(time.monotonic() if message.now else self._default_deadline(), "stop")
             case _:
-                pass
+                self._features.on_message(message)
 
     async def _isolate(self, asked: Isolate) -> None:
         self._channel.send(
@@ -556,7 +551,7 @@ class Worker:
             self._claim_loop.tick()
             self._progress.tick()
             self._logs.tick()
-            self._needs.tick(self._executor.running.values())
+            self._features.tick(self._executor.running)
             for state, count in pools.stats().items():
                 numbers.pool_connections.labels(state).set(count)
             await asyncio.sleep(_TICK_S)

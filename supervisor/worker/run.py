@@ -30,8 +30,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 from supervisor.db.connections.service_connection import hang_up
 from supervisor.db.schema.constants import WANTED_HEADER
 from supervisor.errors import InvalidHandler, InvalidResult
-from supervisor.features.needs.call_sites import StepCalls
-from supervisor.features.stacks.collect import last_stack
 from supervisor.model.claims import Ack, ClaimedJob
 from supervisor.model.handler import Handler, Job
 from supervisor.model.hooks import hooks
@@ -43,10 +41,12 @@ from supervisor.model.steps import GATHERED_FOR_S, PARENT_HEADER
 from supervisor.model.task_rules import TaskRules
 from supervisor.runtime.encryption import seal
 from supervisor.runtime.log import get_logger
+from supervisor.worker.features import last_stack
 from supervisor.worker.leftovers.programs import Programs, hit_by_sigterm
 
 if TYPE_CHECKING:
     from supervisor.durable.root import Root
+    from supervisor.worker.features import StepCalls
 
 RunKey: TypeAlias = tuple[int, int]
 """A job's id and the fencing token of one claim of it."""

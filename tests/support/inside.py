@@ -60,7 +60,6 @@ async def worker(conninfo: str, **settings: Any) -> AsyncIterator[Inside]:
         board=board,
         counts=counts,
         known=tuple(registry()),
-        needs=needs,
         on_short=lambda *_: None,
         on_full=lambda: None,
     )

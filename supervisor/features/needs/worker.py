@@ -1,21 +1,22 @@
-"""What this worker knows of the things that jobs need: which are away, and which work.
+"""Needs in a worker: it holds back the jobs of closed needs, and reports which needs have failed or worked.
 
-    parent --learn--> a job that needs a closed one is held: it goes back without a run   (executor.py)
-    a run lacks one                         --ended--> the site at which it did  --.
-    a run that needs a watched one succeeds --ended--> its latest start          --+--tick--> one statement
-    one of its steps succeeds               --tick---> the same, for its site    --'
+    learn        the parent sends the states of the needs
+    closed_for   the executor asks before it starts a job, and returns the job to the database if its need is closed
+    as_outage    turns a failed run into one that lacks its need
+    ended        records the evidence of a run: the call site at which it lacked a need, or that it succeeded
+    tick         records the successful steps of running workflows, and sends all evidence in one statement
 
-Always true: while nothing is known to be away, this costs one look at an empty dict for each job. The database decides
-what follows; a worker that has not heard of it yet runs the job, and that costs no attempt.
-
-Elsewhere: who decides (db/schema/functions/049_needs.sql); who tells the worker (parent/dispatch/dispatch.py).
+Always true: evidence that the database has not accepted is sent again.
 """
+
+from __future__ import annotations
 
 import asyncio
 import json
 import time
 from collections.abc import Iterable, Mapping
-from typing import Final
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
 
 from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.db.schema.constants import NEED_HEADER
@@ -25,9 +26,12 @@ from supervisor.features.needs.call_sites import BETWEEN_STEPS
 from supervisor.features.needs.queries import Evidence
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import Handler
+from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.worker.run import Run
+
+if TYPE_CHECKING:
+    from supervisor.worker.run import Run
 
 _AGAIN_S: Final = 1.0
 _WATCHED_S: Final = 0.5
@@ -131,6 +135,14 @@ class KnownNeeds:
         for one, began in seen.items():
             if one.need in again:
                 self._note(one, began)
+
+
+def as_outage(run: Run, outcome: Outcome, error: BaseException) -> Outcome:
+    """Turn a failed *outcome* into "unavailable" if *error* indicates an outage of the handler's only need."""
+    if outcome.event != JobEvent.FAILED or outcome.reason == "retry" or run.handler is None:
+        return outcome
+    name = run.handler.needs.lacked(run.job.payload, error)
+    return outcome if name is None else replace(outcome, event=JobEvent.UNAVAILABLE, reason="need", need=name)
 
 
 def _admitted(job: ClaimedJob) -> dict[str, int]:

@@ -5,7 +5,7 @@
 
 Always true: it only reads, and any thread may call it while the event loop runs or is blocked.
 
-Elsewhere: who asks (stack_answers.py, `Run.stop`); if C code holds the interpreter (features/stacks/worker_socket.py).
+Elsewhere: its callers (worker.py, `Run.stop`); what happens if C code holds the interpreter (worker_socket.py).
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ import asyncio
 import time
 from typing import Any, Final, Protocol
 
-from supervisor.durable.branches.tree import running
 from supervisor.features.stacks.model import Stack, for_error, gathered
 from supervisor.patches.stacks import Census, Thread, of_task, patch, work_awaited_by
 from supervisor.runtime import log
@@ -33,6 +32,7 @@ class SoughtRun(Protocol):
     task: Any
     inner: Any
     together: Any
+    root: Any
 
     def log_fields(self) -> dict[str, Any]: ...
 
@@ -53,7 +53,7 @@ def stacks_of(run: SoughtRun, loop: asyncio.AbstractEventLoop | None, *, since: 
     found = [
         (
             "handler" if task in (run.task, run.inner) else "task",
-            of_task(task, getattr(running.get(task), "coroutine", None)),
+            of_task(task, getattr(_branch(run, task), "coroutine", None)),
         )
         for task in sorted(tasks, key=lambda task: task not in (run.task, run.inner))
     ]
@@ -89,6 +89,12 @@ def last_stack(run: SoughtRun) -> str:
 
 
 def _works_for(thread: Thread, run: SoughtRun, awaited: set[int]) -> bool:
-    branch = running.get(thread.ident)
+    branch = _branch(run, thread.ident)
     of_job = branch is not None and branch.tree.job_id == run.job.id
     return of_job or thread.owner == id(run) or thread.work in awaited or thread.ident in awaited
+
+
+def _branch(run: SoughtRun, task_or_thread: asyncio.Task[Any] | int) -> Any:
+    """The workflow branch that this task or thread executes, if any. Only a run with a `Job` can have branches."""
+    root = run.root
+    return None if root is None else root.branch_of(task_or_thread)

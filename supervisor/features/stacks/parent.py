@@ -1,15 +1,13 @@
-"""Answers people who ask where a running job is.
+"""Stacks in the parent: it answers requests for the stack of a job, and reads a job's stack before killing its worker.
 
-    notification ------------------------------.
-    no notifications arrive: ask the database --+--> the job's worker --> a row of `stack`
+    a notification ----------------------------.
+    without notifications: poll the database --+--> the job's worker --> a row of `stack`
 
-Always true: no decision depends on it. A question that is lost is asked again by its caller.
-
-Elsewhere: the table (functions/056_stacks.sql); asking (features/stacks/api.py); the worker
-(features/stacks/worker_socket.py).
+Always true: a lost request does no harm, because `job_stack` repeats it. A kill is delayed by 0.8 seconds at most.
 """
 
 import asyncio
+import contextlib
 import json
 import time
 from collections.abc import Callable, Iterable
@@ -18,7 +16,8 @@ from typing import Final
 
 from supervisor.db.connections.shared_links import Caller
 from supervisor.features.stacks import queries as stacks_sql
-from supervisor.features.stacks.model import to_data
+from supervisor.features.stacks.model import for_error, to_data
+from supervisor.features.stacks.worker_socket import StackReader
 from supervisor.parent.health import HealthState
 from supervisor.parent.periodic import Periodic, wait_at_most
 from supervisor.parent.workers.worker_process import WorkerProcess
@@ -26,6 +25,8 @@ from supervisor.settings import Settings
 from supervisor.wire.scoreboard import ScoreboardEntry
 
 _PATIENCE_S: Final = 1.0
+_PATIENCE_BEFORE_KILL_S: Final = 0.2
+_LONGEST_KILL_DELAY_S: Final = 0.8
 _PAUSE_S: Final = 0.05
 _MOST: Final = 100
 _HELD: Final = (
@@ -37,8 +38,8 @@ _SILENT: Final = (
 )
 
 
-class StackQuestions:
-    """The questions about jobs of this parent's workers.
+class StackRequests:
+    """Reads the stacks of the jobs that this parent's workers run.
 
     Args:
         workers: Returns the workers whose processes exist.
@@ -61,6 +62,17 @@ class StackQuestions:
         self._health = health
         self._asked: set[int] = set()
         self._wake = asyncio.Event()
+        self._readers: dict[WorkerProcess, StackReader] = {}
+
+    def worker_started(self, worker: WorkerProcess) -> None:
+        """Take over the socket for stacks of a new *worker*."""
+        spawned = worker.spawned
+        reader = self._readers[worker] = StackReader(spawned.questions, spawned.board, spawned.signal_thread)
+        worker.before_kill = partial(_record_last_stacks, reader, worker.last_stacks)
+
+    def worker_gone(self, worker: WorkerProcess) -> None:
+        """Stop waiting for answers from *worker*."""
+        self._readers.pop(worker).close()
 
     def heard(self, job_id: int) -> None:
         """Act on a notification: somebody asks where this job is. It may run at another supervisor."""
@@ -99,7 +111,9 @@ class StackQuestions:
 
     async def _answer(self, worker: WorkerProcess, entry: ScoreboardEntry) -> str | None:
         """The answer as JSON; None if the run has ended meanwhile."""
-        seen = await worker.stacks.read(entry, patience_s=_PATIENCE_S)
+        if not worker.alive:
+            return None
+        seen = await self._readers[worker].read(entry, patience_s=_PATIENCE_S)
         if not worker.runs(entry):
             return None
         note = _SILENT if seen is None else _HELD if seen.held else None
@@ -108,3 +122,17 @@ class StackQuestions:
         elif note is None and worker.blocked_since is not None:
             note = f"The event loop of its worker has been blocked for {time.monotonic() - worker.blocked_since:.0f} s."
         return json.dumps({"pid": worker.pid, "stacks": to_data(seen.stacks if seen else ()), "note": note})
+
+
+async def _record_last_stacks(
+    reader: StackReader, last_stacks: dict[tuple[int, int], str], entries: Iterable[ScoreboardEntry]
+) -> None:
+    """Put the stacks of these runs into *last_stacks*, so that the errors of their jobs can show them."""
+
+    async def record(entry: ScoreboardEntry) -> None:
+        if (seen := await reader.read(entry, patience_s=_PATIENCE_BEFORE_KILL_S)) is not None:
+            last_stacks[entry.job_id, entry.token] = for_error(seen.stacks)
+
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(_LONGEST_KILL_DELAY_S):
+            await asyncio.gather(*map(record, entries))

@@ -1,13 +1,15 @@
-"""Answers the parent's question where a job is. A thread does this, because a handler may block the event loop.
+"""Answers the parent's requests for a job's stack. A thread does this, because a handler may block the event loop.
 
-    parent -> worker   a line for each question:  NUMBER JOB TOKEN
+    parent -> worker   a line for each request:  NUMBER JOB TOKEN
     worker -> parent   lines of JSON:  {"thread"} once, if the signal may be sent; {"begun"}; {"number", "stacks"}
                        and what faulthandler writes at the signal
 
-Always true: the thread sleeps until it is asked. An application that has a handler for the signal keeps that.
+Always true: the thread sleeps until it is asked. If the application handles the signal, its handler stays in place.
 
-Elsewhere: the parent's side (features/stacks/worker_socket.py); reading stacks (stacks.py).
+Elsewhere: the parent's end of the socket (worker_socket.py); collecting the stacks (collect.py).
 """
+
+from __future__ import annotations
 
 import _thread
 import asyncio
@@ -18,18 +20,21 @@ import socket
 import threading
 import time
 from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
 from supervisor.features.stacks.collect import stacks_of
 from supervisor.features.stacks.model import to_data
 from supervisor.patches.stacks import DUMP_SIGNAL, patch
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform import has_proc, this_process
-from supervisor.worker.run import Run, RunKey
+
+if TYPE_CHECKING:
+    from supervisor.worker.run import Run, RunKey
 
 log = get_logger("worker")
 
 
-def answer_questions(sock: socket.socket, running: Mapping[RunKey, Run]) -> None:
+def answer_requests(sock: socket.socket, running: Mapping[RunKey, Run]) -> None:
     """Answer on *sock* from now on. Call it on the event loop, when the application has set its signal handlers."""
     # Other systems than Linux would give the signal to any thread, and cut a handler's system call short.
     dumps = patch.apply() and has_proc() and not this_process.handles(DUMP_SIGNAL)

@@ -5,7 +5,6 @@
     lanes, own_marks        where workers start to read
     queue_settings          paused queues and limits
     cancellations           running jobs that an operator has cancelled
-    stack_questions         people who ask where a running job is
     heartbeat, throttle     whether this service wants notifications
 
 Elsewhere: the workers (parent/workers); how lost jobs are found again (parent/maintenance/sweeper.py).
@@ -17,7 +16,6 @@ from typing import Final
 
 from supervisor.db.queries import parent as parent_sql
 from supervisor.db.queries.queues import QueueSettings
-from supervisor.features.stacks.parent import StackQuestions
 from supervisor.metrics import metrics
 from supervisor.model.claims import Lane, Mark
 from supervisor.parent.common import Common
@@ -36,7 +34,7 @@ from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.parent.workers.workers import Workers
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.notify_throttle import NotifyThrottle
-from supervisor.wire.messages import Foreign, HandBack, Hungry, NeedStates, Ready, Wake
+from supervisor.wire.messages import Foreign, HandBack, Hungry, Ready, Wake
 
 _JOBS_IN_FLOOD_S: Final = 0.002  # only a worker with room is woken, so busy ones still claim by the batch
 _GATES_IN_FLOOD_S: Final = 0.05
@@ -50,10 +48,13 @@ class Dispatch:
         self._common = common
         self._workers = workers
         self._parts = Parts()
-        self._needs: dict[str, int | None] = {}
         self._gates_seen_at = 0.0
         self.on_limited: Callbacks[[]] = Callbacks()
         """Called when a queue has a new limit: the next tick must count the jobs that run."""
+        self.before_first_claim: Callbacks[[WorkerProcess]] = Callbacks()
+        """Called with a worker that became ready, before it is told to claim jobs."""
+        self.on_listening_lost: Callbacks[[]] = Callbacks()
+        """Called when notifications stop arriving."""
         self.waker = Waker(workers=self._claimants, clock=common.clock)
         self.lanes = KnownLanes(workers=workers.fleet.living, kinds=common.kinds)
         self._own_marks = OwnMarks(links, common.schema, kinds=common.kinds)
@@ -108,10 +109,6 @@ class Dispatch:
             idle=common.idle,
             heartbeat=self.heartbeat,
         )
-        self._stacks = StackQuestions(
-            links, settings, periodic=periodic, workers=workers.fleet.living, health=common.health
-        )
-        self.notifications.on_stack.add(self._stacks.heard)
         self._listening = ListenStatus(
             common.database_url,
             settings,
@@ -138,7 +135,6 @@ class Dispatch:
         start("kinds", self._common.kinds.run)
         start("cancels", self._cancellations.look)
         start("cancels", self._cancellations.run)
-        start("stacks", self._stacks.run)
         if self._common.settings.wake:
             start("listen", self._listening.run)
             start("floods", self._throttle.run)
@@ -209,20 +205,12 @@ class Dispatch:
         if self._throttle.paused or not self._common.health.listening:
             self.waker.wake(Wake(), "poll")
 
-    def learn_needs(self, needs: Mapping[str, int | None]) -> None:
-        """Tell the workers which needs are away, if that has changed."""
-        if needs != self._needs:
-            self._needs = dict(needs)
-            for worker in self._workers.fleet.living():
-                worker.tell(NeedStates(self._needs))
-
     # ---- messages from workers
 
     def _worker_ready(self, worker: WorkerProcess, message: Ready) -> None:
         self._common.kinds.declare(message.declared)
         self._common.idle.work()
-        if self._needs:
-            worker.tell(NeedStates(self._needs))
+        self.before_first_claim(worker)
         if self._common.kinds.known:
             worker.tell(Foreign(self._common.kinds.foreign))
             self._let_claim(worker)
@@ -255,7 +243,7 @@ class Dispatch:
     def _listening_lost(self) -> None:
         self._common.idle.work()
         self._cancellations.look_now()
-        self._stacks.look_now()
+        self.on_listening_lost()
 
     def _listening_again(self) -> None:
         self._cancellations.look_now()

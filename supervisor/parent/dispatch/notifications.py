@@ -6,7 +6,7 @@
                                     --kinds-----> parent/kinds.py, which asks for the kinds of other services
                                     --gate------> parent/maintenance/gates.py
                                     --look------> parent/reporting/activity.py
-                                    --stack-----> stack_questions
+                                    --stack-----> parent/features.py
                                     --slots-----> heartbeat, which learns the slots of the workers
 
 Always true: a notification that cannot be read is counted and ignored, because any client of the database can send one.

@@ -17,16 +17,12 @@ note may stay unread for up to a minute if its transaction was open for seconds 
 
 If no notification tells this supervisor of the jobs that a look has admitted, the look itself wakes a worker.
 
-Each look also says which providers are away. So the workers hold the jobs that need them.
-
-Elsewhere: which jobs may run (db/schema/functions/046_gate.sql); which expire (048_start_by.sql); which wait for a
-provider (049_needs.sql).
+Elsewhere: which jobs may run (db/schema/functions/046_gate.sql); which expire (048_start_by.sql).
 """
 
 import asyncio
 import random
 import time
-from collections.abc import Mapping
 from typing import Final
 
 from supervisor.db.chores import Chore
@@ -64,8 +60,8 @@ class Gatekeeper:
         self._periodic = periodic
         self._clock = clock
         self._idle = idle
-        self.on_needs: Callbacks[[Mapping[str, int | None]]] = Callbacks()
-        """Called after each look with the needs that jobs lack, each with when it was closed; None if it is open."""
+        self.on_checked: Callbacks[[parent_sql.Passed]] = Callbacks()
+        """Called with the result of each check."""
         self.on_admitted: Callbacks[[]] = Callbacks()
         """Called after a look that has admitted jobs."""
         self._now = asyncio.Event()
@@ -105,7 +101,7 @@ class Gatekeeper:
             self._since = min(self._since, since)
             raise
         self._chore.did(passed.looked, more=passed.looked >= self._chore.size)
-        self.on_needs(passed.needs or {})
+        self.on_checked(passed)
         if passed.let_in:
             self.on_admitted()
         for outcome, ended in (("expired", passed.expired), ("dead", passed.overdue)):

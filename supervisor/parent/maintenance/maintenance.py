@@ -52,7 +52,7 @@ class Maintenance:
             gone=common.lifeline.others_gone,
         )
         self._retention = Retention(links, settings, periodic=periodic)
-        self._gatekeeper = Gatekeeper(links, settings, periodic=periodic, clock=common.clock, idle=idle)
+        self.gatekeeper = Gatekeeper(links, settings, periodic=periodic, clock=common.clock, idle=idle)
         self._cron = CronRunner(links, settings, periodic=periodic, idle=idle, kinds_stored=common.kinds.stored)
         self._vacuum = Vacuum(
             links,
@@ -64,9 +64,8 @@ class Maintenance:
         builder = partial(common.new_link, "pg-supervisor index", statement_timeout_s=TIMEOUT_S)
         self._index_days = partial(day_indexes.run, links, builder, settings, periodic)
         self._reindexer = Reindexer(links, settings, common.database_url, periodic=periodic, idle=idle)
-        dispatch.notifications.on_gates.add(self._gatekeeper.heard)
-        self._gatekeeper.on_needs.add(dispatch.learn_needs)
-        self._gatekeeper.on_admitted.add(dispatch.jobs_admitted)
+        dispatch.notifications.on_gates.add(self.gatekeeper.heard)
+        self.gatekeeper.on_admitted.add(dispatch.jobs_admitted)
         dispatch.on_limited.add(self._soon.set)
         common.kinds.on_foreign.add(self._soon.set)
         workers.fleet.on_ready.add(lambda _, message: self._cron.declare(message.kinds, message.entries))
@@ -77,7 +76,7 @@ class Maintenance:
         start, periodic = self._parts.start, self._common.periodic
         every_s = self._common.settings.reap_every_s
         start("tend", lambda: periodic.every(every_s, self._tick, "tend", self._soon, self._until_tick))
-        start("gates", self._gatekeeper.run)
+        start("gates", self.gatekeeper.run)
         start("retention", self._retention.run)
         start("indexes", self._index_days)
         start("cron", self._cron.run)

@@ -20,7 +20,6 @@ from supervisor.db.queries.gates import Gates
 from supervisor.db.queries.queues import QueueSettings
 from supervisor.db.queries.schedules import Counts
 from supervisor.db.queries.stuck import StuckJob
-from supervisor.features.needs.queries import Need
 from supervisor.metrics import OTHER, bounded_label, known_labels, learned_label
 from supervisor.metrics.gauges import Values
 
@@ -28,7 +27,6 @@ _STATUSES: Final = ("due", "scheduled", "waiting", "running", "dead")
 _OWNERS: Final = ("supervisor", "session", "standby", "prepared")
 LATE_S: Final = 60.0
 """An entry of cron is late if it should have fired more than this ago."""
-_MOST_NEEDS: Final = 20  # their names may hold those of customers
 _NEW_S: Final = 3600.0
 _MOST_INDEXES: Final = 50  # ten are ours, and users may add some
 
@@ -162,15 +160,6 @@ def of_stuck(stuck: Iterable[StuckJob]) -> Values:
     for one in stuck:
         jobs[bounded_label("kind", one.kind),] += 1
     return {"stuck_jobs": jobs}
-
-
-def of_needs(needs: Iterable[Need]) -> Values:
-    """Return the gauges of needs."""
-    away = sorted((one for one in needs if one.away), key=lambda one: -one.age_s)[:_MOST_NEEDS]
-    return {
-        "need_closed_seconds": {(one.name,): one.age_s for one in away},
-        "need_jobs": {(one.name,): one.waiting for one in away},
-    }
 
 
 def of_failures(failures: Iterable[Failure], now: datetime) -> Values:

@@ -19,7 +19,7 @@ Elsewhere: the figures (db/queries/database_health.py); how they are shown (data
 import asyncio
 import random
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from typing import Final, TypeVar
 
@@ -32,7 +32,6 @@ from supervisor.db.queries import schedules as schedules_sql
 from supervisor.db.queries import stuck as stuck_sql
 from supervisor.db.queries.depths import Depths
 from supervisor.db.queries.figures import DEPTHS, FAILURES, GATES, OUTBOX, SharedFigure
-from supervisor.features.needs import queries as needs_sql
 from supervisor.metrics import Gauges
 from supervisor.metrics.gauges import Values
 from supervisor.outbox.outbox_metrics import of_outbox
@@ -42,7 +41,6 @@ from supervisor.parent.reporting.database_metrics import (
     LATE_S,
     of_failures,
     of_gates,
-    of_needs,
     of_queues,
     of_schedules,
     of_settings,
@@ -81,6 +79,7 @@ class MetricsRefresh:
         tally: Throughput,
         listed: bool,
         idle: IdleBackoff,
+        feature_gauges: Callable[[], Awaitable[Values]] | None = None,
         now: Callable[[], float] = time.monotonic,
     ) -> None:
         self._link = link
@@ -93,6 +92,7 @@ class MetricsRefresh:
         self._tally = tally
         self._listed = listed
         self._idle = idle
+        self._feature_gauges = feature_gauges
         self._now_awake = asyncio.Event()
         self._now = now
         self._read_at = {"queues": now(), "tables": now()}
@@ -158,9 +158,9 @@ class MetricsRefresh:
         settings = await self._link.call(lambda conn: queues_sql.settings_async(conn, self._schema))
         outbox, _ = await self._figure(OUTBOX, self._every)
         entries = await self._link.call(lambda conn: schedules_sql.counts(conn, self._schema, late_s=LATE_S))
-        needs = await self._link.call(lambda conn: needs_sql.needs_async(conn, self._schema))
         values = {**of_queues(found), **of_settings(settings, found), **of_outbox(outbox), **of_schedules(entries)}
-        values |= of_needs(needs)
+        if self._feature_gauges is not None:
+            values |= await self._feature_gauges()
         if self._target_age_s is not None:
             recent = await self._link.call(lambda conn: forecast_sql.recent_async(conn, self._schema))
             values |= of_wanted(recent, settings, found, self._slots, self._target_age_s)

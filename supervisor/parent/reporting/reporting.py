@@ -13,6 +13,7 @@ from functools import partial
 from supervisor import metrics
 from supervisor.parent.common import Common
 from supervisor.parent.dispatch.dispatch import Dispatch
+from supervisor.parent.features import ParentFeatures
 from supervisor.parent.health import ServiceState
 from supervisor.parent.parts import Parts
 from supervisor.parent.reporting.activity import Activity
@@ -27,7 +28,7 @@ from supervisor.runtime.health_server import HealthServer
 class Reporting:
     """The reports on one service."""
 
-    def __init__(self, common: Common, workers: Workers, dispatch: Dispatch) -> None:
+    def __init__(self, common: Common, workers: Workers, dispatch: Dispatch, features: ParentFeatures) -> None:
         settings = common.settings
         self._common = common
         self._dispatch = dispatch
@@ -54,6 +55,7 @@ class Reporting:
             ),
             listed=self._server is not None,
             idle=common.idle,
+            feature_gauges=features.gauges,
         )
         self._activity = Activity(
             common.links, settings, periodic=common.periodic, fleet=workers.fleet, clock=common.clock

@@ -93,6 +93,8 @@ class Fleet:
         self._spawner = spawner
         self._once_declared = once_declared
         self._metrics_dir = metrics_dir
+        self.on_started: Callbacks[[WorkerProcess]] = Callbacks()
+        """Called with a worker whose process has just started."""
         self.on_ready: Callbacks[[WorkerProcess, Ready]] = Callbacks()
         """Called with a worker that became ready, and its message about its handlers."""
         self.on_hungry: Callbacks[[WorkerProcess, Hungry]] = Callbacks()
@@ -206,6 +208,7 @@ class Fleet:
             worker.counted_before = counted
             self._workers[number] = worker
             self._recycling.born(worker)
+            self.on_started(worker)
             log.info("worker.started", slot=number, pid=worker.pid)
             self._drain_if_stopping(worker)
             return

@@ -4,15 +4,10 @@ Its state changes by the table in worker_states.py. Its messages arrive over its
 does, and its handle when it ends.
 """
 
-import asyncio
-import contextlib
 import signal
 import time
-from collections.abc import Callable, Iterable
-from typing import Final
+from collections.abc import Awaitable, Callable, Iterable
 
-from supervisor.features.stacks.model import for_error
-from supervisor.features.stacks.worker_socket import StackReader
 from supervisor.metrics import OTHER
 from supervisor.parent.workers.spawning import Spawned
 from supervisor.parent.workers.worker_states import NEXT, Happened, ProcessState
@@ -21,27 +16,21 @@ from supervisor.runtime.log import get_logger
 from supervisor.wire.channel import Channel
 from supervisor.wire.messages import (
     BootFailed,
-    CancelJob,
     Drain,
     Fence,
-    Foreign,
-    HandBack,
-    Isolate,
-    Lanes,
     Message,
-    NeedStates,
-    Slots,
     Starting,
     Stop,
+    ToWorker,
     Wake,
 )
 from supervisor.wire.scoreboard import ScoreboardEntry, ScoreboardSnapshot
 
-_LAST_WORDS_S: Final = 0.2
-_LONGEST_DELAY_S: Final = 0.8
-"""By so much, a kill may be later than its deadline."""
-
 log = get_logger("fleet")
+
+
+async def _do_nothing(entries: Iterable[ScoreboardEntry]) -> None:
+    pass
 
 
 class WorkerProcess:
@@ -85,9 +74,10 @@ class WorkerProcess:
         self.boot_failure: BootFailed | None = None
         self.start_hook: Starting | None = None
         """The start hook that it calls now; None before the first one. After the last one, its `hook` is None."""
-        self._spawned = spawned
+        self.spawned = spawned
         self.board = spawned.board
-        self.stacks = StackReader(spawned.questions, spawned.board, spawned.signal_thread)
+        self.before_kill: Callable[[Iterable[ScoreboardEntry]], Awaitable[None]] = _do_nothing
+        """Await this before killing the worker for these runs. The worker may have ended when it returns."""
         self.last_stacks: dict[tuple[int, int], str] = {}
         """Where the runs were for which it is killed, by job and token."""
         self._overdue: set[tuple[int, int]] = set()  # the runs for which it is to be killed
@@ -151,7 +141,7 @@ class WorkerProcess:
         """Tell it to look for jobs."""
         self.channel.send(message)
 
-    def tell(self, message: Lanes | Foreign | CancelJob | Isolate | HandBack | NeedStates | Slots) -> None:
+    def tell(self, message: ToWorker) -> None:
         """Send a message that needs no answer."""
         self.channel.send(message)
 
@@ -163,17 +153,6 @@ class WorkerProcess:
         """Return whether the run of *entry*, which was read earlier, still goes on."""
         started = self.board.started() if self.alive else ()
         return any((one.job_id, one.token) == (entry.job_id, entry.token) for one in started)
-
-    async def note_last_stacks(self, entries: Iterable[ScoreboardEntry]) -> None:
-        """Ask where these runs are, before it is killed for them. It may have ended when this returns."""
-
-        async def note(entry: ScoreboardEntry) -> None:
-            if (seen := await self.stacks.read(entry, patience_s=_LAST_WORDS_S)) is not None:
-                self.last_stacks[entry.job_id, entry.token] = for_error(seen.stacks)
-
-        with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(_LONGEST_DELAY_S):
-                await asyncio.gather(*map(note, entries))
 
     def sessions(self) -> list[int]:
         """Return the sessions that hold its leases. If there are two, it is changing from the first to the second."""
@@ -188,7 +167,7 @@ class WorkerProcess:
         """Ask it to claim no more jobs and to leave by *deadline*. If this is called again, an earlier deadline
         counts."""
         if self.state is ProcessState.STARTING:
-            self._spawned.signal(15)  # it reads no messages while it imports handlers
+            self.spawned.signal(15)  # it reads no messages while it imports handlers
         self.happened(Happened.DRAIN)
         self.caused = self.caused or reason
         self.channel.send(Drain(deadline, reason))
@@ -210,22 +189,21 @@ class WorkerProcess:
         """Kill it, whatever it is doing."""
         self.happened(Happened.KILL)
         self.caused = self.caused or reason
-        self._spawned.signal(9)
+        self.spawned.signal(9)
 
     def abort(self, reason: str) -> None:
         """End it with a signal that lets its interpreter write where each thread was. If it stays, use `kill`."""
         self.happened(Happened.KILL)
         self.caused = self.caused or reason
-        self._spawned.signal(signal.SIGABRT)
+        self.spawned.signal(signal.SIGABRT)
 
     def gone(self) -> None:
         """Note that it has exited. Its scoreboard stays readable until `close`."""
         self.channel.finish()
-        self.stacks.close()
         self.happened(Happened.GONE)
         self.hungry = False
 
     def close(self) -> None:
         """Close its channel and all its descriptors."""
         self.channel.close()
-        self._spawned.close()
+        self.spawned.close()
