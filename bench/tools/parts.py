@@ -33,9 +33,9 @@ from supervisor.model.claims import Lane, Mark
 from supervisor.model.handler import registry
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.executor import Executor
-from supervisor.worker.job_services import Offers
 from supervisor.worker.run import Run
 from supervisor.worker.run_metrics import RunMetrics
+from supervisor.worker.shared_services import SharedServices
 from supervisor.worker.transactions import Transactions
 
 WORKER: Final = ("claim", "take", "run", "task", "ack", "count")
@@ -101,7 +101,7 @@ class _Parts:
         sink, counts = _Sink(self._batch), RunMetrics(metrics(), board)
         executor = Executor(
             slots=10, prefetch=None, board=board, counts=counts, handlers=registry(),
-            offers=Offers(cast(Transactions, None), lambda *_: None, cast(Store, None)), sink=sink,
+            shared=SharedServices(cast(Transactions, None), lambda *_: None, cast(Store, None)), sink=sink,
             lease_until=lambda: float("inf"), needs=KnownNeeds(cast(Link, None), _SCHEMA),
         )  # fmt: skip
         statement: dict[str, Any] = {"session": session, "keep": 0}

@@ -4,7 +4,7 @@
     Store       the storage for steps
     Host        the services that all runs share
 
-Elsewhere: the worker's implementations (worker/run.py, durable/worker/step_store.py, worker/job_services.py); the
+Elsewhere: the worker's implementations (worker/run.py, durable/worker/step_store.py, worker/shared_services.py); the
 stores for tests (inline/job_services.py).
 """
 

@@ -45,7 +45,7 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.connections import AsyncUserConn, UserConn
-    from supervisor.worker.job_services import Offers
+    from supervisor.worker.shared_services import SharedServices
 
 _ABORTED: Final = Outcome(
     JobEvent.FAILED,
@@ -237,7 +237,7 @@ class Runs:
         """Close the session."""
         yield testing_sql.end(self.schema, self.session)
 
-    def offers(self, job: ClaimedJob) -> Offers:
+    def shared_services(self, job: ClaimedJob) -> SharedServices:
         """The surroundings of the next run of *job*."""
         if self._steps is None:
             self._steps = OnConnection(self.adapter, self.conn, self.schema, self.session)
@@ -245,7 +245,7 @@ class Runs:
 
     def performance(self, job: ClaimedJob) -> Performance:
         """The next run of *job*."""
-        return Performance(job, self.offers(job), drained=True)
+        return Performance(job, self.shared_services(job), drained=True)
 
     def ended(self, performance: Performance) -> None:
         """A handler has ended, and its end is not stored yet."""

@@ -45,8 +45,8 @@ if TYPE_CHECKING:
     from supervisor.inline.ran import Ran
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.handler import Handler
-    from supervisor.worker.job_services import Offers
     from supervisor.worker.run import Run
+    from supervisor.worker.shared_services import SharedServices
 
 _UNDECLARED: Final = "supervisor try"
 LONGEST_WAIT_S: Final = 10.0
@@ -143,13 +143,13 @@ class Foreground(Runs):
         """The run of `current`."""
         return self.current.run if self.current else None
 
-    def offers(self, job: ClaimedJob) -> Offers:
+    def shared_services(self, job: ClaimedJob) -> SharedServices:
         """The surroundings of the next run of *job*."""
-        return replace(super().offers(job), undone=not self._commit)
+        return replace(super().shared_services(job), undone=not self._commit)
 
     def performance(self, job: ClaimedJob) -> Performance:
         """The next run of *job*. What its handler logs names the job."""
-        self.current = _Watched(job, self.offers(job))
+        self.current = _Watched(job, self.shared_services(job))
         log.bind(self.current.run.log_fields)
         return self.current
 

@@ -33,7 +33,7 @@ from supervisor.errors import LeaseLost
 from supervisor.inline import own_loop
 from supervisor.inline.savepoints import Savepoints
 from supervisor.model.handler import registry
-from supervisor.worker.job_services import Offers
+from supervisor.worker.shared_services import SharedServices
 from supervisor.worker.transactions import Transactions
 
 if TYPE_CHECKING:
@@ -57,14 +57,16 @@ class NeedsPsycopg(RuntimeError):
     """The connection of the test cannot be lent to a handler."""
 
 
-def without_database(steps: OneRun) -> Offers:
+def without_database(steps: OneRun) -> SharedServices:
     """The surroundings of one run without a database."""
-    return Offers(Transactions(steps, "", 0, lambda: 0), _unreported, steps, registry())
+    return SharedServices(Transactions(steps, "", 0, lambda: 0), _unreported, steps, registry())
 
 
-def on_connection(steps: OnConnection, session: Callable[[], int]) -> Offers:
+def on_connection(steps: OnConnection, session: Callable[[], int]) -> SharedServices:
     """The surroundings of a run whose steps and transactions are on the caller's connection."""
-    return Offers(Transactions(steps, steps.schema, testing_sql.KEEP_ALL, session), _unreported, steps, registry())
+    return SharedServices(
+        Transactions(steps, steps.schema, testing_sql.KEEP_ALL, session), _unreported, steps, registry()
+    )
 
 
 def _unreported(run: HostedRun, share: float, note: str | None) -> None:

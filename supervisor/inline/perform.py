@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from supervisor.inline.job_services import InTest
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.hooks import Hooks
-    from supervisor.worker.job_services import Offers
+    from supervisor.worker.shared_services import SharedServices
 
 
 class Services(WorkerRunServices):
@@ -48,7 +48,7 @@ class Services(WorkerRunServices):
     @property
     def conn(self) -> object:
         """The connection on which the job was claimed; None if it runs without a database."""
-        return getattr(self._offers.steps, "conn", None)
+        return getattr(self._shared.steps, "conn", None)
 
     def cancelled(self) -> bool:
         """Whether the run is to stop. No timer watches a plain handler, so its timeout is checked here."""
@@ -61,7 +61,7 @@ class Performance:
     """One run of a handler. After it, `run.outcome` says how it ended. `run.handler` is None if the kind is unknown.
 
     Args:
-        offers: What the Job object of the handler needs from its surroundings (job_services.py).
+        shared: What the Job object of the handler needs from its surroundings (job_services.py).
         cancel: Ask the handler to stop as soon as it has begun.
         drained: The caller is a test that may have enqueued for several tenants, so `on_enqueue` hooks must not see its
             context variables.
@@ -72,14 +72,14 @@ class Performance:
 
     services: ClassVar[type[Services]] = Services
 
-    def __init__(self, job: ClaimedJob, offers: Offers, *, cancel: bool = False, drained: bool = False) -> None:
+    def __init__(self, job: ClaimedJob, shared: SharedServices, *, cancel: bool = False, drained: bool = False) -> None:
         self.run = Run(job, 0)
         self.exception: BaseException | None = None
         self.value: object = None
         self._cancel = cancel
         self._drained = drained
-        self._offers = offers
-        offers.hooks.made.update(provided)
+        self._shared = shared
+        shared.hooks.made.update(provided)
 
     def perform(self) -> None:
         """Run the handler now. An `async def` handler runs in an event loop of its own."""
@@ -135,14 +135,14 @@ class Performance:
             error = UnknownKind(job.kind)
             self._ended(judge(run, error), error)
             return None
-        if not self._offers.rehearsal and (mistakes := mistakes_in(handler)):
+        if not self._shared.rehearsal and (mistakes := mistakes_in(handler)):
             raise InvalidHandler(handler.kind, "\n".join(mistakes))
         run.handler = handler
         run.together = None if handler.batch is None else [run]
         if job.timeout_s == 0:
             self._ended(Outcome.expired())
             return None
-        self._services = self.services(run, self._offers)
+        self._services = self.services(run, self._shared)
         return handler
 
     def _begin(self, handler: Handler[...]) -> None:
@@ -167,12 +167,12 @@ class Performance:
 
     def _value(self, handler: Handler[...]) -> Any:
         """Call a plain handler, and return what it returns."""
-        arguments = handler.bind(self.run.job.payload, self.run.context, self._offers.hooks.made)
+        arguments = handler.bind(self.run.job.payload, self.run.context, self._shared.hooks.made)
         if self._cancel:
             self.run.stop("cancel")
         value = self.run.call(handler, arguments)
         check_begun(handler, value)
-        return _of_one(handler, self._offers.steps.await_for_thread(value) if inspect.isawaitable(value) else value)
+        return _of_one(handler, self._shared.steps.await_for_thread(value) if inspect.isawaitable(value) else value)
 
     def _raised(self, error: BaseException) -> Outcome:
         if self.run.context is not None and self.run.handler is not None and not self.run.handler.is_async:
@@ -190,7 +190,7 @@ class Performance:
     @asynccontextmanager
     async def _hooks_of(self, handler: Handler[...], call: CallPlain) -> AsyncIterator[RunningHooks]:
         """Start and stop the hooks that concern *handler*; *call* calls the plain ones."""
-        hooks = self._offers.hooks
+        hooks = self._shared.hooks
         hooks.call = call
         try:
             await hooks.start(self.hooks_for(handler), one_run=True)
@@ -222,7 +222,7 @@ class Performance:
         run = self.run
 
         async def call() -> Any:
-            arguments = handler.bind(run.job.payload, run.context, self._offers.hooks.made)
+            arguments = handler.bind(run.job.payload, run.context, self._shared.hooks.made)
             return _of_one(handler, await run.call(handler, arguments))
 
         async def timed(hooks: RunningHooks) -> None:
@@ -249,7 +249,7 @@ class Performance:
 
     def _ended(self, outcome: Outcome, error: BaseException | None = None) -> None:
         self.run.ended = time.monotonic()
-        cast("InTest", self._offers.steps).run_ended()
+        cast("InTest", self._shared.steps).run_ended()
         self.run.outcome = outcome
         self.exception = None if outcome is self.run.leaves else error
 

@@ -52,7 +52,7 @@ if TYPE_CHECKING:
     from supervisor.inline.ran import Ran
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.handler import Handler
-    from supervisor.worker.job_services import Offers
+    from supervisor.worker.shared_services import SharedServices
 
 _FILES: Final = "rehearsal_files"
 _USUAL_S: Final = 60.0
@@ -62,9 +62,9 @@ _MOST_S: Final = 600.0
 class _Rehearsals(Runs):
     """Runs single dead jobs."""
 
-    def offers(self, job: ClaimedJob) -> Offers:
+    def shared_services(self, job: ClaimedJob) -> SharedServices:
         """The surroundings of the next run of *job*, which knows that it is a rehearsal."""
-        return replace(super().offers(job), rehearsal=True, undone=True)
+        return replace(super().shared_services(job), rehearsal=True, undone=True)
 
     def rehearse(self, job_id: int, watch: Watch, *, may_call: bool) -> Actions[dict[str, Any]]:
         """Retry the job and run it. Return what became of it; the caller undoes it all."""

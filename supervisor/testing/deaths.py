@@ -32,7 +32,7 @@ if TYPE_CHECKING:
     from supervisor.inline.perform import Performance
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.new_job import NewJob
-    from supervisor.worker.job_services import Offers
+    from supervisor.worker.shared_services import SharedServices
 
 AT_THE_END: Final = "after the end of the handler, before that is stored"
 
@@ -111,10 +111,10 @@ class MortalRuns(Runs):
         """Whether this is the job or its failure handler. *headers* is JSON text."""
         return self.job_id in (job_id, json.loads(headers).get(FOLLOWS_HEADER))
 
-    def offers(self, job: ClaimedJob) -> Offers:
+    def shared_services(self, job: ClaimedJob) -> SharedServices:
         """The surroundings of the next run of *job*."""
         if not self.is_mortal(job.id, job.headers):
-            return super().offers(job)
+            return super().shared_services(job)
         process = self._process = Process(self._plan, "" if job.id == self.job_id else ", in its failure handler")
 
         def session() -> int:

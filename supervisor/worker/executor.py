@@ -52,7 +52,6 @@ from supervisor.worker.features import KnownNeeds
 from supervisor.worker.frameworks import IDLE_S, give_back_connections, give_back_pooled_connections
 from supervisor.worker.hooks import HandlerThread, in_thread
 from supervisor.worker.invoke import Invoker
-from supervisor.worker.job_services import Offers
 from supervisor.worker.leftovers import context
 from supervisor.worker.leftovers.directory import Directory
 from supervisor.worker.leftovers.programs import Programs
@@ -60,6 +59,7 @@ from supervisor.worker.prefetch_guard import PrefetchGuard
 from supervisor.worker.recycling import WorkerLimits
 from supervisor.worker.run import Run, RunKey
 from supervisor.worker.run_metrics import RunMetrics
+from supervisor.worker.shared_services import SharedServices
 from supervisor.worker.threads import NoThread, Threads
 
 _LEASE_RECHECK_S = 0.05
@@ -118,7 +118,7 @@ class Executor:
         board: Scoreboard,
         counts: RunMetrics,
         handlers: Mapping[str, Handler[...]],
-        offers: Offers,
+        shared: SharedServices,
         sink: Sink,
         lease_until: Callable[[], float],
         kill_after_s: float = 5.0,
@@ -138,9 +138,9 @@ class Executor:
         self._lease_until = lease_until
         self._kill_after_s = kill_after_s
         self._needs = needs
-        self._calls = Invoker(board, offers)
-        self._hooks = offers.hooks
-        self._limits = offers.time_limits
+        self._calls = Invoker(board, shared)
+        self._hooks = shared.hooks
+        self._limits = shared.time_limits
         self._backlog: deque[Run] = deque()
         self._limited: Set[str] = frozenset()  # queues with a limit, from the last claim's answer
         self.running: dict[RunKey, Run] = {}

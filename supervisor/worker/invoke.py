@@ -20,15 +20,14 @@ import inspect
 import json
 import math
 import time
-from collections.abc import Awaitable
+from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from datetime import UTC, datetime
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Final
 
 from supervisor.client.inheriting import parent_headers
-from supervisor.durable.values.stand_ins import NotKept, probing
 from supervisor.errors import LeaseLost
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import Handler, Job
@@ -40,12 +39,13 @@ from supervisor.model.steps import INHERITED_HEADER, is_wait
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import bind, get_logger
 from supervisor.wire.scoreboard import Scoreboard
+from supervisor.worker import workflow_engine
 from supervisor.worker.features import reclassify
 from supervisor.worker.frameworks import AsyncConnections, close_stale_connections, give_back_pooled_connections
 from supervisor.worker.hooks import HandlerThread, in_thread
-from supervisor.worker.job_services import Offers, WorkerRunServices
 from supervisor.worker.leftovers import forks, programs
 from supervisor.worker.run import Run
+from supervisor.worker.shared_services import SharedServices
 from supervisor.worker.tracing import NO_SPAN, RunSpan
 
 _ENQUEUE_HOOKS: Final = hooks().enqueues
@@ -75,17 +75,21 @@ _WITHOUT_ERROR = (JobEvent.DONE, JobEvent.WAITING)
 class Invoker:
     """Calls the handlers of one worker."""
 
-    def __init__(self, board: Scoreboard, offers: Offers) -> None:
+    def __init__(self, board: Scoreboard, shared: SharedServices) -> None:
         self._board = board
-        self._offers = offers
-        self._traces = offers.traces
-        self.hooks = offers.hooks
+        self._shared = shared
+        self._traces = shared.traces
+        self.hooks = shared.hooks
         self._loop = asyncio.get_running_loop()
         self._django = AsyncConnections()
 
     def context(self, run: Run, deadline: float | None) -> Job:
         """The `Job` object of this run. Create it only for handlers that have a parameter for it."""
-        return job_of(run.job, deadline, WorkerRunServices(run, self._offers))
+        return job_of(run.job, deadline, self._run_services(run, self._shared))
+
+    @cached_property
+    def _run_services(self) -> Callable[[Run, SharedServices], RunServices]:
+        return workflow_engine.run_services()
 
     def tick(self, running: int) -> None:
         """Do the regular work; *running* jobs run."""
@@ -278,6 +282,8 @@ def judge(run: Run, error: BaseException) -> Outcome:
 
 def _of_durable(run: Run, error: BaseException) -> Outcome:
     """The outcome of a run with steps. Its *error* may be a stored one, of which not everything was kept."""
+    from supervisor.durable.values.stand_ins import NotKept, probing  # its steps have loaded the engine
+
     with probing():
         outcome = Outcome.from_exception(error)
         with suppress(NotKept):

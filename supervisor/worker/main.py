@@ -33,8 +33,6 @@ from typing import Final
 from supervisor import metrics
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.connections.link import Link, first_line
-from supervisor.durable.inferred.watch import around_start_hooks
-from supervisor.durable.worker.step_store import StepStore
 from supervisor.errors import DatabaseUnavailable
 from supervisor.model import follow_up_rules
 from supervisor.model.claims import Lane, Mark, mark_at
@@ -65,12 +63,11 @@ from supervisor.wire.messages import (
 )
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
 from supervisor.wire.worker_config import WorkerConfig
-from supervisor.worker import application_choices, companion, tracing
+from supervisor.worker import application_choices, companion, tracing, workflow_engine
 from supervisor.worker.claim_loop import ClaimLoop
 from supervisor.worker.executor import Executor
 from supervisor.worker.features import WorkerFeatures
 from supervisor.worker.hooks import RunningHooks, in_one_context
-from supervisor.worker.job_services import Offers
 from supervisor.worker.lane_marks import LaneMarks
 from supervisor.worker.leftovers import programs
 from supervisor.worker.log_store import LogStore
@@ -82,6 +79,7 @@ from supervisor.worker.progress import Progress
 from supervisor.worker.recycling import WorkerLimits
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
+from supervisor.worker.shared_services import SharedServices
 from supervisor.worker.starting import green_threads
 from supervisor.worker.starting.probes import probe_patches
 from supervisor.worker.starting.start_hooks import StartHooks
@@ -185,14 +183,9 @@ class Worker:
             on_full=self._claim_was_full,
         )
         limits = RunLimits(self._board, settings.kill_after_s)
-        steps = StepStore(
-            self._new_link("pg-supervisor steps"),
-            settings.schema_,
-            self._session.settled,
-            counts.step_ended,
-            lease_until=self._session.lease_until,
-            draining=self._draining.is_set,
-            limits=limits,
+        steps_link = self._new_link("pg-supervisor steps")
+        steps = workflow_engine.step_store(
+            steps_link, settings.schema_, self._session, counts, limits, self._draining.is_set
         )
         self._progress = Progress(link, settings.schema_, lambda: self._session.id)
         self._logs = LogStore(
@@ -210,7 +203,7 @@ class Worker:
             board=self._board,
             counts=counts,
             handlers=self._handlers,
-            offers=Offers(
+            shared=SharedServices(
                 Transactions(
                     pools, settings.schema_, settings.keep_level, lambda: self._session.id, counts.step_ended, limits
                 ),
@@ -232,11 +225,13 @@ class Worker:
         loop = asyncio.get_running_loop()
         self._heed_sigterm()
         self._channel = Channel(self._sock, on_message=self._on_message, on_eof=self._parent_gone)
-        with around_start_hooks(self._handlers):
+        with workflow_engine.around_start_hooks(self._handlers):
             leaves = await self._start_hooks.call(self._channel.send)
         if leaves is not None:
             self._drain(self._default_deadline(), leaves)
         if hooks().life:
+            if workflow_engine.is_needed(self._handlers):
+                workflow_engine.load()
             self._executor.adopt_context()
             application_choices.adopt_logging(settings)
         self._features.start(self._questions, self._executor.running)

@@ -21,7 +21,6 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import Final
 
-from supervisor.durable import host
 from supervisor.metrics import OTHER, BatchedCounter, BatchedHistogram, Metrics, known_labels
 from supervisor.metrics.counters import BATCH_SIZES, RUN_SECONDS, TRIP_SECONDS, WAIT_SECONDS
 from supervisor.model.steps import STEP_KINDS
@@ -111,7 +110,7 @@ class RunMetrics:
             self._wakes.observe(run.started - self._woken_at)
             self._woken_at = 0.0
 
-    def step_ended(self, run: host.HostedRun, kind: str, outcome: str) -> None:
+    def step_ended(self, run: object, kind: str, outcome: str) -> None:
         """Record the end of a step of *run*: done or failed. Any thread may call this."""
         assert isinstance(run, Run)
         if outcome == "done":

@@ -17,8 +17,8 @@ from supervisor.metrics import metrics
 from supervisor.model.handler import registry
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.executor import Executor
-from supervisor.worker.job_services import Offers
 from supervisor.worker.run_metrics import RunMetrics
+from supervisor.worker.shared_services import SharedServices
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.queue import Holder
@@ -69,7 +69,7 @@ async def run_one(db: Database, kind: str, event="done", claims=0) -> None:
         board=board,
         counts=RunMetrics(metrics(), board),
         handlers=registry(),
-        offers=Offers(cast(Any, None), lambda *_: None, StepStore(link, db.schema, lambda: holder.session)),
+        shared=SharedServices(cast(Any, None), lambda *_: None, StepStore(link, db.schema, lambda: holder.session)),
         sink=sink,
         lease_until=lambda: float("inf"),
         needs=KnownNeeds(link, db.schema),

@@ -22,10 +22,10 @@ from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claim_loop import ClaimLoop
 from supervisor.worker.executor import Executor
-from supervisor.worker.job_services import Offers
 from supervisor.worker.lane_marks import LaneMarks
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
+from supervisor.worker.shared_services import SharedServices
 from supervisor.worker.transactions import Transactions
 
 
@@ -69,7 +69,7 @@ async def worker(conninfo: str, **settings: Any) -> AsyncIterator[Inside]:
         board=board,
         counts=counts,
         handlers=registry(),
-        offers=Offers(
+        shared=SharedServices(
             Transactions(pools, given.schema_, 2, lambda: session.id),
             lambda *_: None,
             StepStore(link, given.schema_, lambda: session.id),

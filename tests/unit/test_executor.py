@@ -24,9 +24,9 @@ from supervisor.model.new_job import NewJob
 from supervisor.settings import PREFETCH, PREFETCH_SHORT
 from supervisor.wire.scoreboard import Phase, Scoreboard
 from supervisor.worker.executor import Executor
-from supervisor.worker.job_services import Offers
 from supervisor.worker.run import Run
 from supervisor.worker.run_metrics import RunMetrics
+from supervisor.worker.shared_services import SharedServices
 from tests.support.waiting import wait_until_async
 
 
@@ -71,7 +71,7 @@ def executor(board: Scoreboard, sink: Returned, slots: int = 4, prefetch: int | 
         board=board,
         counts=RunMetrics(metrics(), board),
         handlers=registry(),
-        offers=Offers(cast(Any, None), lambda *_: None, cast(Any, None)),
+        shared=SharedServices(cast(Any, None), lambda *_: None, cast(Any, None)),
         sink=sink,
         lease_until=lambda: float("inf"),
         needs=KnownNeeds(cast(Any, None), "supervisor"),

@@ -86,6 +86,7 @@ class StepStore:
         ended: Called when a step has ended and this is stored: with its run, its kind, and done or failed.
         lease_until: Returns the monotonic time until which the worker certainly holds its leases.
         limits: Pauses the `progress_timeout` of a run while it waits for the database, or for a step's next attempt.
+        loop: The worker's event loop. By default, the one that is running.
     """
 
     streams_live = True
@@ -101,8 +102,9 @@ class StepStore:
         lease_until: Callable[[], float] = lambda: math.inf,
         draining: Callable[[], bool] = lambda: False,
         limits: RunLimits | None = None,
+        loop: asyncio.AbstractEventLoop | None = None,
     ) -> None:
-        self.loop = asyncio.get_running_loop()
+        self.loop = loop or asyncio.get_running_loop()
         self.draining = draining
         self._link = link
         self._schema = schema

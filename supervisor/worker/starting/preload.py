@@ -16,7 +16,8 @@ Always true: the import of this module succeeds whatever the handlers do. No wor
 opened before its fork, unless a Celery application expects that.
 
 Elsewhere: what cannot be shared (fork_hazards.py), and Celery's exceptions (sharing.py); replacing the fork server
-(parent/workers/fork_server.py); files that have changed since the start (changed_code.py).
+(parent/workers/fork_server.py); files that have changed since the start (changed_code.py); when the workflow
+engine is imported (worker/workflow_engine.py).
 """
 
 import contextlib
@@ -37,12 +38,13 @@ import supervisor.worker.starting.own_code  # noqa: F401  (the point of preloadi
 from supervisor import compatibility, metrics
 from supervisor.db import statements
 from supervisor.errors import HandlersFailed
+from supervisor.model.handler import registry
 from supervisor.patches import exit_functions, programs, seeds
 from supervisor.runtime import exit_codes, this_worker
 from supervisor.runtime.application_log import leave_root_logger
 from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
-from supervisor.worker import application_choices
+from supervisor.worker import application_choices, workflow_engine
 from supervisor.worker.registry import import_handlers
 from supervisor.worker.starting import changed_code, green_threads
 from supervisor.worker.starting.fork_hazards import (
@@ -54,6 +56,7 @@ from supervisor.worker.starting.fork_hazards import (
     of_application,
 )
 from supervisor.worker.starting.preload_names import (
+    ENGINE_NAME,
     HELD_SIGNALS,
     LATER_NAME,
     LEVEL_VARIABLE,
@@ -123,6 +126,16 @@ def _prepare_integration() -> None:
             failure = HandlersFailed(", ".join(_modules), traceback.format_exc())
 
 
+def _load_engine_if_needed() -> None:
+    """Import the workflow engine if the handlers need it, and tell later fork servers and spares to do the same."""
+    if failure is None and workflow_engine.is_needed(registry()):
+        if _metrics_dir is not None:
+            with contextlib.suppress(OSError):  # then each worker imports the engine itself
+                Path(_metrics_dir, ENGINE_NAME).touch()
+        if not replaced:
+            workflow_engine.load()
+
+
 def _import_and_check() -> None:
     """Import the handlers before any fork, and check whether workers may share the result."""
     global replaced
@@ -189,6 +202,7 @@ def adopt_handlers(board: Scoreboard, *, is_companion: bool = False) -> None:
     with changed_code.watching(_metrics_dir) if _in_spare and _metrics_dir else contextlib.nullcontext():
         _import_here()
     _prepare_integration()
+    _load_engine_if_needed()
     signal.signal(signal.SIGTERM, signal.SIG_IGN)  # until the event loop sets its own signal handler
     _freeze()
 
@@ -201,5 +215,8 @@ def _freeze() -> None:
 
 if not _later:
     _import_and_check()
+    _load_engine_if_needed()
+elif _metrics_dir is not None and Path(_metrics_dir, ENGINE_NAME).exists():
+    workflow_engine.load()
 _start_method = multiprocessing.get_start_method(allow_none=True)  # None unless the handlers have chosen one
 _freeze()

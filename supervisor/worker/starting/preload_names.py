@@ -17,6 +17,8 @@ DJANGO_VARIABLE: Final = "_SUPERVISOR_DJANGO_SETTINGS"
 """What a custom manage.py has changed (django/launcher.py)."""
 REPORT_NAME: Final = "open-after-import.json"
 LATER_NAME: Final = "import-after-fork"
+ENGINE_NAME: Final = "needs-workflow-engine"
+"""Exists if the handlers need the workflow engine. A fork server or spare that does not import them learns it here."""
 # By name: Windows lacks some, and commands import this module there.
 HELD_SIGNALS: Final = [
     one for one in signal.Signals if one.name in ("SIGINT", "SIGTERM", "SIGHUP", "SIGUSR1", "SIGUSR2")

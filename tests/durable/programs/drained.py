@@ -149,13 +149,13 @@ def _watchdog(limit_s):
 class _DrainingRuns(MortalRuns):
     """Its attribute `drains` says whether the worker has been told to stop."""
 
-    def offers(self, job):
+    def shared_services(self, job):
         if "versioned" in job.kind:
             registry()[job.kind].version = job.token
-        offers = super().offers(job)
+        shared = super().shared_services(job)
         if job.id == self.job_id:
-            offers.steps.draining = self.drains
-        return offers
+            shared.steps.draining = self.drains
+        return shared
 
 
 def _calls(events):

@@ -1,0 +1,84 @@
+"""What the runs of one worker share: transactions, the store of steps, traces, hooks and time limits.
+
+Always true: this module imports the workflow engine only for types.
+
+Elsewhere: what the `Job` of one run does with these (job_services.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Any
+
+from supervisor.model.handler import Handler
+from supervisor.model.run_services import Lend
+from supervisor.patches import sync_to_async
+from supervisor.worker.frameworks import atomic_blocks, give_back_connections
+from supervisor.worker.hooks import RunningHooks
+from supervisor.worker.run import Run
+from supervisor.worker.time_limits import RunLimits
+from supervisor.worker.tracing import Traces
+from supervisor.worker.transactions import StepCommit, Transactions
+
+if TYPE_CHECKING:
+    from supervisor.db.queries.steps import StepNote
+    from supervisor.durable.host import HostedRun, Store
+
+
+@dataclass(frozen=True, slots=True)
+class SharedServices:
+    """The services that all runs of a worker share. It is also the workflow engine's `Host`.
+
+    Attributes:
+        report: Takes the progress of a run, to store it soon.
+        steps: Where steps are stored.
+        traces: Makes the spans of runs and steps.
+        hooks: The hooks of the application.
+        time_limits: Ends steps that ignore their time limits, and renews those of runs.
+        rehearsal: Whether the runs are rehearsals.
+        outer_blocks: The `atomic()` blocks of a test or a rehearsal around the runs. Steps may write in these.
+    """
+
+    transactions: Transactions
+    report: Callable[[Run, float, str | None], None]
+    steps: Store
+    handlers: Mapping[str, Handler[...]] = field(default_factory=dict)
+    traces: Traces = field(default_factory=Traces)
+    hooks: RunningHooks = field(default_factory=RunningHooks)
+    time_limits: RunLimits = field(default_factory=RunLimits)
+    rehearsal: bool = False
+    undone: bool = False
+    outer_blocks: Sequence[object] = field(default_factory=atomic_blocks)
+
+    @property
+    def schema(self) -> str:
+        """The schema of the queue."""
+        return self.transactions.schema
+
+    def transaction(self, run: HostedRun, note: Callable[[], StepNote], lend: Lend | None) -> StepCommit:
+        """A transaction that commits together with a step."""
+        assert isinstance(run, Run)
+        return StepCommit(run, self.transactions.on(lend), note)
+
+    def in_its_thread(self, function: Callable[..., Any], around: Callable[..., Any]) -> Callable[..., Any] | None:
+        """If *function* is `sync_to_async(plain)`: one like it that calls `around(plain)`."""
+        return sync_to_async.surrounded(function, around)
+
+    def span(self, what: str, name: str, number: int) -> AbstractContextManager[None]:
+        """A block in which a step is traced."""
+        return self.traces.step(what, name, number)
+
+    def kill_after(self, run: HostedRun, deadline: float) -> AbstractContextManager[None]:
+        """A block that must not outlast *deadline* by the handler's `kill_after`."""
+        assert isinstance(run, Run)
+        return self.time_limits.until(run, deadline)
+
+    def thread_ends(self) -> None:
+        """Give Django's connections of this thread back."""
+        give_back_connections()
+
+    def open_connections(self) -> set[object]:
+        """The connections of Django on which the handler has entered `atomic()` in this thread."""
+        return {block[0] for block in atomic_blocks() if block not in self.outer_blocks}

@@ -1,0 +1,130 @@
+"""Decides whether and when a worker imports the workflow engine (durable/).
+
+Any `Job` object can start a step, so creating a `Job` requires the engine. A worker that creates none never imports it.
+
+    after importing the handlers   if `is_needed`. This is usually before the fork, so workers share the engine's memory
+    after the start hooks          if these have declared a handler or a hook that gets a `Job`
+    at the first `Job`             otherwise
+
+Always true: a worker never runs the engine of another release. If a deploy has replaced the engine's files since the
+worker's own code was imported, `load` raises instead of importing them.
+
+Elsewhere: the import before the fork (starting/preload.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import threading
+import zlib
+from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager, nullcontext
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, cast
+
+from supervisor.model.finders import finders
+from supervisor.model.hooks import hooks
+
+if TYPE_CHECKING:
+    from supervisor.db.connections.link import Link
+    from supervisor.durable.host import Store
+    from supervisor.model.handler import Handler
+    from supervisor.worker.job_services import WorkerRunServices
+    from supervisor.worker.run_metrics import RunMetrics
+    from supervisor.worker.session import Session
+    from supervisor.worker.time_limits import RunLimits
+
+_PACKAGE: Final = Path(__file__).parents[1]
+
+
+def _checksum() -> int:
+    """A checksum of the source files that `load` imports, as they are on disk now."""
+    files = [*sorted(_PACKAGE.glob("durable/**/*.py")), *_PACKAGE.glob("worker/job_services.py")]
+    return zlib.crc32(b"".join(file.read_bytes() for file in files))
+
+
+_CHECKSUM_AT_START: Final = _checksum()
+_loaded = False
+
+
+def is_needed(handlers: Mapping[str, Handler[...]]) -> bool:
+    """Whether a worker with these *handlers*, and with the hooks declared so far, may create a `Job`."""
+    return bool(
+        any(one.signature.job_parameter or one.batch is not None or one.expects_steps for one in handlers.values())
+        or hooks().around
+        or hooks().errors
+        or finders  # the tasks of Django and Celery get a Job, and may be declared at any time
+        or "flask" in sys.modules  # its application context is a middleware (frameworks.py)
+    )
+
+
+def load() -> None:
+    """Import the engine, unless this process has done so. Raises RuntimeError if its files have been replaced."""
+    global _loaded
+    if _loaded:
+        return
+    if _checksum() != _CHECKSUM_AT_START:
+        raise RuntimeError(
+            "this worker needs the workflow engine, but pg-supervisor's files were replaced after the supervisor had "
+            "started. Restart the supervisor"
+        )
+    import supervisor.durable.worker.step_store
+    import supervisor.worker.job_services  # noqa: F401
+
+    _loaded = True
+
+
+def run_services() -> type[WorkerRunServices]:
+    """The class behind each `Job` object. This loads the engine."""
+    load()
+    from supervisor.worker.job_services import WorkerRunServices
+
+    return WorkerRunServices
+
+
+def around_start_hooks(handlers: Mapping[str, Handler[...]]) -> AbstractContextManager[None]:
+    """A block around the application's start hooks, which installs the engine's patches if *handlers* need them."""
+    if not _loaded:
+        return nullcontext()
+    from supervisor.durable.inferred import watch
+
+    return watch.around_start_hooks(handlers)
+
+
+def step_store(
+    link: Link, schema: str, session: Session, counts: RunMetrics, limits: RunLimits, draining: Callable[[], bool]
+) -> Store:
+    """The worker's store of steps. If the engine is not loaded, the store is created at its first use."""
+    loop = asyncio.get_running_loop()
+
+    def create() -> Store:
+        from supervisor.durable.worker.step_store import StepStore
+
+        return StepStore(
+            link,
+            schema,
+            session.settled,
+            counts.step_ended,
+            lease_until=session.lease_until,
+            draining=draining,
+            limits=limits,
+            loop=loop,
+        )
+
+    return create() if _loaded else cast("Store", _LazyStore(create))
+
+
+class _LazyStore:
+    """Creates a store when any thread first uses it, and forwards to that store."""
+
+    def __init__(self, create: Callable[[], Store]) -> None:
+        self._create = create
+        self._store: Store | None = None
+        self._lock = threading.Lock()
+
+    def __getattr__(self, name: str) -> Any:
+        with self._lock:
+            if self._store is None:
+                self._store = self._create()
+        return getattr(self._store, name)
