@@ -46,7 +46,7 @@ _TYPES: Final = {
     "model.forecast": "Range",
     "model.run_services": "JobTransaction StepTransaction",
     "model.options": "DeclaredOptions EnqueueOptions JobOptions",
-    "model.stacks": "Stack StackFrame",
+    "features.stacks.model": "Stack StackFrame",
     "model.streams": "StreamWriter",
 }
 #: Members that only this package or a framework uses. The page names them, and says no more.
