@@ -11,6 +11,7 @@ MOVED: dict[str, str | None] = {
     "supervisor.db.roles:names": "supervisor.db.schema.roles:names",
     "supervisor.db:queues": "supervisor.db.queries:queues",
     "supervisor.worker.durable.patience:Patience": "supervisor.durable.inferred.busy_branches:InferredRest",
+    "supervisor.worker.job_services:Offers": "supervisor.worker.shared_services:SharedServices",
     "supervisor.doctor:Limits": "supervisor.doctor:Thresholds",
     "supervisor.job:Event": "supervisor.model.transitions:JobEvent",
     "supervisor.job:Status": "supervisor.model.transitions:Status",
