@@ -16,7 +16,7 @@ import os
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import django
 from django.core.exceptions import AppRegistryNotReady
@@ -64,8 +64,15 @@ def address(wrapper: Any) -> str:
     return make_conninfo(**given)
 
 
-def differs(wrapper: Any, other: str) -> str | None:
-    """How the database of *wrapper* differs from that of the address *other*, in words; None if it is the same.
+class DatabaseDifference(NamedTuple):
+    """How two databases differ, in words. It is not `certain` if one of the servers could not be asked."""
+
+    text: str
+    certain: bool
+
+
+def differs(wrapper: Any, other: str) -> DatabaseDifference | None:
+    """How the database of *wrapper* differs from that of the address *other*; None if it is the same.
 
     Two hosts or ports may lead to one server, such as a pooler and a direct address. So then both servers are asked.
     """
@@ -84,8 +91,9 @@ def differs(wrapper: Any, other: str) -> str | None:
             if len({_identity(one) for one in addresses}) == 1:
                 return None
         except OperationalError:
-            return f"may name different databases, {names}, and one of them does not answer"
-    return f"name different databases: {names}"
+            text = f"may name different databases, {names}, and one of them does not answer"
+            return DatabaseDifference(text, certain=False)
+    return DatabaseDifference(f"name different databases: {names}", certain=True)
 
 
 def _identity(conninfo: str) -> object:

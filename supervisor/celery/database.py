@@ -214,6 +214,6 @@ def _has_queue(alias: str) -> bool:
     else:
         return True
     difference = differs(connections[alias], url)
-    if difference is not None and difference.startswith("may "):  # such an answer must not be remembered
-        raise DatabaseUnavailable(f"{_URL} and Django's DATABASES {difference}")
+    if difference is not None and not difference.certain:  # such an answer must not be remembered
+        raise DatabaseUnavailable(f"{_URL} and Django's DATABASES {difference.text}")
     return difference is None

@@ -33,7 +33,7 @@ from supervisor.compatibility import keeps
 from supervisor.errors import InvalidJob
 from supervisor.model.ended import Ended
 from supervisor.model.job import Job
-from supervisor.model.outcome import MAX_DELAY_S, Cancel, Retry, Snooze, Unavailable
+from supervisor.model.outcome import CANCELLED_PREFIX, MAX_DELAY_S, TIMEOUT_PREFIX, Cancel, Retry, Snooze, Unavailable
 
 _SENT_FOR_S: Final = 3 * 86_400.0
 _SIGKILL: Final = 9
@@ -185,11 +185,12 @@ def announce(app: Any, job: Job, ended: Ended) -> None:
             return
         if ended.status == "cancelled":
             expired = ended.reason == "expired" or message.is_expired
-            signum = control.termination_signal(request["id"]) or (_SIGKILL if error.startswith("cancelled:") else None)
+            was_killed = error.startswith(CANCELLED_PREFIX)
+            signum = control.termination_signal(request["id"]) or (_SIGKILL if was_killed else None)
             internals.announce_revoked(task, request, expired=expired, signum=signum)
         elif ended.reason == "unknown_kind":
             internals.announce_failure(task, request, NotRegistered(ended.kind))
-        elif error.startswith("timeout:"):
+        elif error.startswith(TIMEOUT_PREFIX):
             internals.announce_failure(task, request, TimeLimitExceeded(request["timelimit"][0] or hard_limit(task)))
         else:
             internals.announce_failure(task, request, WorkerLostError(error.partition("\n")[0]))

@@ -7,6 +7,7 @@ Elsewhere: the options (enqueue.py).
 
 from __future__ import annotations
 
+import json
 import re
 import sys
 from collections.abc import Mapping
@@ -18,7 +19,7 @@ from supervisor.cli.error_report import CommandFailed, say, wrong_use
 from supervisor.errors import InvalidJob
 from supervisor.model.keys import unfilled
 from supervisor.model.new_job import NewJob
-from supervisor.model.payload import json_text
+from supervisor.model.payload import NOT_AN_OBJECT, json_text, syntax_problem
 
 if TYPE_CHECKING:
     from supervisor.model.job_options import Enqueued
@@ -38,7 +39,7 @@ def read_jobs(path: str, kind: str, options: Mapping[str, Any]) -> dict[int, New
             try:
                 jobs[number] = NewJob(kind, line, **options)
             except InvalidJob as error:
-                raise _refusal(number, error) from None
+                raise _refusal(number, error.field, _format_problem(line) or error.reason) from None
     return jobs
 
 
@@ -52,7 +53,7 @@ def check_keys(jobs: Mapping[int, NewJob], declared: Mapping[str, Any]) -> None:
         try:
             job.filled(declared)
         except InvalidJob as error:
-            raise _refusal(number, error) from None
+            raise _refusal(number, error.field, error.reason) from None
         for found in set(unfilled(job.keys, job.payload_json, declared.get("arguments", {}))):
             lacking.setdefault(found, []).append(number)
     for (option, name), (first, *others) in lacking.items():
@@ -61,10 +62,21 @@ def check_keys(jobs: Mapping[int, NewJob], declared: Mapping[str, Any]) -> None:
         say(f"line {first}{more}: {name!r} is missing, so {option} keeps the text {{{name}}}. These jobs {effect}")
 
 
-def _refusal(number: int, error: InvalidJob) -> CommandFailed:
-    reason = re.sub(r"character \d+ \(line 1, (column \d+)\)", r"\1", error.reason)
-    advice = ". Write one JSON object on each line" if "JSON text" in reason else ""
-    return wrong_use(f"line {number}:", f"{error.field}: {reason}{advice}. No job was enqueued")
+def _format_problem(line: str) -> str | None:
+    """Why *line* is not a JSON object, and what to do. None if its format is not the problem."""
+    try:
+        if isinstance(json.loads(line.removeprefix("\ufeff"), parse_int=str), dict):  # `int` rejects long numbers
+            return None
+        reason = NOT_AN_OBJECT
+    except json.JSONDecodeError as error:
+        reason = syntax_problem(error, f"column {error.colno}")
+    except RecursionError:
+        return None
+    return f"{reason}. Write one JSON object on each line"
+
+
+def _refusal(number: int, field: str, reason: str) -> CommandFailed:
+    return wrong_use(f"line {number}:", f"{field}: {reason}. No job was enqueued")
 
 
 def print_result(kind: str, added: Mapping[int, Enqueued], *, as_json: bool) -> None:

@@ -252,7 +252,7 @@ def _show_parents(out: Console, parents: list[ParentRow]) -> None:
             output.cell(parent.host),
             str(parent.pid),
             output.status_cell(parent.state if parent.alive else "lost"),
-            output.ago(parent.started_at).removesuffix(" ago") if parent.alive else "-",
+            output.ago(parent.started_at, suffix="") if parent.alive else "-",
             output.cell(parent.version),
             f"{ready}/{len(workers)} ready" if parent.alive else "-",
             str(sum(int(worker.get("running", 0)) for worker in workers)) if parent.alive else "-",

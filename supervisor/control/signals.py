@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from datetime import datetime
 from itertools import groupby
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.client.messages import send
 from supervisor.client.signals import signal
@@ -22,6 +22,9 @@ from supervisor.runtime import encryption
 
 if TYPE_CHECKING:
     from supervisor.model.connections import SyncConn
+
+WRONG_KEY_FIELD: Final = "jobs send"
+"""The field of the InvalidJob that `send_message` raises for a wrong encryption key."""
 
 
 def awaited(row: Mapping[str, Any], steps: Sequence[Mapping[str, Any]], now: datetime) -> list[str]:
@@ -64,7 +67,7 @@ def send_message(conn: SyncConn, schema: str, job_id: int, topic: str, value: ob
         InvalidJob: Nothing was sent. The field is `topic` or `value` if that is bad, and `jobs send` for a wrong key.
     """
     if (row := operator_sql.show_job(conn, schema, job_id)) is not None:
-        _check_key(conn, schema, row, value, "jobs send")
+        _check_key(conn, schema, row, value, WRONG_KEY_FIELD)
     send(conn, job_id, topic, value, schema=schema)
 
 

@@ -251,7 +251,7 @@ async def _send(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str,
     except MessageRefused as error:
         raise RequestRefused(409, f"Nothing was sent: {error}.") from None
     except InvalidJob as error:
-        if error.field != "jobs send":
+        if error.field != signals.WRONG_KEY_FIELD:
             raise RequestRefused(400, f"The {error.field} {error.reason}.") from None
         raise RequestRefused(409, f"Nothing was sent: {error.reason}.") from None
     return Done("send", done=1)

@@ -164,8 +164,8 @@ def check_address() -> list[CheckMessage]:
         return []
     return [
         Warning(
-            f"SUPERVISOR_DATABASE_URL and DATABASES[{connection.alias!r}] {difference}. Workers on another database do "
-            "not see the jobs that the project enqueues.",
+            f"SUPERVISOR_DATABASE_URL and DATABASES[{connection.alias!r}] {difference.text}. Workers on another "
+            "database do not see the jobs that the project enqueues.",
             hint="Unset the variable: manage.py supervisor then uses the database of the project.",
             id="supervisor.W004",
         )

@@ -31,6 +31,7 @@ import supervisor
 from supervisor import errors
 from supervisor.django.database import belongs, has_queue, is_one_of_several, queue_alias
 from supervisor.django.interface import Task, TaskError, TaskResult, TaskResultStatus
+from supervisor.model.outcome import CLASS_PREFIX, TIMEOUT_PREFIX, TRACEBACK_HEADER
 from supervisor.model.steps import WAITS
 from supervisor.patches.django_internals import set_return_value
 from supervisor.runtime.tracebacks import KEPT_START_CHARS
@@ -43,9 +44,8 @@ _STATUS: Final = {
     "cancelled": TaskResultStatus.FAILED,
 }
 _FAILURES: Final = ("failed", "dead", "crashed")
-_TRACEBACK: Final = "Traceback (most recent call last):"
 _NAME: Final = re.compile(r"\w+")
-_CLASS: Final = re.compile(r"^  class: (\S+)$", re.MULTILINE)
+_CLASS: Final = re.compile(rf"^{CLASS_PREFIX}(\S+)$", re.MULTILINE)
 
 
 def result_id(database: str, job_id: int) -> str:
@@ -180,7 +180,7 @@ def _errors(job: Mapping[str, Any]) -> list[TaskError]:
 
 def as_error(text: str) -> TaskError:
     """The error that is stored as *text*, in the form of Python's tracebacks. model/outcome.py writes these texts."""
-    head, _, frames = text.partition(f"\n{_TRACEBACK}\n")
+    head, _, frames = text.partition(f"\n{TRACEBACK_HEADER}\n")
     lines = head.split("\n")
     while len(lines) > 1 and lines[-1].startswith("  "):  # the class and the causes
         lines.pop()
@@ -190,7 +190,7 @@ def as_error(text: str) -> TaskError:
     if path.partition(".")[0] != "builtins" and name:
         message = path + message[name.end() :]
     return TaskError(
-        exception_class_path=path, traceback=f"{_TRACEBACK}\n{frames}\n{message}\n" if frames else f"{message}\n"
+        exception_class_path=path, traceback=f"{TRACEBACK_HEADER}\n{frames}\n{message}\n" if frames else f"{message}\n"
     )
 
 
@@ -201,7 +201,7 @@ def _path(name: str, head: str) -> str:
         return written[1]
     if name == "InvalidResult":  # Django raises this for a value without a JSON form
         return "builtins.TypeError"
-    if name == "timeout":
+    if name == TIMEOUT_PREFIX.removesuffix(":"):
         return "builtins.TimeoutError"
     for place in (builtins, supervisor, errors):
         found = getattr(place, name, None)

@@ -69,9 +69,20 @@ MAX_DELAY_S: Final = 366 * 86_400.0
 #: The most bytes of the name of something that jobs need.
 MAX_NEED_BYTES: Final = 200
 
-#: The error of a run that outlasted the replacement of its worker. `move_jobs` knows it by the words before the colon.
+# Markers in a stored error text. Code of this and earlier releases reads them back, so they must never be reworded.
+# The text around them is only for people.
+TIMEOUT_PREFIX: Final = "timeout:"
+CANCELLED_PREFIX: Final = "cancelled:"
+RECYCLED_PREFIX: Final = "interrupted (recycle):"  # read by `move_jobs` in SQL
+CLASS_PREFIX: Final = "  class: "
+CAUSE_PREFIX: Final = "  caused by "
+TRACEBACK_HEADER: Final = "Traceback (most recent call last):"
+TRUNCATED: Final = "... ({length} characters)"
+UNPRINTABLE: Final = "(its message could not be printed)"
+
+#: The error of a run that outlasted the replacement of its worker.
 RECYCLED: Final = (
-    "interrupted (recycle): its worker had reached a limit and was recycled. From the third time in a row, this "
+    f"{RECYCLED_PREFIX} its worker had reached a limit and was recycled. From the third time in a row, this "
     "counts as an attempt. Raise SUPERVISOR_DRAIN_TIMEOUT_S or the limit (SUPERVISOR_MAX_RSS_MB, _MAX_JOBS, "
     "_MAX_AGE_S), or split the job into workflow steps"
 )
@@ -311,12 +322,13 @@ class Outcome:
     @classmethod
     def timed_out(cls, seconds: float) -> Outcome:
         """The handler ran longer than its timeout of *seconds*: a failure."""
-        return cls(JobEvent.FAILED, f"timeout: still running after {seconds:g} s (the job's timeout)", None, "timeout")
+        said = f"{TIMEOUT_PREFIX} still running after {seconds:g} s (the job's timeout)"
+        return cls(JobEvent.FAILED, said, None, "timeout")
 
     @classmethod
     def stalled(cls, seconds: float) -> Outcome:
         """The handler has reported no progress for *seconds*: a failure."""
-        said = f"timeout: no call of job.progress() for {seconds:g} s (the job's progress_timeout)"
+        said = f"{TIMEOUT_PREFIX} no call of job.progress() for {seconds:g} s (the job's progress_timeout)"
         return cls(JobEvent.FAILED, said, None, "timeout")
 
     def at(self, stack: str) -> Outcome:
@@ -383,14 +395,14 @@ def _error_text(exc: BaseException) -> str:
     parts = [_headline(exc)]
     kind = type(exc)
     if kind.__module__ != "builtins":  # several libraries may have a class of this name
-        parts.append(f"  class: {kind.__module__}.{kind.__qualname__}")
+        parts.append(f"{CLASS_PREFIX}{kind.__module__}.{kind.__qualname__}")
     try:
         parts += _notes(exc) + _causes(exc)
         if isinstance(exc, BaseExceptionGroup):
             parts += _members("contains", errors_in(exc))
         frames = _frames(exc.__traceback__)
         if frames:
-            parts.append("Traceback (most recent call last):")
+            parts.append(TRACEBACK_HEADER)
             parts.append(frames)
     except BaseException:
         parts.append("  (traceback could not be read)")
@@ -404,7 +416,7 @@ def _causes(exc: BaseException) -> list[str]:
     for cause in causes[:-1][: _MAX_CAUSES - 1] + causes[-1:]:
         if cause is causes[-1]:
             lines += _left_out(len(causes) - _MAX_CAUSES)
-        lines += [f"  caused by {_headline(cause)}{_origin(cause)}", *_notes(cause)]
+        lines += [f"{CAUSE_PREFIX}{_headline(cause)}{_origin(cause)}", *_notes(cause)]
         if isinstance(cause, BaseExceptionGroup):
             lines += _members("which contains", errors_in(cause))
     return lines
@@ -480,10 +492,10 @@ def _headline(exc: BaseException) -> str:
     try:
         message = str(exc)
     except BaseException:
-        message = "(its message could not be printed)"
+        message = UNPRINTABLE
     message = _without_passwords(message)
     if len(message) > _MAX_MESSAGE_CHARS:
-        message = f"{message[:_MAX_MESSAGE_CHARS]}... ({len(message)} characters)"
+        message = message[:_MAX_MESSAGE_CHARS] + TRUNCATED.format(length=len(message))
     name = type(exc).__name__
     return _fit(f"{name}: {message}" if message else name)
 

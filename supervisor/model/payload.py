@@ -40,6 +40,9 @@ SIMPLE_INT_BITS: Final = 64
 #: From here on every float is a whole number.
 _FLOAT_IS_INTEGER: Final = 2.0**53
 
+#: The reason for rejecting JSON text that is valid, but not an object.
+NOT_AN_OBJECT: Final = "must be the JSON text of an object"
+
 
 class JsonText(str):
     """JSON text of an object, made and checked by `encode`: safe to send as it is."""
@@ -140,7 +143,12 @@ def parse_json(text: str, field: str) -> Any:
         raise InvalidJob(field, f"is nested deeper than {MAX_DEPTH} levels") from None
     except json.JSONDecodeError as error:
         place = f"character {error.pos} (line {error.lineno}, column {error.colno})"
-        raise InvalidJob(field, f"is not JSON text at {place}: {error.msg.removesuffix(' at')}") from None
+        raise InvalidJob(field, syntax_problem(error, place)) from None
+
+
+def syntax_problem(error: json.JSONDecodeError, place: str) -> str:
+    """The reason for rejecting a text that has a syntax *error*, at the *place* given in words."""
+    return f"is not JSON text at {place}: {error.msg.removesuffix(' at')}"
 
 
 def _parse_int(digits: str) -> int:
@@ -154,7 +162,7 @@ def check_json(text: str, *, field: str = "payload", max_bytes: int = MAX_PAYLOA
         return text
     value = parse_json(text, field)
     if not isinstance(value, dict):
-        raise InvalidJob(field, "must be the JSON text of an object")
+        raise InvalidJob(field, NOT_AN_OBJECT)
     return encode(value, field=field, max_bytes=max_bytes)
 
 

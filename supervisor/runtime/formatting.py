@@ -46,12 +46,12 @@ def length(seconds: float | None) -> str:
     return f"{seconds:.0f} s"
 
 
-def ago(at: datetime | None) -> str:
-    """The time from now to *at*, as in "5 min ago" or "in 5 min"."""
+def ago(at: datetime | None, *, suffix: str = " ago") -> str:
+    """The time from now to *at*, as in "5 min ago" or "in 5 min". *suffix* follows a time in the past."""
     if at is None:
         return "-"
     seconds = (datetime.now(UTC) - at).total_seconds()
-    return f"{length(seconds)} ago" if seconds >= 0 else f"in {length(-seconds)}"
+    return length(seconds) + suffix if seconds >= 0 else f"in {length(-seconds)}"
 
 
 def rate(limit: int | None, period_s: float | None) -> str | None:

@@ -39,6 +39,12 @@ def needed_s(drain_timeout_s: float) -> float:
 
 
 def shortage(drain_timeout_s: float, grace_s: float | None) -> str | None:
+    """`shortage_and_remedy` as one message."""
+    found = shortage_and_remedy(drain_timeout_s, grace_s)
+    return None if found is None else ". ".join(found)
+
+
+def shortage_and_remedy(drain_timeout_s: float, grace_s: float | None) -> tuple[str, str] | None:
     """Why the grace period *grace_s* is too short, and the remedy; None if it is long enough or unknown."""
     if grace_s is None or grace_s >= needed_s(drain_timeout_s):
         return None
@@ -46,7 +52,8 @@ def shortage(drain_timeout_s: float, grace_s: float | None) -> str | None:
     lower = f", or SUPERVISOR_DRAIN_TIMEOUT_S to {room:g}" if room >= 0 else ""
     return (
         f"the platform kills the supervisor after {grace_s:g} s, but a shutdown with a drain of {drain_timeout_s:g} s "
-        f"may take {needed_s(drain_timeout_s):g} s. Running jobs may then be killed and run again only after their "
-        "lease has expired. Set terminationGracePeriodSeconds (or stop_grace_period) and "
-        f"SUPERVISOR_TERMINATION_GRACE_S to {needed_s(drain_timeout_s):g}{lower}"
+        f"may take {needed_s(drain_timeout_s):g} s",
+        "Running jobs may then be killed and run again only after their lease has expired. Set "
+        "terminationGracePeriodSeconds (or stop_grace_period) and "
+        f"SUPERVISOR_TERMINATION_GRACE_S to {needed_s(drain_timeout_s):g}{lower}",
     )

@@ -134,10 +134,10 @@ class _End:
     state: object
     error: str | None
 
-    def differences(self, other: _End) -> list[str]:
-        """A line for each field that differs, except the error."""
+    def differences(self, other: _End, label: str) -> list[str]:
+        """A line for each field that differs, except the error. *label* introduces the value of *other*."""
         return [
-            f"  {one.name}: {getattr(self, one.name)!r}, without the crash: {getattr(other, one.name)!r}"
+            f"  {one.name}: {getattr(self, one.name)!r}, {label}: {getattr(other, one.name)!r}"
             for one in fields(self)
             if one.name != "error" and getattr(self, one.name) != getattr(other, one.name)
         ]
@@ -161,11 +161,11 @@ class _Trials:
             raise AssertionError(f"{self.job.kind} fails even without a crash: {first.status}, {first.error}")
         plan = DeathPlan()
         second = yield from self._trial(plan)
-        if differences := second.differences(first):
+        if differences := second.differences(first, "the first time"):
             raise AssertionError(
                 f"two runs of {self.job.kind} without a crash end differently, so nothing can be compared: "
                 "let `reset` undo what the first one did, and leave ids and times out of `state`\n"
-                + "\n".join(differences).replace("without the crash", "the first time")
+                + "\n".join(differences)
             )
         deaths = []
         for number in range(1, len(plan.points) + 1):
@@ -176,7 +176,7 @@ class _Trials:
                     f"{self.job.kind} is not deterministic: it did not reach the point "
                     f"{plan.points[number - 1]!r} again"
                 )
-            if differences := end.differences(first):
+            if differences := end.differences(first, "without the crash"):
                 lines = [f"{self.job.kind} ends differently if its process dies {deadly.death}", *differences]
                 raise AssertionError("\n".join([*lines, *([end.error] if end.error else [])]))
             deaths.append(deadly.death)

@@ -38,8 +38,14 @@ CORRECT_THE_ADDRESS: Final = (
     "set SUPERVISOR_LISTEN_DATABASE_URL, or the entry in SUPERVISOR_LISTEN_DATABASES, to the direct URL of the "
     "queue's database"
 )
+_SELF_TEST_PREFIX: Final = "self-test "  # listeners of earlier releases recognize it too
 _TRIES: Final = 50
 _PAUSES_S: Final = (0.05, 0.2, 0.5, 1.0, 2.0)
+
+
+def self_test_payload() -> str:
+    """A unique payload for a test notification. All other listeners ignore it."""
+    return _SELF_TEST_PREFIX + secrets.token_hex(8)
 
 
 async def listen(conn: AsyncConnection, name: str) -> int:
@@ -156,7 +162,7 @@ class Listener:
         return await connect(conninfo, statement_timeout_s=PROBE_TIMEOUT_S, connect_timeout_s=self._connect_timeout_s)
 
     async def _listen(self, conn: AsyncConnection) -> None:
-        nonce = f"self-test {secrets.token_hex(8)}"
+        nonce = self_test_payload()
         async with listening(conn, self._channel, PROBE_TIMEOUT_S):
             async with await self._connect(self._queue_at) as other:
                 if self._has_own_address:
@@ -218,5 +224,5 @@ class Listener:
         return heard
 
     def _deliver(self, payload: str) -> None:
-        if not payload.startswith("self-test "):
+        if not payload.startswith(_SELF_TEST_PREFIX):
             self._on_notice(payload)

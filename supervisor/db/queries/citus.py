@@ -58,12 +58,15 @@ async def facts(conn: AsyncConnection[Any], schema: str) -> CitusFacts | None:
     return CitusFacts(place, others, managed, one_phase)
 
 
+def managed_problem(found: CitusFacts, schema: str) -> str:
+    """The message about the tables of the queue that Citus manages. Its remedy is MANAGED_REMEDY."""
+    return f"Citus manages these tables of schema {schema}: {', '.join(found.managed)}"
+
+
 def refuse_managed(found: CitusFacts | None, schema: str) -> None:
     """Raise CitusUnsupported if Citus manages a table of the queue."""
     if found is not None and found.managed:
-        raise CitusUnsupported(
-            f"Citus manages these tables of schema {schema}: {', '.join(found.managed)}. {MANAGED_REMEDY}"
-        )
+        raise CitusUnsupported(f"{managed_problem(found, schema)}. {MANAGED_REMEDY}")
 
 
 def placements(table: str, tenant: str | None) -> Operation[list[Placement] | None]:

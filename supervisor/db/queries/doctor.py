@@ -10,7 +10,6 @@ No answer holds the text of a query or the data of a job.
 Elsewhere: how the facts are judged (supervisor/doctor); who may ask (db/schema/rights.py).
 """
 
-import secrets
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
@@ -23,7 +22,7 @@ from psycopg.rows import tuple_row
 
 from supervisor.db import fetch
 from supervisor.db.connections.link import answered, connect, first_line, service_conninfo
-from supervisor.db.connections.listener import leads_elsewhere, listen, unlisten
+from supervisor.db.connections.listener import leads_elsewhere, listen, self_test_payload, unlisten
 from supervisor.db.queries import citus as citus_sql
 from supervisor.db.queries import database_health as health_sql
 from supervisor.db.queries import stuck as stuck_sql
@@ -433,7 +432,7 @@ async def hears(conninfo: str, schema: str, *, queue_at: str, connect_timeout_s:
     Raises:
         DatabaseUnavailable: One of the connections cannot be opened, or does not answer.
     """
-    nonce = f"self-test {secrets.token_hex(8)}"
+    nonce = self_test_payload()
     made, sender = (service_conninfo(one, "pg-supervisor doctor", connect_timeout_s) for one in (conninfo, queue_at))
     opening = {"statement_timeout_s": HEAR_S, "connect_timeout_s": connect_timeout_s}
     try:

@@ -41,9 +41,10 @@ _IDENTITY: Final = (
     f"select {_STORED}, coalesce({_COMMENT.replace('PATTERN', 'earlier ids up to ([0-9]+)$')}::bigint, 0), "
     "current_database()::text, extract(epoch from pg_catalog.pg_postmaster_start_time())::text"
 )
-_OTHER: Final = (
-    "the database at the URL of {wanted} is named {stored}, and uses that name's range of job ids: correct the URL "
-    "or the name. If it is a copy that should become a new database, drop its schema {schema} and migrate it"
+_OTHER: Final = "the database at the URL of {wanted} is named {stored}, and uses that name's range of job ids"
+_OTHER_REMEDY: Final = (
+    "correct the URL or the name. If it is a copy that should become a new database, drop its schema {schema} and "
+    "migrate it"
 )
 _NAMING: Final = """
     -- the name of the database, and its job ids
@@ -86,10 +87,16 @@ class DatabaseIdentity(NamedTuple):
     place: tuple[str, str]
     earlier_ids: int
 
+    def mismatch(self, name: str | None, schema: str) -> tuple[str, str] | None:
+        """The problem and its remedy if the database is expected to be *name*, and has another name."""
+        if name is None or self.name in (None, name):
+            return None
+        return _OTHER.format(wanted=name, stored=self.name), _OTHER_REMEDY.format(schema=schema)
+
     def require(self, name: str | None, schema: str) -> None:
         """Raise SettingsInvalid if the database is expected to be *name*, and has another name."""
-        if name is not None and self.name not in (None, name):
-            raise SettingsInvalid([_OTHER.format(wanted=name, stored=self.name, schema=schema)])
+        if mismatch := self.mismatch(name, schema):
+            raise SettingsInvalid([": ".join(mismatch)])
 
     def instead_of(self, wanted: DatabaseIdentity) -> str | None:
         """Where an address of this database leads, in words, if that is not the *wanted* one."""
@@ -103,7 +110,7 @@ class DatabaseIdentity(NamedTuple):
 def naming(schema: str, name: str) -> str:
     """A block of PL/pgSQL that gives the database this name, unless it has it. Raises ValueError for an invalid one."""
     ids = ids_of(check_database_name(name))
-    other = _OTHER.format(wanted=name, stored="' || stored || '", schema=schema)
+    other = f"{_OTHER}: {_OTHER_REMEDY}".format(wanted=name, stored="' || stored || '", schema=schema)
     made = _NAMING.format(stored=_STORED, name=name, refused=REFUSED, other=other, first=ids[0], last=ids[-1])
     return statements.render(made, schema)
 

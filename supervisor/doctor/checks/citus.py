@@ -3,10 +3,10 @@
 from collections import Counter
 from collections.abc import Iterable
 
-from supervisor.db.queries.citus import CitusFacts, refuse_managed
+from supervisor.db.queries.citus import CitusFacts, managed_problem
+from supervisor.db.schema.citus import MANAGED_REMEDY
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
-from supervisor.errors import CitusUnsupported
 
 
 async def cluster(context: Context) -> Iterable[Verdict]:
@@ -14,11 +14,8 @@ async def cluster(context: Context) -> Iterable[Verdict]:
     facts = await context.db.citus()
     if facts is None:
         return []
-    try:
-        refuse_managed(facts, context.schema)
-    except CitusUnsupported as error:
-        what, _, remedy = str(error).partition(". ")
-        return [problem(what, remedy)]
+    if facts.managed:
+        return [problem(managed_problem(facts, context.schema), MANAGED_REMEDY)]
     if (await context.db.installed()).version is None:
         return await _without_queue(context, facts)
     found = [

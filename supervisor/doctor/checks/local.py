@@ -62,10 +62,8 @@ async def drain(context: Context) -> Iterable[Verdict]:
                 f"set SUPERVISOR_TERMINATION_GRACE_S to the platform's grace period, which must be at least {needed:g}",
             )
         ]
-    short = stop_budget.shortage(chosen.drain_timeout_s, chosen.termination_grace_s)
-    if short:
-        what, _, remedy = short.partition(". ")
-        return [warning(what, remedy)]
+    if short := stop_budget.shortage_and_remedy(chosen.drain_timeout_s, chosen.termination_grace_s):
+        return [warning(*short)]
     return [ok(f"the platform waits {chosen.termination_grace_s:g} s, and stopping takes at most {needed:g} s")]
 
 

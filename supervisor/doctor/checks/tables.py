@@ -12,7 +12,7 @@ from supervisor.db.schema.roles import names
 from supervisor.doctor.context import Context
 from supervisor.doctor.expected_schema import shipped
 from supervisor.doctor.report import Verdict, note, ok, problem, warning
-from supervisor.errors import SchemaMissing, SchemaTooNew, SettingsInvalid
+from supervisor.errors import SchemaMissing, SchemaTooNew
 from supervisor.runtime import id_ranges
 from supervisor.runtime.address_setting import address_setting
 from supervisor.runtime.formatting import count, size
@@ -237,11 +237,8 @@ _NEW_NAME = (
 
 async def _name(context: Context) -> list[Verdict]:
     name, identity = context.settings.database_name, await context.db.identity()
-    try:
-        identity.require(name, context.schema)
-    except SettingsInvalid as error:
-        what, _, remedy = error.problems[0].partition(": ")
-        return [problem(what, remedy)]
+    if mismatch := identity.mismatch(name, context.schema):
+        return [problem(*mismatch)]
     if identity.earlier_ids and (first := await context.db.first_id()) and first <= identity.earlier_ids:
         return [note(EARLIER_IDS.format(last=identity.earlier_ids), EARLIER_IDS_REMEDY)]
     if identity.name is not None or name in (None, id_ranges.DEFAULT):

@@ -15,11 +15,11 @@ from typing import Any, Final
 
 from supervisor.durable.values.stand_ins import Refuse, not_kept
 from supervisor.durable.values.stored_classes import MADE_UP, blank, find_class, newest_first
+from supervisor.model.outcome import CAUSE_PREFIX, CLASS_PREFIX, TRACEBACK_HEADER, UNPRINTABLE
 from supervisor.model.steps import FROM_TEXT
 from supervisor.runtime.secrets import HIDDEN
 
-_TRACEBACK: Final = "\nTraceback (most recent call last):\n"
-_CUT: Final = re.compile(r"\.\.\.( \(\d+ characters\))?$|^\(its message could not be printed\)$")
+_CUT: Final = re.compile(rf"\.\.\.( \(\d+ characters\))?$|^{re.escape(UNPRINTABLE)}$")
 _OS_MESSAGE: Final = re.compile(r"\[Errno (-?\d+)\] (.*?)(?:: (b?['\"].*?['\"])(?: -> (b?['\"].*['\"]))?)?")
 _WITH_FIELDS: Final = (
     OSError, SyntaxError, ImportError, AttributeError, NameError, StopIteration, SystemExit, UnicodeError,
@@ -29,9 +29,9 @@ _NO_LITERAL: Final = object()
 
 def from_text(last_error: str, refuse: Refuse) -> BaseException:
     """Rebuild the exception that *last_error* describes. *refuse* is called for anything that the text lacks."""
-    head, found, _ = last_error.rpartition(_TRACEBACK)
-    first, *causes = (head if found else last_error).split("\n  caused by ")
-    headline, found, path = first.rpartition("\n  class: ")
+    head, found, _ = last_error.rpartition(f"\n{TRACEBACK_HEADER}\n")
+    first, *causes = (head if found else last_error).split(f"\n{CAUSE_PREFIX}")
+    headline, found, path = first.rpartition(f"\n{CLASS_PREFIX}")
     name, _, message = (headline if found else first).partition(": ")
     kind = _by_path(path) if found else find_class(f"builtins:{name}", BaseException)
     if kind is None:  # without its bases, it is unknown which `except` clause catches it
@@ -119,7 +119,7 @@ def _vague(kind: type, name: str, message: str, refuse: Refuse) -> BaseException
         "__str__": text,
         "__repr__": lambda error: f"{name}({message!r})",
         MADE_UP: True,
-        FROM_TEXT: f"{name}: {message}\n  class: {kind.__module__}.{kind.__qualname__}",
+        FROM_TEXT: f"{name}: {message}\n{CLASS_PREFIX}{kind.__module__}.{kind.__qualname__}",
     }
     error: BaseException = blank(type(name, (kind,), names))
     return error

@@ -33,7 +33,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
 from supervisor.model.claims import Settlement
-from supervisor.model.outcome import MAX_ERROR_BYTES, RECYCLED, Outcome
+from supervisor.model.outcome import CANCELLED_PREFIX, MAX_ERROR_BYTES, RECYCLED, TIMEOUT_PREFIX, Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.tracebacks import shorten_traceback
 from supervisor.wire.scoreboard import Phase, ScoreboardEntry, ScoreboardSnapshot
@@ -75,9 +75,11 @@ def _outcome(entry: ScoreboardEntry, started: list[ScoreboardEntry], death: Deat
         return Outcome(JobEvent.RELEASED, reason="neighbour_died")
     stack = death.stacks.get((entry.job_id, entry.token), "")
     if entry.cancelled:
-        return Outcome(JobEvent.INTERRUPTED, f"cancelled: did not stop in time; {death.why}", reason="cancel").at(stack)
+        error = f"{CANCELLED_PREFIX} did not stop in time; {death.why}"
+        return Outcome(JobEvent.INTERRUPTED, error, reason="cancel").at(stack)
     if entry.killed:
-        return Outcome(JobEvent.FAILED, f"timeout: did not stop in time; {death.why}", None, "timeout").at(stack)
+        error = f"{TIMEOUT_PREFIX} did not stop in time; {death.why}"
+        return Outcome(JobEvent.FAILED, error, None, "timeout").at(stack)
     if death.caused == "fault" and not (entry.suspect and len(started) == 1):
         return Outcome(JobEvent.SUSPECT, f"its worker failed while running it: {death.why}", None, "suspect")
     if death.caused == "recycle":

@@ -39,6 +39,8 @@ from supervisor.runtime.platform import processes, this_process
 
 SETTLE_S: Final = 1.0
 """How long closing may take before something counts as open."""
+TCP_CONNECTION: Final = "TCP connection to "
+"""In the description of a hazard, this is followed by host:port."""
 _MOST_SHOWN: Final = 20
 _MEMORY_DEVICES: Final = 1  # major numbers: null, zero, random
 _TERMINALS: Final = frozenset({4, 5, *range(128, 144)})
@@ -182,8 +184,9 @@ def _socket(fd: int) -> tuple[str, HazardRole] | None:
             return None  # it has no address for an answer: syslog
         return (f"unix connection to {peer}", HazardRole.CLIENT) if peer else ("socket pair", HazardRole.PART)
     if family in (socket.AF_INET, socket.AF_INET6):
-        word = "UDP" if kind == socket.SOCK_DGRAM else "TCP"
-        return (f"{word} connection to {peer}" if peer else f"{word} socket"), HazardRole.CLIENT
+        if kind == socket.SOCK_DGRAM:
+            return (f"UDP connection to {peer}" if peer else "UDP socket"), HazardRole.CLIENT
+        return (TCP_CONNECTION + peer if peer else "TCP socket"), HazardRole.CLIENT
     return f"socket ({getattr(family, 'name', family)})", HazardRole.CLIENT
 
 

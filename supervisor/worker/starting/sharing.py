@@ -23,6 +23,7 @@ from supervisor.runtime.stop_budget import GOODBYE_S
 from supervisor.worker.frameworks import close_all_connections, close_pools
 from supervisor.worker.starting.fork_hazards import (
     SETTLE_S,
+    TCP_CONNECTION,
     BeforeImport,
     Hazard,
     HazardRole,
@@ -88,7 +89,7 @@ class Sharing:
 def _is_to_database(hazard: Hazard) -> bool:
     """Drivers of databases do not notice a fork, unlike clients of Redis. Only the address shows them."""
     ports = {*_DATABASE_PORTS, *_PORT.findall(os.environ.get("SUPERVISOR_DATABASE_URL", ""))}
-    is_to_port = hazard.what.startswith("TCP connection") and hazard.what.rpartition(":")[2] in ports
+    is_to_port = hazard.what.startswith(TCP_CONNECTION) and hazard.what.rpartition(":")[2] in ports
     return is_to_port or ".s.PGSQL." in hazard.what or hazard.what.endswith(("mysql.sock", "mysqld.sock"))
 
 
