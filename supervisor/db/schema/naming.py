@@ -110,7 +110,8 @@ class DatabaseIdentity(NamedTuple):
 def naming(schema: str, name: str) -> str:
     """A block of PL/pgSQL that gives the database this name, unless it has it. Raises ValueError for an invalid one."""
     ids = ids_of(check_database_name(name))
-    other = f"{_OTHER}: {_OTHER_REMEDY}".format(wanted=name, stored="' || stored || '", schema=schema)
+    quoted = f"{_OTHER}: {_OTHER_REMEDY}".replace("'", "''")  # it becomes part of a string literal
+    other = quoted.format(wanted=name, stored="' || stored || '", schema=schema)
     made = _NAMING.format(stored=_STORED, name=name, refused=REFUSED, other=other, first=ids[0], last=ids[-1])
     return statements.render(made, schema)
 
