@@ -19,6 +19,7 @@ from typing import Final
 from supervisor.attached.service_lock import ServiceLock
 from supervisor.attached.service_process import AttachedProcess, ServiceSpec, hold, let_go
 from supervisor.errors import SupervisorError
+from supervisor.runtime.pauses import Pauses
 from supervisor.runtime.secrets import mask
 
 _LOOK_EVERY_S: Final = 0.05
@@ -83,7 +84,7 @@ class Keeper:
             self._begun.set()
 
     def _keep(self) -> None:
-        pause_s = _PAUSES_S[0]
+        pauses = Pauses(*_PAUSES_S)
         while self._wait_for_lock():
             began = time.monotonic()
             try:
@@ -95,10 +96,10 @@ class Keeper:
                     raise
                 reason = mask(str(error))
             if time.monotonic() - began > _CALM_S:
-                pause_s = _PAUSES_S[0]
+                pauses.reset()
+            pause_s = pauses.next_s()
             log.warning("this application's supervisor has stopped: %s; restarting it in %g s", reason, pause_s)
             self._stopping.wait(pause_s)
-            pause_s = min(_PAUSES_S[1], 2 * pause_s)
 
     def _wait_for_lock(self) -> bool:
         """Wait until no other process of this server runs the service. Returns False if `stop` was called."""

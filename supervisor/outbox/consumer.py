@@ -40,6 +40,7 @@ from supervisor.outbox.retention import tidy
 from supervisor.runtime import encryption
 from supervisor.runtime.lateness import Lateness, Limit
 from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.runtime.pauses import Pauses
 from supervisor.runtime.secrets import mask
 from supervisor.settings import Settings
 
@@ -122,7 +123,7 @@ class Consumer:
         return whole
 
     async def _work(self, stop: asyncio.Event) -> None:
-        failures = 0
+        pauses = Pauses(*_BACKOFF_S)
         while not stop.is_set():
             try:
                 self._connecting = True
@@ -133,7 +134,7 @@ class Consumer:
                 check_at = time.monotonic() + _CHECK_S
                 while not stop.is_set():
                     found = await self._subscriber.receive(self._settings.outbox_batch, _RECEIVE_S)
-                    failures = 0
+                    pauses.reset()
                     if found:
                         await self._store(found, stop)
                         await self._subscriber.ack(found)
@@ -148,11 +149,8 @@ class Consumer:
                 self._connecting = False
             self._set_connected(False)
             await self._subscriber.close()
-            least, most = _BACKOFF_S
-            pause = min(most, least * 2 ** min(failures, 16)) * random.uniform(0.5, 1.0)
-            failures += 1
             try:
-                async with asyncio.timeout(pause):
+                async with asyncio.timeout(pauses.next_s() * random.uniform(0.5, 1.0)):
                     await stop.wait()
             except TimeoutError:
                 pass

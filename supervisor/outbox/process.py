@@ -30,6 +30,7 @@ from supervisor.outbox.driver import Address, Publisher, Subscriber, find_driver
 from supervisor.outbox.relay import Relay
 from supervisor.runtime import exit_codes
 from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.runtime.pauses import Pauses
 from supervisor.settings import Settings
 
 _MISSING: Final = ("42P01", "42703", "3F000")
@@ -125,7 +126,7 @@ async def schema_ready(settings: Settings, database_url: str, stop: asyncio.Even
         statement_timeout_s=settings.statement_timeout_s,
         connect_timeout_s=settings.connect_timeout_s,
     )
-    repeats, pause = LogThrottle(every_s=5.0), 0.1
+    repeats, pauses = LogThrottle(every_s=5.0), Pauses(0.1, 2.0)
     try:
         while not stop.is_set():
             try:
@@ -147,8 +148,7 @@ async def schema_ready(settings: Settings, database_url: str, stop: asyncio.Even
                     log.warning, "relay.database_away", reason=first_line(error), did="waiting for the database"
                 )
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(pause):
+                async with asyncio.timeout(pauses.next_s()):
                     await stop.wait()
-            pause = min(2.0, pause * 2)
     finally:
         await link.close()

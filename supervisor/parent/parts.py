@@ -19,6 +19,7 @@ from typing import Any, Final
 
 from supervisor.metrics import metrics
 from supervisor.runtime.log import get_logger
+from supervisor.runtime.pauses import Pauses
 
 _FIRST_PAUSE_S: Final = 0.5
 LONGEST_PAUSE_S: Final = 30.0
@@ -51,14 +52,16 @@ class Parts:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     async def _keep(self, name: str, work: Callable[[], Coroutine[Any, Any, None]], longest_pause_s: float) -> None:
-        first_pause_s = pause_s = min(_FIRST_PAUSE_S, longest_pause_s)
+        pauses = Pauses(min(_FIRST_PAUSE_S, longest_pause_s), longest_pause_s)
         while True:
             began = time.monotonic()
             try:
                 await work()
             except Exception as error:
                 worked_s = time.monotonic() - began
-                pause_s = first_pause_s if worked_s >= _CALM_S else pause_s
+                if worked_s >= _CALM_S:
+                    pauses.reset()
+                pause_s = pauses.next_s()
                 metrics().errors.labels(name).inc()
                 log.error(
                     "parent.part_ended",
@@ -69,7 +72,6 @@ class Parts:
                     did=f"restarting it in {pause_s:g} s; all other components keep running",
                 )
                 await asyncio.sleep(pause_s)
-                pause_s = min(longest_pause_s, 2 * pause_s)
             else:
                 log.debug("parent.part_rests", part=name, reason="it has nothing to do with these settings")
                 return

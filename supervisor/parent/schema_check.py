@@ -17,6 +17,7 @@ from supervisor.parent.health import Degraded, HealthState
 from supervisor.parent.periodic import Periodic, wait_at_most
 from supervisor.runtime import id_ranges
 from supervisor.runtime.log import get_logger
+from supervisor.runtime.pauses import Pauses
 
 _MISSING: Final = ("42P01", "42703", "3F000")
 
@@ -36,7 +37,7 @@ async def schema_ready(
         CitusUnsupported: Citus manages tables of the queue.
         SettingsInvalid: the database has another name than *name*.
     """
-    pause = 0.1
+    pauses = Pauses(0.1, 2.0)
     while not until.is_set():
         try:
             found = await link.call(lambda conn: parent_sql.version(conn, schema))
@@ -75,6 +76,5 @@ async def schema_ready(
                 )
             return release
         health.tick()
-        await wait_at_most(until, pause)
-        pause = min(2.0, pause * 2)
+        await wait_at_most(until, pauses.next_s())
     return None

@@ -19,6 +19,7 @@ results (result_writer.py); renewing the lease without a parent (orphan.py).
 """
 
 import asyncio
+import contextlib
 import errno
 import json
 import os
@@ -41,6 +42,7 @@ from supervisor.model.hooks import hooks
 from supervisor.runtime import exit_codes, log
 from supervisor.runtime.clock import jitter, remaining
 from supervisor.runtime.log import get_logger
+from supervisor.runtime.pauses import Pauses
 from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.channel import Channel
 from supervisor.wire.messages import (
@@ -296,7 +298,7 @@ class Worker:
 
     async def _open_session(self) -> bool:
         """Open the session, and retry for as long as the database is unreachable; False if a drain begins first."""
-        pause, repeats = 0.05, log.LogThrottle(5.0)
+        pauses, repeats = Pauses(0.05, 2.0), log.LogThrottle(5.0)
         while not self._draining.is_set():
             try:
                 await self._session.open()
@@ -305,11 +307,9 @@ class Worker:
                 repeats.tell(logger.debug, "database.unreachable", reason=error.reason, slot=self._config.number)
             except Exception as error:
                 repeats.tell(logger.error, "session.refused", reason=first_line(error), slot=self._config.number)
-            try:
-                async with asyncio.timeout(pause * (0.5 + jitter.random())):
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(pauses.next_s() * (0.5 + jitter.random())):
                     await self._draining.wait()
-            except TimeoutError:
-                pause = min(pause * 2, 2.0)
         return False
 
     # ---- reports of the claim loop, for the parent

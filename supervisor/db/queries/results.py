@@ -46,6 +46,7 @@ from supervisor.errors import (
 )
 from supervisor.runtime.clock import jitter
 from supervisor.runtime.encryption import open_
+from supervisor.runtime.pauses import Pauses
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
@@ -146,18 +147,14 @@ class _Pace:
     def __init__(self, timeout: float | None) -> None:
         self._until = float("inf") if timeout is None else time.monotonic() + timeout
         self._timeout = timeout
-        self._busy_s = _BUSY_S[0]
+        self._while_busy = Pauses(*_BUSY_S)
 
     def pause(self, look: JobSeen) -> float:
         """Return the seconds to wait. Raise TimeoutError if the caller's time is up."""
         left = self._until - time.monotonic()
         if left <= 0:
             raise TimeoutError(f"job {look.id} is still {look.status} after {self._timeout:g} s")
-        if look.busy:
-            pause, self._busy_s = self._busy_s, min(_BUSY_S[1], self._busy_s * 2)
-        else:
-            pause = jitter.uniform(*_AGAIN_S)
-        return min(left, pause)
+        return min(left, self._while_busy.next_s() if look.busy else jitter.uniform(*_AGAIN_S))
 
 
 # ---- on the caller's connection
@@ -333,7 +330,7 @@ class Hub(Listening):
     async def _serve(self, conn: AsyncConnection) -> None:
         self._wanted = set(self._waiting)
         again_at = time.monotonic() + jitter.uniform(*_AGAIN_S)
-        busy_s = _BUSY_S[0]
+        while_busy = Pauses(*_BUSY_S)
         polls: dict[int, float] = {}  # behind a pooler: when each job is queried next
         while True:
             busy: set[int] = set()
@@ -357,9 +354,9 @@ class Hub(Listening):
                     await answered(conn, conn.execute(text, parameters, prepare=False), PATIENCE_S)
             pause = min([again_at, *polls.values()]) - time.monotonic()
             if busy:
-                pause, busy_s = min(pause, busy_s), min(_BUSY_S[1], busy_s * 2)
+                pause = min(pause, while_busy.next_s())
             else:
-                busy_s = _BUSY_S[0]
+                while_busy.reset()
             await self._listen(conn, pause)
             due = {job_id for job_id, at in polls.items() if at < time.monotonic() + _POLL_S[0]}
             polls = {job_id: at for job_id, at in polls.items() if job_id not in due}

@@ -35,6 +35,7 @@ from supervisor.model.transitions import JobEvent
 from supervisor.parent.workers.crash_policy import Death, culprit, judge, uncounted
 from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.runtime.pauses import Pauses
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Phase, ScoreboardSnapshot
 from supervisor.wire.scoreboard_layout import NAMED
@@ -170,14 +171,13 @@ class CrashRecovery:
             left = await sessions_sql.overtaken(conn, settings.schema_, [(*run, True) for run in unmoved])
             return moved, bool(live), set(unmoved) - left
 
-        pause, longest = _PAUSE_S
+        pauses = Pauses(*_PAUSE_S)
         while True:
             try:
                 return await self._link.call(lambda conn: in_transaction(conn, apply))
             except (DatabaseUnavailable, DatabaseError) as error:
                 self._repeats.tell(log.warning, "recovery.delayed", slot=number, reason=first_line(error))
-                await asyncio.sleep(pause * random.uniform(0.5, 1.5))
-                pause = min(longest, pause * 2)
+                await asyncio.sleep(pauses.next_s() * random.uniform(0.5, 1.5))
 
     def _count(
         self,
