@@ -99,25 +99,20 @@ def no_such_job(job_id: int, schema: str) -> CommandFailed:
 def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: Json = False) -> None:
     """Show a job's details, including its payload, timestamps, steps and errors."""
     from supervisor.cli import output
+    from supervisor.control.describe import describe
     from supervisor.control.handler_steps import steps_of
     from supervisor.db.queries import forecast as forecast_sql
     from supervisor.db.queries import gates as gates_sql
-    from supervisor.db.queries import messages as messages_sql
-    from supervisor.db.queries import operator as operator_sql
     from supervisor.features.needs import queries as needs_sql
 
     with db.connect() as conn:
-        row = operator_sql.show_job(conn, db.schema, job_id)
-        gate = None if row is None else gates_sql.of_job(conn, db.schema, job_id)
-        chars = None if as_json or decrypt else _MOST_OF_VALUE
-        steps = operator_sql.job_steps(conn, db.schema, job_id, chars=chars)
-        mailbox = messages_sql.waiting(conn, db.schema, job_id, chars=chars)
-        living = row is not None and row["status"] in ("queued", "running")
-        will_run = forecast_sql.forecast_of(conn, db.schema, job_id) if living else None
-        need = needs_sql.of_job(conn, db.schema, job_id) if living else None
-    if row is None:
-        raise no_such_job(job_id, db.schema)
-    row["need"] = need
+        job = describe(conn, db.schema, job_id, max_chars=None if as_json or decrypt else _MOST_OF_VALUE)
+        if job is None:
+            raise no_such_job(job_id, db.schema)
+        row, steps, mailbox = job
+        gate = gates_sql.of_job(conn, db.schema, job_id)
+        will_run = forecast_sql.forecast_of(conn, db.schema, job_id) if job.is_unfinished else None
+        row["need"] = needs_sql.of_job(conn, db.schema, job_id) if job.is_unfinished else None
     if decrypt:
         _decrypt(row, steps, mailbox)
     if as_json:

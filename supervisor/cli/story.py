@@ -25,22 +25,20 @@ def story(db: DatabaseOptions, job_id: JobId, as_json: Json = False) -> None:
     """
     from supervisor.cli import output
     from supervisor.cli.jobs import no_such_job
-    from supervisor.control.story import status_word, tell
-    from supervisor.db.queries import messages as messages_sql
+    from supervisor.control.describe import describe
+    from supervisor.control.story import status_word
     from supervisor.db.queries import operator as operator_sql
 
     with db.connect() as conn:
-        row = operator_sql.show_job(conn, db.schema, job_id, most=0)
-        steps = operator_sql.job_steps(conn, db.schema, job_id, chars=_MOST_OF_VALUE)
-        mailbox = messages_sql.waiting(conn, db.schema, job_id, chars=_MOST_OF_VALUE)
+        job = describe(conn, db.schema, job_id, max_bytes=0, max_chars=_MOST_OF_VALUE)
         now = operator_sql.now(conn, db.schema)
-    if row is None:
+    if job is None:
         raise no_such_job(job_id, db.schema)
-    made = tell({**row, "steps": steps, "messages": mailbox.first}, now)
+    made = job.story(now)
     if as_json:
         output.print_json(made.document())
     else:
-        _show(output.console(), made, status_word(row["status"], row["waiting"]))
+        _show(output.console(), made, status_word(job.row["status"], job.row["waiting"]))
 
 
 def _show(out: Console, story: Story, status: str) -> None:

@@ -38,6 +38,7 @@ from supervisor.control import paging
 from supervisor.control import queues as queue_commands
 from supervisor.control import schedules as schedule_commands
 from supervisor.control.commands import JobCommand
+from supervisor.control.describe import describe
 from supervisor.control.job_commands import COMMANDS
 from supervisor.control.selection import CONDITIONS, from_texts, select, status_words
 from supervisor.control.story import status_word, tell
@@ -324,10 +325,10 @@ def _label(kind: type[JobCommand], jobs: str) -> str:
 
 def _story(job: Any) -> list[dict[str, Any]]:
     conn, schema = adapters.of(queue_connection()).driver, queue_schema(None)
-    row = operator.show_job(conn, schema, job.pk, most=_MOST_BYTES)
-    if row is None:
+    found = describe(conn, schema, job.pk, max_bytes=_MOST_BYTES, max_steps=_MOST_STEPS, max_chars=_MOST_OF_VALUE)
+    if found is None:
         return []
-    row["steps"] = operator.job_steps(conn, schema, job.pk, most=_MOST_STEPS, chars=_MOST_OF_VALUE)
+    row = {**found.row, "steps": found.steps}  # the admin does not show messages
     return [
         {"at": step.at, "text": clean(step.text), "error": shorten_traceback(step.error or "")}
         for step in tell(row, operator.now(conn, schema)).steps

@@ -6,12 +6,12 @@ from collections.abc import Mapping
 from dataclasses import asdict, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from supervisor.client.signals import KEPT_S
+from supervisor.control.describe import JobDescription, describe
 from supervisor.control.handler_steps import steps_of
 from supervisor.control.signals import awaited
-from supervisor.control.story import tell
 from supervisor.control.time_spent import Period, fine_length, summary
 from supervisor.dashboard.actions import FORCE_S, JOB_COMMANDS
 from supervisor.dashboard.correction import editable
@@ -25,7 +25,6 @@ from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.db.queries import forecast as forecast_sql
 from supervisor.db.queries import gates as gates_sql
 from supervisor.db.queries import logs as logs_sql
-from supervisor.db.queries import messages as messages_sql
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.schema.constants import TIMER_STEP
 from supervisor.errors import SupervisorError
@@ -64,20 +63,22 @@ async def _stack(answers: SharedAnswers, job_id: int) -> JobStack | None:
     return None if found is None else described(job_id, found)
 
 
-def _steps(conn: Conn, schema: str, job_id: int) -> list[dict[str, Any]]:
-    """The steps of a job. Their long values share the room that a page has for them, and so do their errors."""
+def _describe(conn: Conn, schema: str, job_id: int) -> JobDescription | None:
+    """Read a job. Its steps' long values share the room that a page has for them, and so do their errors."""
 
     def share(among: int) -> int:
         return max(_MOST_OF_VALUE, _MOST_OF_ALL_VALUES // among)
 
-    read = partial(operator_sql.job_steps, conn, schema, job_id, most=retry.MOST_STEPS)
-    found = read(chars=_MOST_OF_VALUE)
+    job = describe(conn, schema, job_id, max_bytes=MOST_SHOWN, max_steps=retry.MOST_STEPS, max_chars=_MOST_OF_VALUE)
+    if job is None:
+        return None
+    found = job.steps
     if cut := sum(one["cut"] for one in found):
-        found = read(chars=share(cut))
+        found = operator_sql.job_steps(conn, schema, job_id, most=retry.MOST_STEPS, chars=share(cut))
     failed = [one for one in found if one["last_error"]]
     for one in failed:
         one["last_error"] = shorten_traceback(one["last_error"], share(len(failed)))
-    return found
+    return job._replace(steps=found)
 
 
 async def refused(answers: SharedAnswers, job_id: int, fields: Mapping[str, str], refusal: RequestRefused) -> Page:
@@ -93,21 +94,20 @@ async def refused(answers: SharedAnswers, job_id: int, fields: Mapping[str, str]
 async def page(answers: SharedAnswers, job_id: int) -> Page:
     """The page of this job. Raises RequestRefused if it does not exist."""
     await answers.report_viewer()
-    row = None if job_id >= 2**63 else await answers.pool.look(operator_sql.show_job, job_id, most=MOST_SHOWN)
-    if row is None:
+    job = None if job_id >= 2**63 else await answers.pool.look(_describe, job_id)
+    if job is None:
         raise RequestRefused(
             404,
             f"There is no job {job_id}. It never existed, or it was deleted after SUPERVISOR_KEEP_HISTORY_DAYS (done) "
             "or SUPERVISOR_KEEP_DEAD_DAYS (dead).",
         )
+    row, found, mailbox = job
     held = await answers.pool.look(dashboard_sql.holder, job_id) if row["status"] == "running" else None
     stack = await _stack(answers, job_id) if row["status"] == "running" else None
     gate = await answers.pool.look(gates_sql.of_job, job_id)
-    found = await answers.pool.look(_steps, job_id)
     steps = steps_of({**row, "steps": found})
-    mailbox = await answers.pool.look(messages_sql.waiting, job_id, chars=_MOST_OF_VALUE)
     logs = await answers.pool.look(logs_sql.job_logs, job_id)
-    story = tell({**row, "steps": found, "messages": mailbox.first}, datetime.now(UTC))
+    story = job.story(datetime.now(UTC))
     of_runs = [event for event in story.steps if event.what not in ("step", "waiting")]
     ends = [event.text for event in of_runs if event.what in ("dead", "cancelled")]
     errors = [event for event in of_runs if event.error]
@@ -115,7 +115,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     linked += [one for one, *_ in (gate and gate.parents) or ()]
     linked += [row[name] for name in ("parent", "follows", "follow_up") if row[name] is not None]
     names = await answers.pool.look(operator_sql.job_names, linked) if linked else {}
-    living = row["status"] in ("queued", "running")
+    living = job.is_unfinished
     will_run = await answers.pool.look(forecast_sql.forecast_of, job_id) if living else None
     stuck = [one for one in await answers.stuck_jobs() if one.id == job_id] if row["status"] == "running" else []
     sleeps = any(

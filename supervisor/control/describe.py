@@ -1,0 +1,59 @@
+"""Reads what is stored about one job, for the command line, the MCP server, the dashboard and the Django admin.
+
+Each front end says how much of the long values it can show.
+
+Elsewhere: the event history in words (story.py); the steps in words (handler_steps.py); `get_job` (reading.py).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+from supervisor.control.story import Story, tell
+from supervisor.db.queries import messages as messages_sql
+from supervisor.db.queries import operator as operator_sql
+
+if TYPE_CHECKING:
+    from datetime import datetime
+
+    from supervisor.model.connections import SyncConn
+
+
+class JobDescription(NamedTuple):
+    """A job's row in the view `jobs`, its recorded steps, and the messages that it has not received."""
+
+    row: dict[str, Any]
+    steps: list[dict[str, Any]]
+    mailbox: messages_sql.Mailbox
+
+    @property
+    def is_unfinished(self) -> bool:
+        """Whether the job is queued or running."""
+        return self.row["status"] in ("queued", "running")
+
+    def story(self, now: datetime) -> Story:
+        """The job's event history, as of *now*."""
+        return tell({**self.row, "steps": self.steps, "messages": self.mailbox.first}, now)
+
+
+def describe(
+    conn: SyncConn,
+    schema: str,
+    job_id: int,
+    *,
+    max_bytes: int | None = None,
+    max_steps: int | None = None,
+    max_chars: int | None = None,
+) -> JobDescription | None:
+    """Read the job *job_id*. Return None if it does not exist. A limit of None means no limit.
+
+    Args:
+        max_bytes: A payload or headers that take more storage are left out.
+        max_steps: The most steps to read.
+        max_chars: The values of steps and messages are truncated to this length.
+    """
+    row = operator_sql.show_job(conn, schema, job_id, most=max_bytes)
+    if row is None:
+        return None
+    steps = operator_sql.job_steps(conn, schema, job_id, most=max_steps, chars=max_chars)
+    return JobDescription(row, steps, messages_sql.waiting(conn, schema, job_id, chars=max_chars))
