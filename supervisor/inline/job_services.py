@@ -28,7 +28,7 @@ from supervisor.db.queries import streams as streams_sql
 from supervisor.db.queries import testing as testing_sql
 from supervisor.db.queries.steps import StepNote, WaitAnswer
 from supervisor.durable.host import finish_on
-from supervisor.durable.worker import child_job_store as gather_store
+from supervisor.durable.worker import child_job_store
 from supervisor.errors import LeaseLost
 from supervisor.inline import own_loop
 from supervisor.inline.savepoints import Savepoints
@@ -209,7 +209,7 @@ class OnConnection(InTest):
 
     async def gather(self, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]) -> None:
         """Enqueue *jobs* for a stored step, unless that has happened. Raises InvalidStep, LeaseLost."""
-        operation = gather_store.enqueue(self._adapter, self.schema, self._session, run, name, number, jobs)
+        operation = child_job_store.enqueue(self._adapter, self.schema, self._session, run, name, number, jobs)
         if not await self._kept(operation):
             raise LeaseLost(run.job.id)
 
@@ -217,7 +217,7 @@ class OnConnection(InTest):
         self, run: HostedRun, name: str, number: int, ids: Sequence[int] | None = None
     ) -> list[GatheredJob]:
         """How the jobs of a step have ended, in their order."""
-        return await self._kept(gather_store.ends(self.schema, run, name, number, ids))
+        return await self._kept(child_job_store.ends(self.schema, run, name, number, ids))
 
     async def write_streams(self, run: HostedRun, changes: Sequence[StreamChange]) -> None:
         """Store what *run* has written to streams. Raises LeaseLost."""
