@@ -20,7 +20,7 @@ from supervisor.celery.transport import Transport, moved_queues
 from supervisor.wire.companion import READY_S
 
 if TYPE_CHECKING:
-    from supervisor.worker.companion import Companion
+    from supervisor.worker.celery_companion import Companion
 
 _STOP_S: Final = 2.0
 _OF_FILES: Final = "celery.beat:PersistentScheduler"

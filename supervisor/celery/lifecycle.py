@@ -25,7 +25,7 @@ from supervisor.model.hooks import on_worker_start
 from supervisor.runtime import this_worker
 from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings
-from supervisor.worker.companion import Companion, wait_until_announced
+from supervisor.worker.celery_companion import Companion, wait_until_announced
 from supervisor.worker.frameworks import close_all_connections
 
 log = get_logger("celery")

@@ -24,7 +24,7 @@ from supervisor.patches.stacks import in_debugger
 from supervisor.runtime import exit_codes, log
 from supervisor.runtime.formatting import escaped
 from supervisor.runtime.secrets import mask
-from supervisor.worker.starting.probes import probe
+from supervisor.worker.starting.patch_probes import probe
 
 if TYPE_CHECKING:
     from supervisor.worker.run import Run

@@ -68,7 +68,7 @@ def _answer(modules: Sequence[str]) -> None:
     from supervisor.control.correction import check_with_handler
     from supervisor.errors import HandlersFailed, InvalidJob
     from supervisor.model.handler import registry
-    from supervisor.worker.registry import import_handlers
+    from supervisor.worker.handler_import import import_handlers
 
     job = sys.stdin.read()
     try:

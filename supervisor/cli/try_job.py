@@ -143,8 +143,8 @@ def _handler(kind: str, settings: Settings) -> Handler[...]:
     from supervisor.model.finders import find
     from supervisor.model.handler import registry
     from supervisor.runtime.application_log import leave_root_logger
-    from supervisor.worker import application_choices
-    from supervisor.worker.registry import import_handlers
+    from supervisor.worker import legacy_overrides
+    from supervisor.worker.handler_import import import_handlers
 
     if os.getcwd() not in sys.path:
         sys.path.insert(0, os.getcwd())
@@ -156,7 +156,7 @@ def _handler(kind: str, settings: Settings) -> Handler[...]:
             raise KeyboardInterrupt from None
         print_traceback(error.__cause__)
         raise
-    application_choices.adopt_logging(settings)
+    legacy_overrides.adopt_logging(settings)
     if (found := registry().get(kind) or find(kind)) is not None:
         return found
     near = difflib.get_close_matches(kind, registry(), n=1)

@@ -13,7 +13,7 @@ Always true: the work for a page is limited, however many jobs there are. All te
 browser runs only the scripts and styles of this package. Only a POST with the form's token changes anything.
 
 Elsewhere: the statements (db/queries/dashboard.py, db/queries/operator.py); the connections
-(db/connections/dashboard_pool.py); the workers' reports of what they run (parent/reporting/activity.py).
+(db/connections/dashboard_pool.py); the workers' reports of what they run (parent/reporting/running_jobs.py).
 """
 
 from __future__ import annotations

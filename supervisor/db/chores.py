@@ -8,7 +8,7 @@
 Always true: while a chore is behind, the next piece follows after a quarter of the time that the last one took. So a
 chore is as fast as the database allows, and never uses all the time of a connection.
 
-Elsewhere: the chores (parent/maintenance/gates.py and retention.py, outbox/retention.py); how long an item stays aside
+Elsewhere: the chores (parent/maintenance/timers.py and retention.py, outbox/retention.py); how long an item stays aside
 (schema/functions/044_set_aside.sql).
 """
 

@@ -32,7 +32,7 @@ from supervisor.django.tasks_release import why_no_tasks
 from supervisor.errors import HandlersFailed
 from supervisor.model.finders import finders
 from supervisor.runtime.log import get_logger
-from supervisor.worker.registry import import_handlers
+from supervisor.worker.handler_import import import_handlers
 
 log = get_logger("handlers")
 

@@ -8,12 +8,12 @@ import django
 from django.apps import apps
 
 from supervisor.django.discovery import declare_celery_tasks, declare_tasks, import_tasks, import_urls
-from supervisor.worker.starting import green_threads
+from supervisor.worker.starting import gevent_check
 
 if not apps.ready:
     django.setup()
 import_tasks()
-with green_threads.declined():
+with gevent_check.declined():
     import_urls()
 declare_tasks()
 declare_celery_tasks()

@@ -1,6 +1,6 @@
 """`outlive`: how a handler says that a program is meant to stay.
 
-Elsewhere: ending the other programs (worker/leftovers/programs.py).
+Elsewhere: ending the other programs (worker/leftovers/subprocesses.py).
 """
 
 from collections.abc import Iterator

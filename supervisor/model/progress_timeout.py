@@ -1,6 +1,6 @@
 """How a job carries its own `progress_timeout` to a worker: as a header, so that other jobs pay nothing for it.
 
-Elsewhere: writing the header (`enqueue` and `new_job` in SQL); applying the limit (worker/time_limits.py).
+Elsewhere: writing the header (`enqueue` and `new_job` in SQL); applying the limit (worker/timeouts.py).
 """
 
 import json

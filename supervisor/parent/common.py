@@ -10,7 +10,7 @@ from supervisor import metrics
 from supervisor.db.connections.link import Link
 from supervisor.db.connections.shared_links import PriorityLink, SharedLinks
 from supervisor.parent.health import HealthState
-from supervisor.parent.idle import IdleBackoff
+from supervisor.parent.idle_backoff import IdleBackoff
 from supervisor.parent.kinds import Kinds
 from supervisor.parent.periodic import Periodic
 from supervisor.runtime.clock import DbClock

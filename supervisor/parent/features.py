@@ -8,10 +8,10 @@ Elsewhere: the same for a worker (worker/features.py).
 from supervisor.features.needs import parent as needs
 from supervisor.features.stacks.parent import StackRequests
 from supervisor.metrics.gauges import Values
+from supervisor.parent.background_tasks import BackgroundTasks
 from supervisor.parent.common import Common
 from supervisor.parent.dispatch.dispatch import Dispatch
 from supervisor.parent.maintenance.maintenance import Maintenance
-from supervisor.parent.parts import Parts
 from supervisor.parent.workers.workers import Workers
 
 
@@ -21,10 +21,10 @@ class ParentFeatures:
     def __init__(self, common: Common, workers: Workers, dispatch: Dispatch, maintenance: Maintenance) -> None:
         settings, links, periodic, fleet = common.settings, common.links, common.periodic, workers.fleet
         self._common = common
-        self._parts = Parts()
+        self._background = BackgroundTasks()
 
         need_states = needs.NeedBroadcast(fleet.living)
-        maintenance.gatekeeper.on_checked.add(lambda passed: need_states.update(passed.needs or {}))
+        maintenance.timers.on_checked.add(lambda passed: need_states.update(passed.needs or {}))
         dispatch.before_first_claim.add(need_states.send_to_new)
 
         self._stacks = StackRequests(links, settings, periodic=periodic, workers=fleet.living, health=common.health)
@@ -35,7 +35,7 @@ class ParentFeatures:
 
     def start(self) -> None:
         """Start the background tasks."""
-        self._parts.start("stacks", self._stacks.run)
+        self._background.start("stacks", self._stacks.run)
 
     async def gauges(self) -> Values:
         """Read the features' gauges for /metrics. Raises what Link.call does."""
@@ -43,4 +43,4 @@ class ParentFeatures:
 
     async def stop(self) -> None:
         """Stop the background tasks."""
-        await self._parts.stop()
+        await self._background.stop()

@@ -13,7 +13,7 @@ none, so some worker claims its jobs and reports them. Workers claim nothing unt
 are foreign.
 
 Elsewhere: which declaration counts (db/schema/functions/025_kinds.sql); cron entries (parent/maintenance/cron.py);
-claims (worker/lane_marks.py).
+claims (worker/claim_order.py).
 """
 
 import asyncio

@@ -6,7 +6,7 @@
 Always true: no handler runs here. Nothing here waits for a worker, a slow log reader or a scrape, and nothing waits for
 the database without a time limit.
 
-Elsewhere: what all groups use (common.py); signals (stop_requests.py); the last statements (stopping.py).
+Elsewhere: what all groups use (common.py); signals (shutdown_signals.py); the last statements (shutdown_cleanup.py).
 """
 
 import asyncio
@@ -23,18 +23,18 @@ from supervisor.errors import (
     SettingsInvalid,
     SupervisorError,
 )
+from supervisor.parent.background_tasks import BackgroundTasks
 from supervisor.parent.common import Common
 from supervisor.parent.dispatch.dispatch import Dispatch
 from supervisor.parent.features import ParentFeatures
 from supervisor.parent.health import Degraded, ServiceState
 from supervisor.parent.maintenance.maintenance import Maintenance
-from supervisor.parent.parts import Parts
 from supervisor.parent.periodic import wait_at_most
-from supervisor.parent.reporting.greeting import greet
 from supervisor.parent.reporting.reporting import Reporting
+from supervisor.parent.reporting.startup_banner import greet
 from supervisor.parent.schema_check import schema_ready
-from supervisor.parent.stop_requests import StopRequests
-from supervisor.parent.stopping import Stopping
+from supervisor.parent.shutdown_cleanup import ShutdownCleanup
+from supervisor.parent.shutdown_signals import ShutdownSignals
 from supervisor.parent.until_idle import UntilIdle
 from supervisor.parent.workers.workers import Workers
 from supervisor.runtime import exit_codes, stop_budget
@@ -70,9 +70,9 @@ class Parent:
         self.refusal: SupervisorError | None = None
         """Why this service cannot run jobs, if it has ended for that reason."""
         self._begun = False
-        self._parts = Parts()
-        self._requests = StopRequests(settings.drain_timeout_s)
-        self._stopping = Stopping(settings.lease_s)
+        self._background = BackgroundTasks()
+        self._requests = ShutdownSignals(settings.drain_timeout_s)
+        self._stopping = ShutdownCleanup(settings.lease_s)
         self._changed = asyncio.Event()
         self._requests.on_drain.add(self._drain_asked)
         self._workers.fleet.on_ready.add(lambda *_: self._changed.set())
@@ -137,7 +137,7 @@ class Parent:
             self._workers.fill()
             await self._until_ready_or_drain(started)
         if self._settings.until_idle_s is not None:
-            self._parts.start("idle", self._until_idle(self._settings.until_idle_s).run)
+            self._background.start("idle", self._until_idle(self._settings.until_idle_s).run)
         await self._requests.drain.wait()
         await self._drain()
         if not self._requests.exit.is_set():
@@ -179,7 +179,7 @@ class Parent:
 
     async def _shut(self) -> int:
         common, workers, stopping = self._common, self._workers, self._stopping
-        await asyncio.gather(self._parts.stop(), *(group.stop() for group in self._groups))
+        await asyncio.gather(self._background.stop(), *(group.stop() for group in self._groups))
         stopping.begin(time.monotonic())  # if there was no drain
         _, whole = await asyncio.gather(
             workers.stop_beside(),

@@ -40,7 +40,7 @@ from supervisor.rehearsal.outside_calls import refuse_outside_calls
 from supervisor.rehearsal.process import read_only
 from supervisor.runtime import encryption, log
 from supervisor.runtime.platform import loops
-from supervisor.worker.registry import import_handlers
+from supervisor.worker.handler_import import import_handlers
 
 if TYPE_CHECKING:
     from supervisor.db.queries.preflight import StoredJob

@@ -45,8 +45,8 @@ from supervisor.rehearsal.file_changes import (
 )
 from supervisor.rehearsal.outside_calls import outside_calls, refuse_outside_calls, speaks_of_refusal
 from supervisor.rehearsal.unseen import Watch
-from supervisor.worker.registry import import_handlers
-from supervisor.worker.starting.probes import probe
+from supervisor.worker.handler_import import import_handlers
+from supervisor.worker.starting.patch_probes import probe
 
 if TYPE_CHECKING:
     from supervisor.inline.ran import Ran

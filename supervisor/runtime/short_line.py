@@ -8,7 +8,7 @@ Always true: only the events in ROUTINE get no line, and only at the level info.
 nothing that a handler logs. No text reaches the terminal as a control character.
 
 Elsewhere: what a line contains (log.py); the format with every event and field (console_line.py); what the start says
-(parent/reporting/greeting.py).
+(parent/reporting/startup_banner.py).
 """
 
 from collections.abc import Mapping, MutableMapping

@@ -196,7 +196,7 @@ class Stop:
 
 @dataclass(frozen=True, slots=True)
 class CompanionWanted:
-    """The handlers need a companion process (worker/companion.py)."""
+    """The handlers need a companion process (worker/celery_companion.py)."""
 
     t: Literal["companion_wanted"] = "companion_wanted"
 

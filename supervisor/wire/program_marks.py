@@ -7,7 +7,7 @@ Each such program carries a number, its mark.
 Always true: a process without a mark gets no signal, and neither does the caller. One worker at a time has a number, so
 the parent ends the programs of a dead worker before it starts the next one.
 
-Elsewhere: how a program carries it (runtime/platform/marks.py); who gets which mark (worker/leftovers/programs.py).
+Elsewhere: how a program carries it (runtime/platform/marks.py); who gets which mark (worker/leftovers/subprocesses.py).
 """
 
 import contextlib

@@ -21,4 +21,4 @@ class WorkerConfig:
     metrics_dir: str
     as_release: str
     is_companion: bool = False
-    """Whether it is the companion process (worker/companion.py), which runs no jobs."""
+    """Whether it is the companion process (worker/celery_companion.py), which runs no jobs."""

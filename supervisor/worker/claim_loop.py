@@ -11,7 +11,7 @@ Always true: if the answer to a claim was lost, the worker moves to a new sessio
 nothing while `max_unacked` results wait to be stored. The scoreboard shows since when the worker has waited for the
 database; an error from the server does not end that wait.
 
-Elsewhere: the results that wait (result_writer.py); the lanes and marks of a claim (lane_marks.py); running jobs
+Elsewhere: the results that wait (result_writer.py); the lanes and marks of a claim (claim_order.py); running jobs
 (executor.py).
 """
 
@@ -32,7 +32,7 @@ from supervisor.runtime.clock import jitter
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.lane_marks import LaneMarks
+from supervisor.worker.claim_order import LaneMarks
 from supervisor.worker.result_writer import ResultWriter
 from supervisor.worker.run import Run, RunKey
 from supervisor.worker.run_metrics import RunMetrics

@@ -22,7 +22,7 @@ Always true:
 * A run that was stopped keeps its slot and its job until its programs have ended.
 
 Elsewhere: calling handlers (invoke.py); storing results (result_writer.py); what a handler's Job can do
-(job_services.py); killing a worker whose handler ignores its deadline (parent/workers/deadlines.py).
+(job_services.py); killing a worker whose handler ignores its deadline (parent/workers/timeout_watchdog.py).
 """
 
 import asyncio
@@ -47,14 +47,14 @@ from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import LogThrottle, enabled, get_logger
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.batch_call import call_together
-from supervisor.worker.capacity import Capacity
+from supervisor.worker.claim_size import Capacity
 from supervisor.worker.features import KnownNeeds
 from supervisor.worker.frameworks import IDLE_S, give_back_connections, give_back_pooled_connections
 from supervisor.worker.hooks import HandlerThread, in_thread
 from supervisor.worker.invoke import Invoker
 from supervisor.worker.leftovers import context
 from supervisor.worker.leftovers.directory import Directory
-from supervisor.worker.leftovers.programs import Programs
+from supervisor.worker.leftovers.subprocesses import Programs
 from supervisor.worker.prefetch_guard import PrefetchGuard
 from supervisor.worker.recycling import WorkerLimits
 from supervisor.worker.run import Run, RunKey

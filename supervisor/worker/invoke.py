@@ -43,7 +43,7 @@ from supervisor.worker import workflow_engine
 from supervisor.worker.features import reclassify
 from supervisor.worker.frameworks import AsyncConnections, close_stale_connections, give_back_pooled_connections
 from supervisor.worker.hooks import HandlerThread, in_thread
-from supervisor.worker.leftovers import forks, programs
+from supervisor.worker.leftovers import forks, subprocesses
 from supervisor.worker.run import Run
 from supervisor.worker.shared_services import SharedServices
 from supervisor.worker.tracing import NO_SPAN, RunSpan
@@ -223,9 +223,9 @@ class Invoker:
 
 
 async def _lost_program(run: Run, error: BaseException, thread: HandlerThread | None) -> bool:
-    if thread is None and programs.sigterm_may_follow(run, error):
+    if thread is None and subprocesses.sigterm_may_follow(run, error):
         with suppress(asyncio.CancelledError):  # the handler has ended already
-            await asyncio.sleep(programs.SIGNAL_SPREAD_S)
+            await asyncio.sleep(subprocesses.SIGNAL_SPREAD_S)
     return run.lost_program(error)
 
 

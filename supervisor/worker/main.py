@@ -65,13 +65,14 @@ from supervisor.wire.messages import (
 )
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
 from supervisor.wire.worker_config import WorkerConfig
-from supervisor.worker import application_choices, companion, tracing, workflow_engine
+from supervisor.worker import celery_companion, legacy_overrides, tracing, workflow_engine
 from supervisor.worker.claim_loop import ClaimLoop
+from supervisor.worker.claim_order import LaneMarks
+from supervisor.worker.crash_suspects import isolate
 from supervisor.worker.executor import Executor
 from supervisor.worker.features import WorkerFeatures
 from supervisor.worker.hooks import RunningHooks, in_one_context
-from supervisor.worker.lane_marks import LaneMarks
-from supervisor.worker.leftovers import programs
+from supervisor.worker.leftovers import subprocesses
 from supervisor.worker.log_store import LogStore
 from supervisor.worker.main_thread import MainThread, needs_main_thread
 from supervisor.worker.main_thread_executor import MainThreadExecutor
@@ -82,11 +83,10 @@ from supervisor.worker.recycling import WorkerLimits
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
 from supervisor.worker.shared_services import SharedServices
-from supervisor.worker.starting import green_threads
-from supervisor.worker.starting.probes import probe_patches
+from supervisor.worker.starting import gevent_check
+from supervisor.worker.starting.patch_probes import probe_patches
 from supervisor.worker.starting.start_hooks import StartHooks
-from supervisor.worker.suspect_runs import isolate
-from supervisor.worker.time_limits import RunLimits
+from supervisor.worker.timeouts import RunTimeouts
 from supervisor.worker.transactions import Transactions
 
 _TICK_S: Final = 0.25
@@ -184,7 +184,7 @@ class Worker:
             on_short=self._claim_was_short,
             on_full=self._claim_was_full,
         )
-        limits = RunLimits(self._board, settings.kill_after_s)
+        limits = RunTimeouts(self._board, settings.kill_after_s)
         steps_link = self._new_link("pg-supervisor steps")
         steps = workflow_engine.step_store(
             steps_link, settings.schema_, self._session, counts, limits, self._draining.is_set
@@ -235,10 +235,10 @@ class Worker:
             if workflow_engine.is_needed(self._handlers):
                 workflow_engine.load()
             self._executor.adopt_context()
-            application_choices.adopt_logging(settings)
+            legacy_overrides.adopt_logging(settings)
         self._features.start(self._questions, self._executor.running)
         await probe_patches()
-        await companion.wait_until_ready(config.metrics_dir, self._channel.send, self._draining)
+        await celery_companion.wait_until_ready(config.metrics_dir, self._channel.send, self._draining)
         ticker = loop.create_task(self._tick(pools))
         claim_loop = loop.create_task(self._claim_loop.run())
         claim_loop.add_done_callback(self._claim_loop_ended)
@@ -266,7 +266,7 @@ class Worker:
 
         if self._main_thread is None:
             asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, drain)
-            programs.note_sigterm()
+            subprocesses.note_sigterm()
         else:
             self._main_thread.on_sigterm = drain
 
@@ -535,7 +535,7 @@ class Worker:
         while True:
             self._board.tick()
             self._show_progress()
-            if (patched := green_threads.problem()) is not None:
+            if (patched := gevent_check.problem()) is not None:
                 self._replace_worker(patched)
             if self._limits.tick(len(self._executor.running), self._executor.slots):
                 self._claim_was_short(None, False, False)

@@ -17,7 +17,7 @@ from typing import Any, NoReturn
 from supervisor.model.handler import Handler
 from supervisor.settings import Settings
 from supervisor.worker.frameworks import IDLE_S, give_back_connections
-from supervisor.worker.leftovers import programs
+from supervisor.worker.leftovers import subprocesses
 from supervisor.worker.threads import Threads
 
 
@@ -73,5 +73,5 @@ class MainThread(Threads):
 
     def _heed_sigterm(self) -> None:
         signal.signal(signal.SIGTERM, lambda *_: self._loop.call_soon_threadsafe(lambda: self.on_sigterm()))  # noqa: PLW0108
-        programs.note_sigterm()
+        subprocesses.note_sigterm()
         signal.siginterrupt(signal.SIGTERM, True)  # only this thread can tell the loop, so it must wake up

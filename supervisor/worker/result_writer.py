@@ -40,7 +40,7 @@ from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.tracebacks import cut_middle
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.job_log import JobLog
+from supervisor.worker.outcome_log import OutcomeLog
 from supervisor.worker.run import Run
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
@@ -91,7 +91,7 @@ class ResultWriter:
         self._ack_batch = _MOST
         self._batch = _MOST
         self._repeats = LogThrottle()
-        self._job_log = JobLog()
+        self._job_log = OutcomeLog()
         self.jobs_done = 0
         self.released = 0
 
@@ -196,7 +196,7 @@ class ResultWriter:
         return True
 
     def log_suppressed(self, *, all_: bool = False) -> None:
-        """Log the counts of suppressed lines; see `JobLog`."""
+        """Log the counts of suppressed lines; see `OutcomeLog`."""
         self._job_log.log_suppressed(all_=all_)
 
     # ---- what runs have cost, for the rates of their keys

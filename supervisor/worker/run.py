@@ -42,7 +42,7 @@ from supervisor.model.task_rules import TaskRules
 from supervisor.runtime.encryption import seal
 from supervisor.runtime.log import get_logger
 from supervisor.worker.features import last_stack
-from supervisor.worker.leftovers.programs import Programs, hit_by_sigterm
+from supervisor.worker.leftovers.subprocesses import Programs, hit_by_sigterm
 
 if TYPE_CHECKING:
     from supervisor.durable.root import Root
@@ -61,7 +61,7 @@ log = get_logger("worker")
 class Renewal(NamedTuple):
     """Progress gives a run so many *seconds* more, but not beyond *latest*, the end of its timeout (monotonic).
 
-    While it is *paused*, its deadline may come nearer again (time_limits.py).
+    While it is *paused*, its deadline may come nearer again (timeouts.py).
     """
 
     seconds: float

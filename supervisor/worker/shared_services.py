@@ -18,7 +18,7 @@ from supervisor.patches import sync_to_async
 from supervisor.worker.frameworks import atomic_blocks, give_back_connections
 from supervisor.worker.hooks import RunningHooks
 from supervisor.worker.run import Run
-from supervisor.worker.time_limits import RunLimits
+from supervisor.worker.timeouts import RunTimeouts
 from supervisor.worker.tracing import Traces
 from supervisor.worker.transactions import StepCommit, Transactions
 
@@ -47,7 +47,7 @@ class SharedServices:
     handlers: Mapping[str, Handler[...]] = field(default_factory=dict)
     traces: Traces = field(default_factory=Traces)
     hooks: RunningHooks = field(default_factory=RunningHooks)
-    time_limits: RunLimits = field(default_factory=RunLimits)
+    time_limits: RunTimeouts = field(default_factory=RunTimeouts)
     rehearsal: bool = False
     undone: bool = False
     outer_blocks: Sequence[object] = field(default_factory=atomic_blocks)

@@ -33,7 +33,7 @@ from supervisor.db.queries.steps import StepNote, noted
 from supervisor.errors import LeaseLost
 from supervisor.model.run_services import Lend
 from supervisor.worker.run import Run
-from supervisor.worker.time_limits import RunLimits
+from supervisor.worker.timeouts import RunTimeouts
 
 if TYPE_CHECKING:
     from supervisor.durable.calls.steps import WorkerSteps
@@ -65,10 +65,7 @@ class OfLibrary:
     def connection(self) -> NoReturn:
         """Fail: such transactions are sync."""
         raise RuntimeError(
-
-                "this transaction is synchronous: enter it with `with`, and in an async handler do so through "
-                "sync_to_async"
-
+            "this transaction is synchronous: enter it with `with`, and in an async handler do so through sync_to_async"
         )
 
     @contextmanager
@@ -103,7 +100,7 @@ class Transactions:
     keep: int
     session: Callable[[], int]
     step_ended: Callable[[Run, str, str], None] = lambda *_: None
-    limits: RunLimits = field(default_factory=RunLimits)
+    limits: RunTimeouts = field(default_factory=RunTimeouts)
 
     def on(self, lend: Lend | None) -> Transactions:
         """The same, on the connection of *lend* if that is given."""

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from supervisor.worker.job_services import WorkerRunServices
     from supervisor.worker.run_metrics import RunMetrics
     from supervisor.worker.session import Session
-    from supervisor.worker.time_limits import RunLimits
+    from supervisor.worker.timeouts import RunTimeouts
 
 _PACKAGE: Final = Path(__file__).parents[1]
 
@@ -93,7 +93,7 @@ def around_start_hooks(handlers: Mapping[str, Handler[...]]) -> AbstractContextM
 
 
 def step_store(
-    link: Link, schema: str, session: Session, counts: RunMetrics, limits: RunLimits, draining: Callable[[], bool]
+    link: Link, schema: str, session: Session, counts: RunMetrics, limits: RunTimeouts, draining: Callable[[], bool]
 ) -> Store:
     """The worker's store of steps. If the engine is not loaded, the store is created at its first use."""
     loop = asyncio.get_running_loop()

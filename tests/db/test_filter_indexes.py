@@ -11,8 +11,8 @@ from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.control import paging
 from supervisor.control.selection import select
 from supervisor.db.connections.link import Link
-from supervisor.parent.maintenance.day_indexes import index_days
-from supervisor.parent.maintenance.day_indexes import run as keep_indexing
+from supervisor.parent.maintenance.history_indexes import index_days
+from supervisor.parent.maintenance.history_indexes import run as keep_indexing
 from supervisor.settings import Settings
 from tests.support.upkeep import linked
 

@@ -3,8 +3,8 @@
 import pytest
 
 from supervisor.model.claims import Lane, Mark
-from supervisor.worker import lane_marks
-from supervisor.worker.lane_marks import LaneMarks
+from supervisor.worker import claim_order
+from supervisor.worker.claim_order import LaneMarks
 from tests.support.database import Database
 from tests.support.queue import Holder
 
@@ -14,7 +14,7 @@ READ = "select pg_stat_get_xact_tuples_returned('supervisor.job_lane'::regclass)
 
 @pytest.fixture(autouse=True)
 def _no_restarts(monkeypatch):
-    monkeypatch.setattr(lane_marks, "_RESTART_EVERY_S", 3600.0)
+    monkeypatch.setattr(claim_order, "_RESTART_EVERY_S", 3600.0)
 
 
 class Worker:

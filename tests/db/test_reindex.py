@@ -12,7 +12,7 @@ from structlog.testing import capture_logs
 
 from supervisor.db.connections.link import Link
 from supervisor.parent.health import HealthState
-from supervisor.parent.idle import IdleBackoff
+from supervisor.parent.idle_backoff import IdleBackoff
 from supervisor.parent.maintenance.reindex import Reindexer
 from supervisor.parent.maintenance.reindex_round import RebuildLimits
 from supervisor.parent.periodic import Periodic

@@ -15,7 +15,7 @@ import structlog
 from supervisor.db.connections.link import Link
 from supervisor.db.queries import parent as parent_sql
 from supervisor.parent.health import HealthState
-from supervisor.parent.idle import IdleBackoff
+from supervisor.parent.idle_backoff import IdleBackoff
 from supervisor.parent.maintenance.vacuum import LOOK_S, Vacuum
 from supervisor.parent.periodic import Periodic
 from supervisor.runtime import exit_codes

@@ -13,7 +13,7 @@ import pytest
 from supervisor import Job, middleware, patches
 from supervisor.durable.inferred.watch import watch
 from supervisor.model.hooks import hooks
-from supervisor.worker.starting import probes
+from supervisor.worker.starting import patch_probes
 from tests.durable.stage import DAY, stage  # noqa: F401
 from tests.support.jobs import enqueue
 
@@ -169,14 +169,14 @@ def test_without_its_patch_a_task_gets_no_step(stage, monkeypatch):
 
 async def test_the_probes_name_what_a_neighbour_has_broken(monkeypatch):
     broken = []
-    monkeypatch.setattr(probes.log, "error", lambda event, patch, **_: broken.append(patch))
+    monkeypatch.setattr(patch_probes.log, "error", lambda event, patch, **_: broken.append(patch))
     watch(loop := asyncio.get_running_loop())
     monkeypatch.setattr(
         patches, "applied", [one for one in patches.applied if "inferred" in patches.declared()[one.name]]
     )
-    await probes.probe_patches()
+    await patch_probes.probe_patches()
     assert broken == []
     loop.set_task_factory(None)
     monkeypatch.setattr(threading.Thread, "start", threading.Thread.start.__wrapped__)
-    await probes.probe_patches()
+    await patch_probes.probe_patches()
     assert sorted(broken) == ["branch_tasks", "branch_threads"]

@@ -21,8 +21,8 @@ from supervisor.model.handler import registry
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claim_loop import ClaimLoop
+from supervisor.worker.claim_order import LaneMarks
 from supervisor.worker.executor import Executor
-from supervisor.worker.lane_marks import LaneMarks
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
 from supervisor.worker.shared_services import SharedServices

@@ -7,9 +7,9 @@ from contextlib import asynccontextmanager
 
 from supervisor.db.connections.link import Link
 from supervisor.parent.health import HealthState
-from supervisor.parent.idle import IdleBackoff
-from supervisor.parent.maintenance.gates import Gatekeeper
+from supervisor.parent.idle_backoff import IdleBackoff
 from supervisor.parent.maintenance.retention import Retention
+from supervisor.parent.maintenance.timers import TimerRunner
 from supervisor.parent.periodic import Periodic
 from supervisor.runtime.clock import DbClock
 from supervisor.settings import Settings
@@ -34,7 +34,7 @@ async def retain(db, **settings):
 async def keeping_gates(db, timeout_s=60):
     async with linked(db, timeout_s) as link:
         idle = IdleBackoff(listening=lambda: False)
-        keeper = Gatekeeper(link, Settings.load(), periodic=Periodic(HealthState()), clock=DbClock(), idle=idle)
+        keeper = TimerRunner(link, Settings.load(), periodic=Periodic(HealthState()), clock=DbClock(), idle=idle)
         task = asyncio.create_task(keeper.run())
         try:
             yield

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 
-from supervisor.parent.idle import AWAKE_S, IdleBackoff
+from supervisor.parent.idle_backoff import AWAKE_S, IdleBackoff
 
 FAR_S = 600.0
 

@@ -2,13 +2,13 @@
 
 import asyncio
 
-from supervisor.parent.parts import Parts
+from supervisor.parent.background_tasks import BackgroundTasks
 from tests.support.waiting import wait_until_async
 
 
 async def test_a_part_that_has_nothing_to_do_ends_nothing_else() -> None:
     """It returns; a part beside it goes on until all are stopped."""
-    parts, turns, returned = Parts(), 0, asyncio.Event()
+    parts, turns, returned = BackgroundTasks(), 0, asyncio.Event()
 
     async def rests() -> None:
         returned.set()
@@ -32,7 +32,7 @@ async def test_a_part_that_has_nothing_to_do_ends_nothing_else() -> None:
 
 async def test_a_part_that_fails_is_started_again() -> None:
     """Whatever it raised: the third start works."""
-    parts, starts, works = Parts(), 0, asyncio.Event()
+    parts, starts, works = BackgroundTasks(), 0, asyncio.Event()
 
     async def fails_twice() -> None:
         nonlocal starts

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Any
 
-from supervisor.parent.workers.suspects import SuspectTurns
+from supervisor.parent.workers.crash_suspects import SuspectTurns
 from supervisor.wire.messages import Isolate, Isolated
 
 

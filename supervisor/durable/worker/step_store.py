@@ -37,7 +37,7 @@ from supervisor.errors import DatabaseUnavailable, InvalidStep, LeaseLost, Schem
 from supervisor.model.steps import WAITS
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.worker.run import Run
-from supervisor.worker.time_limits import RunLimits
+from supervisor.worker.timeouts import RunTimeouts
 
 T = TypeVar("T")
 
@@ -101,7 +101,7 @@ class StepStore:
         *,
         lease_until: Callable[[], float] = lambda: math.inf,
         draining: Callable[[], bool] = lambda: False,
-        limits: RunLimits | None = None,
+        limits: RunTimeouts | None = None,
         loop: asyncio.AbstractEventLoop | None = None,
     ) -> None:
         self.loop = loop or asyncio.get_running_loop()
@@ -110,7 +110,7 @@ class StepStore:
         self._schema = schema
         self._session = session
         self._ended = ended
-        self._limits = limits or RunLimits()
+        self._limits = limits or RunTimeouts()
         self._lease_until = lease_until
         self._waiting: list[_Request] = []
         self._sending: asyncio.Task[None] | None = None

@@ -18,6 +18,7 @@ from supervisor.db.queries import parent as parent_sql
 from supervisor.db.queries.queues import QueueSettings
 from supervisor.metrics import metrics
 from supervisor.model.claims import Lane, Mark
+from supervisor.parent.background_tasks import BackgroundTasks
 from supervisor.parent.common import Common
 from supervisor.parent.dispatch.cancellations import Cancellations
 from supervisor.parent.dispatch.heartbeat import Heartbeat
@@ -29,7 +30,6 @@ from supervisor.parent.dispatch.poller import Poller
 from supervisor.parent.dispatch.queue_settings import KnownQueues
 from supervisor.parent.dispatch.waker import Waker
 from supervisor.parent.health import Degraded
-from supervisor.parent.parts import Parts
 from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.parent.workers.workers import Workers
 from supervisor.runtime.callbacks import Callbacks
@@ -47,7 +47,7 @@ class Dispatch:
         settings, links, periodic = common.settings, common.links, common.periodic
         self._common = common
         self._workers = workers
-        self._parts = Parts()
+        self._background = BackgroundTasks()
         self._gates_seen_at = 0.0
         self.on_limited: Callbacks[[]] = Callbacks()
         """Called when a queue has a new limit: the next tick must count the jobs that run."""
@@ -129,7 +129,7 @@ class Dispatch:
 
     def start(self) -> None:
         """Start to listen, to poll, and to write the heartbeat."""
-        start = self._parts.start
+        start = self._background.start
         start("beat", self.heartbeat.run)
         start("poll", self.poller.run)
         start("kinds", self._common.kinds.run)
@@ -145,7 +145,7 @@ class Dispatch:
     async def stop(self) -> None:
         """Wake no more workers."""
         self.waker.close()
-        await self._parts.stop()
+        await self._background.stop()
 
     # ---- what the tables say
 

@@ -22,8 +22,8 @@ from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
 from supervisor.parent.health import BEAT_PART, HealthState
 from supervisor.parent.periodic import Periodic, wait_at_most
+from supervisor.parent.workers.concurrency import WorkerSlots
 from supervisor.parent.workers.fleet import Fleet
-from supervisor.parent.workers.slots import WorkerSlots
 from supervisor.runtime.clock import DbClock
 from supervisor.runtime.encryption import keyring
 from supervisor.runtime.notify_throttle import NotifyThrottle

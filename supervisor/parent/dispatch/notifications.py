@@ -4,8 +4,8 @@
                                     --cancel----> cancellations
                                     --settings--> queue_settings
                                     --kinds-----> parent/kinds.py, which asks for the kinds of other services
-                                    --gate------> parent/maintenance/gates.py
-                                    --look------> parent/reporting/activity.py
+                                    --gate------> parent/maintenance/timers.py
+                                    --look------> parent/reporting/running_jobs.py
                                     --stack-----> parent/features.py
                                     --slots-----> heartbeat, which learns the slots of the workers
 
@@ -29,9 +29,9 @@ from supervisor.parent.dispatch.lanes import KnownLanes
 from supervisor.parent.dispatch.poller import Poller
 from supervisor.parent.dispatch.queue_settings import KnownQueues
 from supervisor.parent.dispatch.waker import Waker
-from supervisor.parent.idle import IdleBackoff
+from supervisor.parent.idle_backoff import IdleBackoff
 from supervisor.parent.kinds import Kinds
-from supervisor.parent.workers.suspects import SuspectTurns
+from supervisor.parent.workers.crash_suspects import SuspectTurns
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.clock import DbClock
 from supervisor.runtime.log import LogThrottle, get_logger

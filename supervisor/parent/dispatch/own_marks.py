@@ -8,7 +8,7 @@ Always true: the higher marks belong to the present foreign kinds. If a job appe
 because it starts at the published mark again. These looks take a fiftieth of the time at most.
 
 Elsewhere: which kinds are foreign (parent/kinds.py); published marks (parent/maintenance/sweeper.py); marks of workers
-(worker/lane_marks.py).
+(worker/claim_order.py).
 """
 
 import time

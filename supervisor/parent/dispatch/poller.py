@@ -25,8 +25,8 @@ from supervisor.parent.dispatch.waker import Waker
 from supervisor.parent.health import HealthState
 from supervisor.parent.kinds import Kinds
 from supervisor.parent.periodic import Periodic, wait_at_most
+from supervisor.parent.workers.crash_suspects import SuspectTurns
 from supervisor.parent.workers.fleet import Fleet
-from supervisor.parent.workers.suspects import SuspectTurns
 from supervisor.settings import Settings
 from supervisor.wire.messages import Wake
 

@@ -13,7 +13,7 @@ is woken, so the job does not wait for it. If a notification finds no hungry wor
 one. The heap is bounded: the poll finds what does not fit. If jobs lie behind the marks, each worker that is woken
 learns where, until one of these workers has found no more.
 
-Elsewhere: what notifications say (notifications.py); marks (worker/lane_marks.py).
+Elsewhere: what notifications say (notifications.py); marks (worker/claim_order.py).
 """
 
 import asyncio

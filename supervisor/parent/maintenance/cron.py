@@ -35,7 +35,7 @@ from supervisor.metrics import bounded_label, metrics
 from supervisor.model.cron import MAX_MISSED, CronEntry
 from supervisor.model.keys import filled_for_schedule
 from supervisor.model.timetable import Due, Timetable
-from supervisor.parent.idle import IdleBackoff
+from supervisor.parent.idle_backoff import IdleBackoff
 from supervisor.parent.periodic import Periodic
 from supervisor.runtime import encryption
 from supervisor.runtime.log import LogThrottle, get_logger

@@ -2,8 +2,8 @@
 
     sweeper     jobs of lost workers, jobs out of sight: one tick every SUPERVISOR_REAP_EVERY_S
     retention   rows whose time is over
-    indexes     of days that are over
-    gates       jobs that wait for other jobs or for their turn
+    history_indexes     indexes for each day of the history, once it is over
+    timers      blocked jobs that may run now, and jobs whose deadline has passed
     cron        jobs of schedules
     vacuum, reindex     tables and indexes that have grown
 
@@ -15,16 +15,16 @@ import time
 from functools import partial
 from typing import Final
 
+from supervisor.parent.background_tasks import BackgroundTasks
 from supervisor.parent.common import Common
 from supervisor.parent.dispatch.dispatch import Dispatch
-from supervisor.parent.maintenance import day_indexes
+from supervisor.parent.maintenance import history_indexes
 from supervisor.parent.maintenance.cron import CronRunner
-from supervisor.parent.maintenance.gates import Gatekeeper
 from supervisor.parent.maintenance.reindex import Reindexer
 from supervisor.parent.maintenance.retention import Retention
 from supervisor.parent.maintenance.sweeper import Sweeper
+from supervisor.parent.maintenance.timers import TimerRunner
 from supervisor.parent.maintenance.vacuum import TIMEOUT_S, Vacuum
-from supervisor.parent.parts import Parts
 from supervisor.parent.workers.workers import Workers
 
 # If a claim was under way when its worker died, it commits a moment later. So the sweeper looks again after it.
@@ -39,7 +39,7 @@ class Maintenance:
         self._common = common
         self._workers = workers
         self._dispatch = dispatch
-        self._parts = Parts()
+        self._background = BackgroundTasks()
         self._soon = asyncio.Event()
         self._next_tick_s = 0.0
         self._sweeper = Sweeper(
@@ -52,7 +52,7 @@ class Maintenance:
             gone=common.lifeline.others_gone,
         )
         self._retention = Retention(links, settings, periodic=periodic)
-        self.gatekeeper = Gatekeeper(links, settings, periodic=periodic, clock=common.clock, idle=idle)
+        self.timers = TimerRunner(links, settings, periodic=periodic, clock=common.clock, idle=idle)
         self._cron = CronRunner(links, settings, periodic=periodic, idle=idle, kinds_stored=common.kinds.stored)
         self._vacuum = Vacuum(
             links,
@@ -62,10 +62,10 @@ class Maintenance:
             idle=idle,
         )
         builder = partial(common.new_link, "pg-supervisor index", statement_timeout_s=TIMEOUT_S)
-        self._index_days = partial(day_indexes.run, links, builder, settings, periodic)
+        self._index_days = partial(history_indexes.run, links, builder, settings, periodic)
         self._reindexer = Reindexer(links, settings, common.database_url, periodic=periodic, idle=idle)
-        dispatch.notifications.on_gates.add(self.gatekeeper.heard)
-        self.gatekeeper.on_admitted.add(dispatch.jobs_admitted)
+        dispatch.notifications.on_gates.add(self.timers.heard)
+        self.timers.on_admitted.add(dispatch.jobs_admitted)
         dispatch.on_limited.add(self._soon.set)
         common.kinds.on_foreign.add(self._soon.set)
         workers.fleet.on_ready.add(lambda _, message: self._cron.declare(message.kinds, message.entries))
@@ -73,10 +73,10 @@ class Maintenance:
 
     def start(self) -> None:
         """Start all parts."""
-        start, periodic = self._parts.start, self._common.periodic
+        start, periodic = self._background.start, self._common.periodic
         every_s = self._common.settings.reap_every_s
         start("tend", lambda: periodic.every(every_s, self._tick, "tend", self._soon, self._until_tick))
-        start("gates", self.gatekeeper.run)
+        start("gates", self.timers.run)
         start("retention", self._retention.run)
         start("indexes", self._index_days)
         start("cron", self._cron.run)
@@ -90,7 +90,7 @@ class Maintenance:
 
     async def stop(self) -> None:
         """Stop all parts."""
-        await self._parts.stop()
+        await self._background.stop()
 
     def _recovered(self) -> None:
         self._soon.set()

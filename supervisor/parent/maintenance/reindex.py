@@ -38,7 +38,7 @@ from supervisor.db.queries.reindex import Past
 from supervisor.db.schema.naming import identity_async
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
-from supervisor.parent.idle import IdleBackoff
+from supervisor.parent.idle_backoff import IdleBackoff
 from supervisor.parent.maintenance.reindex_round import GaveWay, Hindered, RebuildLimits, RebuildRefused, ReindexRound
 from supervisor.parent.periodic import Periodic
 from supervisor.runtime.log import LogThrottle, get_logger

@@ -29,7 +29,7 @@ The longest delay of a job that no notification announced, once it is its lane's
 
 At rest, an expired lease of another supervisor is still reaped at once: the tick asks when the next lease expires.
 
-Elsewhere: the statements (db/queries/parent.py); what workers do with marks (worker/lane_marks.py).
+Elsewhere: the statements (db/queries/parent.py); what workers do with marks (worker/claim_order.py).
 """
 
 import time
@@ -278,7 +278,7 @@ class Sweeper:
         return [parent_sql.SweepRange(lane, lo, cuts.get(lane, end), None) for lane, lo in starts.items()], cuts
 
     def _tells_age(self, water: parent_sql.LowWater, published: Mark, clock: float) -> bool:
-        """Whether to publish the mark so that workers see how old the lane's first job is (worker/lane_marks.py).
+        """Whether to publish the mark so that workers see how old the lane's first job is (worker/claim_order.py).
 
         This is so once the job has waited for the ageing time, and then after each tenth of it. So a young lane never
         looks like an old one.

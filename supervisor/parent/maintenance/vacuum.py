@@ -27,7 +27,7 @@ from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
 from supervisor.db.queries.parent import WornTable
 from supervisor.metrics import metrics
-from supervisor.parent.idle import IdleBackoff
+from supervisor.parent.idle_backoff import IdleBackoff
 from supervisor.parent.periodic import Periodic
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings

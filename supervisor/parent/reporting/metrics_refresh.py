@@ -3,9 +3,9 @@
     every SUPERVISOR_WATCH_EVERY_S        depths and ages of the queues; the tally; the history of backlogs
     six times less often                  sizes, dead rows, bloat, snapshots, slots; jobs at gates; failures; stuck jobs
 
-At rest (parent/idle.py) this happens 2.5 times less often. A scrape reads nothing from the database. Figures are shown
-for three intervals. If the database does not answer, they are left off the page after that, and the age of the last
-refresh goes on growing.
+At rest (parent/idle_backoff.py) this happens 2.5 times less often. A scrape reads nothing from the database. Figures
+are shown for three intervals. If the database does not answer, they are left off the page after that, and the age of
+the last refresh goes on growing.
 
 Supervisors take turns at the counts that cost much (db/queries/figures.py). One without /metrics counts only the
 queues, for `status` and the dashboard: only twice a minute while that is cheap, and at rest only while jobs are due
@@ -35,7 +35,7 @@ from supervisor.db.queries.figures import DEPTHS, FAILURES, GATES, OUTBOX, Share
 from supervisor.metrics import Gauges
 from supervisor.metrics.gauges import Values
 from supervisor.outbox.outbox_metrics import of_outbox
-from supervisor.parent.idle import IdleBackoff
+from supervisor.parent.idle_backoff import IdleBackoff
 from supervisor.parent.periodic import Periodic
 from supervisor.parent.reporting.database_metrics import (
     LATE_S,

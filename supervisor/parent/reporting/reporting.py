@@ -2,7 +2,7 @@
 
     health server       /livez, /readyz and /metrics, from the start of the service to its end
     metrics_refresh     figures of the database, and how many runs ended how
-    activity            what workers run now
+    running_jobs        what workers run now
     runfile             the state of the service, for `supervisor drain`
 
 Always true: no answer waits for the database or a worker.
@@ -11,14 +11,14 @@ Always true: no answer waits for the database or a worker.
 from functools import partial
 
 from supervisor import metrics
+from supervisor.parent.background_tasks import BackgroundTasks
 from supervisor.parent.common import Common
 from supervisor.parent.dispatch.dispatch import Dispatch
 from supervisor.parent.features import ParentFeatures
 from supervisor.parent.health import ServiceState
-from supervisor.parent.parts import Parts
-from supervisor.parent.reporting.activity import Activity
 from supervisor.parent.reporting.metrics_refresh import MetricsRefresh
 from supervisor.parent.reporting.runfile import RunFile
+from supervisor.parent.reporting.running_jobs import RunningJobsReport
 from supervisor.parent.reporting.service_metrics import of_service
 from supervisor.parent.reporting.throughput import Throughput, counted_runs
 from supervisor.parent.workers.workers import Workers
@@ -32,7 +32,7 @@ class Reporting:
         settings = common.settings
         self._common = common
         self._dispatch = dispatch
-        self._parts = Parts()
+        self._background = BackgroundTasks()
         self._runfile = RunFile(settings.run_dir)
         self._names = {"name": settings.name, "database": settings.database_name}
         gauges = metrics.Gauges()
@@ -57,10 +57,10 @@ class Reporting:
             idle=common.idle,
             feature_gauges=features.gauges,
         )
-        self._activity = Activity(
+        self._running_jobs = RunningJobsReport(
             common.links, settings, periodic=common.periodic, fleet=workers.fleet, clock=common.clock
         )
-        dispatch.notifications.on_look.add(self._activity.looked_at)
+        dispatch.notifications.on_look.add(self._running_jobs.looked_at)
 
     @property
     def port(self) -> int | None:
@@ -74,8 +74,8 @@ class Reporting:
 
     def start(self) -> None:
         """Start to read figures."""
-        self._parts.start("showing", self._activity.run)
-        self._parts.start("watch", self._refresh.run)
+        self._background.start("showing", self._running_jobs.run)
+        self._background.start("watch", self._refresh.run)
 
     def say_state(self, state: ServiceState) -> None:
         """Report that the service is in *state* now."""
@@ -90,7 +90,7 @@ class Reporting:
 
     async def stop(self) -> None:
         """Read no more figures. The health server goes on until `close`."""
-        await self._parts.stop()
+        await self._background.stop()
 
     async def write_last_counts(self) -> None:
         """Store the counts that are not stored yet. Raises what Link.call does."""

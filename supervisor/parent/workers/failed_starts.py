@@ -8,7 +8,7 @@
 Always true: a cause that ends a worker at its start (a library, a limit, the machine) ends every worker. So the pause
 is for the whole service and not for one worker.
 
-Elsewhere: deaths of workers that have been ready (restarts.py).
+Elsewhere: deaths of workers that have been ready (restart_backoff.py).
 """
 
 import asyncio

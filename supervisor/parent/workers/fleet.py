@@ -31,9 +31,9 @@ from supervisor.parent.workers.crash_policy import Death
 from supervisor.parent.workers.crash_recovery import CrashRecovery
 from supervisor.parent.workers.exit_reasons import OUT_OF_MEMORY, death_word, say_death
 from supervisor.parent.workers.failed_starts import FailedStarts
-from supervisor.parent.workers.limit_warnings import memory_there_is, senseless
 from supervisor.parent.workers.recycling import Recycling
-from supervisor.parent.workers.restarts import RestartBudget
+from supervisor.parent.workers.recycling_warnings import memory_there_is, senseless
+from supervisor.parent.workers.restart_backoff import RestartBudget
 from supervisor.parent.workers.spawning import Spawner, SpawnFailed
 from supervisor.parent.workers.stuck_workers import StuckWorkers
 from supervisor.parent.workers.worker_process import WorkerProcess

@@ -18,7 +18,7 @@ from typing import Final
 
 from supervisor.metrics import metrics
 from supervisor.parent.health import Degraded, HealthState
-from supervisor.parent.workers.companion import CompanionProcess
+from supervisor.parent.workers.celery_companion import CompanionProcess
 from supervisor.parent.workers.fleet import Fleet
 from supervisor.parent.workers.leases import Leases
 from supervisor.parent.workers.side_process import SideProcess

@@ -9,7 +9,7 @@ stops, no sweep follows, so it must find them itself.
 
 Always true: if no job can be left, the stop sends no statement for this.
 
-Elsewhere: the statement (functions/070_sweep.sql, sweep_ended); the time limit of a stop (parent/stopping.py).
+Elsewhere: the statement (functions/070_sweep.sql, sweep_ended); the time limit of a stop (parent/shutdown_cleanup.py).
 """
 
 import asyncio

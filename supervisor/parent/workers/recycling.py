@@ -14,7 +14,7 @@ workers are recycled in the meantime.
 A job that outlasts each of its workers would start for ever. So its third interruption in a row uses an attempt, as
 does each further one (`move_jobs` in db/schema/functions/060_settle.sql).
 
-Elsewhere: how the next worker starts (fleet.py); limits that make no sense (limit_warnings.py).
+Elsewhere: how the next worker starts (fleet.py); limits that make no sense (recycling_warnings.py).
 """
 
 import random

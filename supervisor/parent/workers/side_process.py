@@ -22,7 +22,7 @@ import time
 from typing import Final
 
 from supervisor.metrics import clear_gauges
-from supervisor.parent.workers.restarts import RestartBudget
+from supervisor.parent.workers.restart_backoff import RestartBudget
 from supervisor.parent.workers.stuck_workers import START_S
 from supervisor.parent.workers.worker_states import Restart, restart
 from supervisor.runtime.log import get_logger

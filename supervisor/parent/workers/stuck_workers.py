@@ -13,7 +13,7 @@ The fork server has limits of its own (fork_server.py). This module only logs th
 Always true: time without the database does not count, since workers wait for it. Time in which this process itself was
 stopped does not count either.
 
-Elsewhere: workers whose jobs are past their deadlines or block the loop (deadlines.py).
+Elsewhere: workers whose jobs are past their deadlines or block the loop (timeout_watchdog.py).
 """
 
 import time

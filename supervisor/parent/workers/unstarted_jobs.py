@@ -1,9 +1,9 @@
 """Releases jobs that a worker has claimed but cannot start, because its event loop does not turn. Other workers can run
 them.
 
-    blocked (deadlines.py) --> read what its sessions hold in the database --> withdraw unstarted jobs on its scoreboard
-        --> wait a moment --> read the scoreboard again --> release the jobs that are still not started, and those that
-                                                            the worker does not know yet
+    blocked (timeout_watchdog.py) --> read what its sessions hold in the database
+        --> withdraw unstarted jobs on its scoreboard --> wait a moment --> read the scoreboard again
+        --> release the jobs that are still not started, and those that the worker does not know yet
 
 Always true: a job is released only if its worker will not start it any more. The worker first writes that it starts a
 job, and then looks whether the job was withdrawn (wire/scoreboard_layout.py).

@@ -2,9 +2,10 @@
 
     fleet             starts, watches and ends workers, and passes on their messages
     leases            renews their leases
-    suspects          lets jobs run alone that may have killed a worker
-    unstarted_jobs, deadlines, stuck_workers, memory_pressure      take jobs from a worker that is in trouble, or end it
-    companion         the process of Celery's beat and of its signals for the main process
+    crash_suspects    lets jobs run alone that may have killed a worker
+    unstarted_jobs, timeout_watchdog, stuck_workers, memory_pressure
+                      take jobs from a worker that is in trouble, or end it
+    celery_companion  the process of Celery's beat and of its signals for the main process
     side_process      the dashboard, the relay and the consumer
 
 Elsewhere: which worker looks for jobs, and when (parent/dispatch).
@@ -16,11 +17,12 @@ from dataclasses import replace
 from typing import Final
 
 from supervisor import compatibility
+from supervisor.parent.background_tasks import BackgroundTasks
 from supervisor.parent.common import Common
 from supervisor.parent.health import Degraded
-from supervisor.parent.parts import Parts
-from supervisor.parent.workers.companion import CompanionProcess
-from supervisor.parent.workers.deadlines import Deadlines
+from supervisor.parent.workers.celery_companion import CompanionProcess
+from supervisor.parent.workers.concurrency import WorkerSlots
+from supervisor.parent.workers.crash_suspects import SuspectTurns
 from supervisor.parent.workers.fleet import Fleet
 from supervisor.parent.workers.fork_server import ForkServer
 from supervisor.parent.workers.housekeeping import Housekeeping
@@ -28,9 +30,8 @@ from supervisor.parent.workers.leases import LeaseHolder, Leases
 from supervisor.parent.workers.lost_claims import LostClaims
 from supervisor.parent.workers.memory_pressure import MemoryWatch
 from supervisor.parent.workers.side_process import SideProcess, side_processes
-from supervisor.parent.workers.slots import WorkerSlots
 from supervisor.parent.workers.spare import Spare
-from supervisor.parent.workers.suspects import SuspectTurns
+from supervisor.parent.workers.timeout_watchdog import TimeoutWatchdog
 from supervisor.parent.workers.unstarted_jobs import UnstartedJobs
 from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.parent.workers.worker_states import ProcessState
@@ -51,7 +52,7 @@ class Workers:
         self._common = common
         self.as_release = compatibility.LATEST
         """The release whose behaviour new workers have."""
-        self._parts = Parts()
+        self._background = BackgroundTasks()
         self.on_idle: Callbacks[[]] = Callbacks()
         """Called regularly while some worker has nothing to do."""
         spawner = (ForkServer if has_proc() and not breaks_fork_server() else Spare)(
@@ -92,7 +93,7 @@ class Workers:
 
     def start(self) -> None:
         """Start the parts that look after the processes. The processes themselves start with `fill`."""
-        common, fleet, start = self._common, self.fleet, self._parts.start
+        common, fleet, start = self._common, self.fleet, self._background.start
         unstarted = UnstartedJobs(common.links, common.settings, periodic=common.periodic, kinds=common.kinds)
         housekeeping = Housekeeping(
             common.settings,
@@ -106,7 +107,7 @@ class Workers:
         start("leases", self.leases.run, longest_pause_s=common.settings.renew_every_s / 10)
         start("house", housekeeping.run)
         start("giveback", unstarted.run)
-        start("deadlines", Deadlines(fleet.living, self.slots, unstarted.blocked).run)
+        start("deadlines", TimeoutWatchdog(fleet.living, self.slots, unstarted.blocked).run)
         start("memory", MemoryWatch(fleet.living).run)
 
     def fill(self) -> None:
@@ -127,7 +128,7 @@ class Workers:
     async def stop(self) -> None:
         """Stop looking after the processes. Recoveries of dead workers go on."""
         self.suspects.close()
-        await self._parts.stop()
+        await self._background.stop()
 
     async def stop_beside(self) -> None:
         """End the companion, the dashboard, the relay and the consumer."""

@@ -10,7 +10,7 @@ group without a session would not do: the terminal would stop a program that rea
 Always true: a process without a mark gets no signal. Notes are dropped soon after their programs have ended, long
 before the system gives the pid to another process.
 
-Elsewhere: what the numbers mean (wire/program_marks.py); who gets which (worker/leftovers/programs.py).
+Elsewhere: what the numbers mean (wire/program_marks.py); who gets which (worker/leftovers/subprocesses.py).
 """
 
 import contextlib

@@ -17,7 +17,7 @@ from typing import Any
 
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.worker.leftovers import forks
-from supervisor.worker.leftovers.programs import calling_run
+from supervisor.worker.leftovers.subprocesses import calling_run
 
 log = get_logger("worker")
 

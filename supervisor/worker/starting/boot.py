@@ -36,8 +36,8 @@ from supervisor.wire.messages import (
 )
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
 from supervisor.wire.worker_config import COMPANION, WorkerConfig
-from supervisor.worker import application_choices, companion
-from supervisor.worker.leftovers import forks, programs
+from supervisor.worker import celery_companion, legacy_overrides
+from supervisor.worker.leftovers import forks, subprocesses
 from supervisor.worker.main import Worker
 from supervisor.worker.main_thread import MainThread, needs_main_thread
 
@@ -69,13 +69,13 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, que
         forks.prepare(board)
         program_marks.share_through(config.metrics_dir)
         if marks := program_marks.of_worker(config.parent, config.number):  # none is left beside 1024 workers
-            programs.follow(marks)
+            subprocesses.follow(marks)
         preload = sys.modules.get("supervisor.worker.starting.preload")
         if preload is None:
             raise RuntimeError("the fork server did not preload the worker's code")
-        as_companion = companion.watch_parent(questions, config.metrics_dir) if config.is_companion else None
+        as_companion = celery_companion.watch_parent(questions, config.metrics_dir) if config.is_companion else None
         preload.adopt_handlers(board, is_companion=config.is_companion)
-        application_choices.adopt_logging(settings)
+        legacy_overrides.adopt_logging(settings)
         uncaught_errors.install()
         failure = preload.failure
         if failure is not None:
@@ -84,7 +84,7 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, que
             send_blocking(sock, BootFailed(failure.traceback_text), timeout=2.0)
             _exit(exit_codes.CONFIG)
         if as_companion is not None:
-            companion.run(as_companion, settings)
+            celery_companion.run(as_companion, settings)
             _exit(exit_codes.OK)
         _run_loop(config, sock, board, questions, registry())
 
@@ -118,7 +118,7 @@ def _run_loop(
     before = forks.descriptors()
     loop = uvloop.new_event_loop()
     loop.call_soon(lambda: forks.keep_from_forks(forks.descriptors() - before))  # it opens some only when it runs
-    programs.use_loop(loop)
+    subprocesses.use_loop(loop)
     needs_main = any(needs_main_thread(config.settings, handler) for handler in handlers.values())
     main_thread = MainThread(loop) if needs_main else None
     worker = Worker(config, sock, board, questions, handlers, main_thread)
@@ -135,8 +135,8 @@ def _run_loop(
     def leave() -> NoReturn:
         with _exit_if_failed(config, board):
             if threading.current_thread() is threading.main_thread():  # otherwise a handler still has it
-                exit_functions.run(max(_LEAST_EXIT_S, worker.left_s - programs.GRACE_S))
-            programs.end_all(min(programs.GRACE_S, max(programs.SHORT_GRACE_S, worker.left_s)))
+                exit_functions.run(max(_LEAST_EXIT_S, worker.left_s - subprocesses.GRACE_S))
+            subprocesses.end_all(min(subprocesses.GRACE_S, max(subprocesses.SHORT_GRACE_S, worker.left_s)))
         _exit(code)
 
     if main_thread is not None:

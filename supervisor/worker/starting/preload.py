@@ -44,9 +44,9 @@ from supervisor.runtime import exit_codes, this_worker
 from supervisor.runtime.application_log import leave_root_logger
 from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
-from supervisor.worker import application_choices, workflow_engine
-from supervisor.worker.registry import import_handlers
-from supervisor.worker.starting import changed_code, green_threads
+from supervisor.worker import legacy_overrides, workflow_engine
+from supervisor.worker.handler_import import import_handlers
+from supervisor.worker.starting import changed_code, gevent_check
 from supervisor.worker.starting.fork_hazards import (
     BeforeImport,
     Hazard,
@@ -109,7 +109,7 @@ def _import_here(after_each: Callable[[str], None] = lambda _: None) -> None:
     try:
         for module in _modules:
             import_handlers([module])
-            if patched := green_threads.problem():
+            if patched := gevent_check.problem():
                 raise HandlersFailed(module, patched)
             after_each(module)
     except HandlersFailed as error:
@@ -190,7 +190,7 @@ def adopt_handlers(board: Scoreboard, *, is_companion: bool = False) -> None:
     usual = "forkserver" if compatibility.is_kept("start_method") else None
     multiprocessing.set_start_method(_start_method or usual, force=True)  # the start of a worker has set our own
     if not _later:
-        application_choices.renew_seeds()
+        legacy_overrides.renew_seeds()
         return
 
     def leave(*_: object) -> None:

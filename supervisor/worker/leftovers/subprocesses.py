@@ -32,7 +32,7 @@ from supervisor.patches import programs as starts
 from supervisor.runtime import log
 from supervisor.runtime.platform.marks import LimitMarks
 from supervisor.wire import program_marks
-from supervisor.worker import application_choices
+from supervisor.worker import legacy_overrides
 
 GRACE_S: Final = 1.0
 """From SIGTERM to SIGKILL."""
@@ -131,7 +131,7 @@ class Programs:
         pids = program_marks.marked(range(self.marks[-1], self.marks[-1] + 1))
         for pid in pids:
             with contextlib.suppress(ProcessLookupError, PermissionError):
-                stays = every or (os.getsid(pid) in pids and application_choices.detaches_sessions(kind))
+                stays = every or (os.getsid(pid) in pids and legacy_overrides.detaches_sessions(kind))
                 if stays or compatibility.keeps("detached_program", kind):
                     _marks.way.take(_marks.none, pid)
 

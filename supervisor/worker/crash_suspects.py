@@ -6,7 +6,7 @@
 Always true: while a suspect runs, nothing else runs in this process. So if the worker dies, the suspect is the cause.
 If the running jobs do not end in time, the worker runs no suspects and continues with ordinary jobs.
 
-Elsewhere: which worker runs suspects, and how often (parent/workers/suspects.py); the lanes of suspects
+Elsewhere: which worker runs suspects, and how often (parent/workers/crash_suspects.py); the lanes of suspects
 (db/schema/functions/060_settle.sql).
 """
 

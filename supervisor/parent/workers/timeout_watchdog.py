@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from supervisor.metrics import metrics
-from supervisor.parent.workers.slots import WorkerSlots
+from supervisor.parent.workers.concurrency import WorkerSlots
 from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.clock import to_ns
@@ -37,7 +37,7 @@ def _overdue(worker: WorkerProcess, glance: Glance) -> list[ScoreboardEntry]:
     return overdue if overdue and worker.may_kill_for(overdue, "deadline") else []
 
 
-class Deadlines:
+class TimeoutWatchdog:
     """The watch over running jobs.
 
     Args:

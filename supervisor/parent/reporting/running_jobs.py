@@ -30,7 +30,7 @@ _LONGEST_LOOK_S: Final = 60.0
 _MOST_JOBS: Final = 100
 
 
-class Activity:
+class RunningJobsReport:
     """Writes regularly what the workers run."""
 
     def __init__(self, link: Caller, settings: Settings, *, periodic: Periodic, fleet: Fleet, clock: DbClock) -> None:

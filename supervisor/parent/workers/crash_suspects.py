@@ -15,7 +15,7 @@ Any other worker must become quiet before it can isolate: its running jobs must 
 patience. If this passes, a worker is asked again after ten times as long, with twice the patience, up to a minute. So
 suspects wait behind long jobs, but long jobs never wait behind suspects for more than that.
 
-Elsewhere: what a worker does (worker/suspect_runs.py).
+Elsewhere: what a worker does (worker/crash_suspects.py).
 """
 
 import asyncio

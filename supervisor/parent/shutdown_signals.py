@@ -25,7 +25,7 @@ _SAME_STOP_S: Final = 5.0
 log = get_logger("parent")
 
 
-class StopRequests:
+class ShutdownSignals:
     """The requests to one service. *drain_timeout_s* is the time that running jobs have to end."""
 
     def __init__(self, drain_timeout_s: float) -> None:

@@ -38,7 +38,7 @@ _OVER: Final = {"dead": ("error", "job.dead"), "cancelled": ("info", "job.cancel
 log = get_logger("worker")
 
 
-class JobLog:
+class OutcomeLog:
     """Logs how runs ended."""
 
     def __init__(self) -> None:

@@ -34,7 +34,7 @@ class _Pause:
     waits: int = 0
 
 
-class RunLimits:
+class RunTimeouts:
     """The limits of one worker. Any thread may use it. Without a *board*, nothing is killed."""
 
     def __init__(self, board: Scoreboard | None = None, kill_after_s: float = 0.0) -> None:

@@ -1,4 +1,4 @@
-"""The recurring work of the parent. Each part of it is a task with a name.
+"""Runs the background tasks of the parent, and restarts those that fail. The log calls such a task a *part*.
 
     start --> works until it is cancelled
                |-- returns: the settings leave it nothing to do; the other parts go on
@@ -28,8 +28,8 @@ _CALM_S: Final = 60.0  # after a part has worked for this long, its next restart
 log = get_logger("parent")
 
 
-class Parts:
-    """The parts of one parent."""
+class BackgroundTasks:
+    """The background tasks of one group of the parent."""
 
     def __init__(self) -> None:
         self._tasks: list[asyncio.Task[None]] = []

@@ -5,7 +5,7 @@
 
 Always true: if the parent is gone, this process ends within a few seconds, whatever its main thread does.
 
-Elsewhere: the messages (wire/companion.py); starts and restarts (parent/workers/companion.py).
+Elsewhere: the messages (wire/companion.py); starts and restarts (parent/workers/celery_companion.py).
 """
 
 import asyncio
@@ -26,7 +26,7 @@ from supervisor.runtime.stop_budget import GOODBYE_S
 from supervisor.settings import Settings
 from supervisor.wire.companion import DRAINED, DRAINING, DRAINING_NAME, READY_NAME, READY_S, REPORT_S
 from supervisor.wire.messages import CompanionWanted, Message
-from supervisor.worker.leftovers import programs
+from supervisor.worker.leftovers import subprocesses
 
 _LOOK_EVERY_S: Final = 0.01
 _ANNOUNCE_S: Final = 1.0
@@ -74,7 +74,7 @@ class Companion:
         self.drained.set()
         time.sleep(GOODBYE_S)
         try:
-            programs.end_all(programs.SHORT_GRACE_S)
+            subprocesses.end_all(subprocesses.SHORT_GRACE_S)
             log.flush()
         finally:
             os._exit(exit_codes.CUT)
@@ -93,7 +93,7 @@ def run(companion: Companion, settings: Settings) -> None:
     signal.signal(signal.SIGTERM, lambda *_: None)  # the parent says when to stop; subprocesses would inherit SIG_IGN
     this_worker.integration.run_companion(companion, settings)
     exit_functions.run(GOODBYE_S)
-    programs.end_all(programs.SHORT_GRACE_S)
+    subprocesses.end_all(subprocesses.SHORT_GRACE_S)
 
 
 async def wait_until_ready(shared_dir: str, send: Callable[[Message], object], draining: asyncio.Event) -> None:

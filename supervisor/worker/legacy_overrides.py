@@ -1,6 +1,7 @@
 """Whether a worker overrides the log levels, seeds and detached subprocesses of the application, as release 0.3.0 did.
 
-Elsewhere: the loggers (runtime/application_log.py); the seeds (patches/seeds.py); subprocesses (leftovers/programs.py).
+Elsewhere: the loggers (runtime/application_log.py); the seeds (patches/seeds.py); subprocesses
+(worker/leftovers/subprocesses.py).
 """
 
 import logging

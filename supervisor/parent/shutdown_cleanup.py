@@ -33,7 +33,7 @@ class Closing(Protocol):
         """Close them."""
 
 
-class Stopping:
+class ShutdownCleanup:
     """The end of one stop. After *lease_s* seconds other supervisors take over the jobs that were not put back."""
 
     def __init__(self, lease_s: float) -> None:

@@ -5,7 +5,7 @@
 
 Always true: there is at most one. The workers go on, whatever happens to it.
 
-Elsewhere: the process itself (worker/companion.py); the messages (wire/companion.py).
+Elsewhere: the process itself (worker/celery_companion.py); the messages (wire/companion.py).
 """
 
 import asyncio
@@ -19,7 +19,7 @@ from typing import Final
 
 from supervisor.metrics import clear_gauges
 from supervisor.parent.health import BEAT_PART, HealthState
-from supervisor.parent.workers.restarts import RestartBudget
+from supervisor.parent.workers.restart_backoff import RestartBudget
 from supervisor.parent.workers.spawning import Spawned, Spawner, SpawnFailed
 from supervisor.parent.workers.stuck_workers import START_S
 from supervisor.runtime.log import LogThrottle, get_logger

@@ -29,7 +29,7 @@ from supervisor.db.chores import Chore
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
 from supervisor.metrics import bounded_label, metrics
-from supervisor.parent.idle import IdleBackoff
+from supervisor.parent.idle_backoff import IdleBackoff
 from supervisor.parent.periodic import Periodic
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.clock import DbClock
@@ -49,7 +49,7 @@ _LONGEST_GAP_S: Final = 60.0
 log = get_logger("parent")
 
 
-class Gatekeeper:
+class TimerRunner:
     """Checks the gates for one supervisor."""
 
     def __init__(
