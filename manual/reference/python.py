@@ -9,6 +9,7 @@ Always true: signatures and docstrings are read from the source, so the page is 
 import re
 import textwrap
 from collections.abc import Iterator
+from copy import copy
 from functools import cache
 from typing import Final
 
@@ -160,10 +161,29 @@ def _names_in(one: Object) -> Iterator[griffe.ExprName]:
 
 def _shown(function: Function) -> Function:
     """The signature to show: the sync one of a function that also takes async connections."""
+    if any(str(one.value) == "sync_or_async" for one in function.decorators):
+        return _sync_form(function)
     first = (function.overloads or [function])[0]
     takes_connection = any(parameter.name == "conn" for parameter in first.parameters)
     same = [one.name for one in first.parameters] == [one.name for one in function.parameters]
     return first if takes_connection and same else function
+
+
+def _sync_form(function: Function) -> Function:
+    """A copy of *function* without `AsyncUserConn` and `Coroutine` in its signature."""
+    shown, (conn, *others) = copy(function), map(copy, function.parameters)
+    conn.annotation = _without(conn.annotation, "AsyncUserConn")
+    shown.parameters = griffe.Parameters(conn, *others)
+    shown.returns = _without(function.returns, "Coroutine[")
+    return shown
+
+
+def _without(union: str | griffe.Expr | None, prefix: str) -> str | griffe.Expr | None:
+    """The annotation *union* without the members that start with *prefix*."""
+    if not isinstance(union, griffe.ExprBinOp):
+        return None if str(union).startswith(prefix) else union
+    left, right = _without(union.left, prefix), _without(union.right, prefix)
+    return griffe.ExprBinOp(left, "|", right) if left and right else left or right
 
 
 def described(one: Object) -> str:

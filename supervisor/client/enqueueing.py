@@ -26,7 +26,7 @@ from __future__ import annotations
 
 from collections.abc import Coroutine, Iterable, Mapping, Sequence
 from itertools import repeat
-from typing import TYPE_CHECKING, Any, Final, Unpack, overload
+from typing import TYPE_CHECKING, Any, Final, Unpack
 
 from supervisor import adapters
 from supervisor.adapters.base import MAX_DOCUMENT_BYTES
@@ -36,6 +36,7 @@ from supervisor.db.queries import enqueue as enqueue_sql
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, UniqueConflict
 from supervisor.model.bound_handler import BoundHandler, install_enqueuer
+from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.job_options import Enqueued, EnqueuedBatch
 from supervisor.model.new_job import (
     NewJob,
@@ -53,7 +54,6 @@ if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.adapters.operation import Operation
     from supervisor.db.queries.enqueue import Bulk, EnqueueAnswer
-    from supervisor.model.connections import AsyncUserConn, UserConn
     from supervisor.model.handler import Handler
     from supervisor.model.payload import JsonText
 
@@ -67,20 +67,7 @@ COPY_ABOVE: Final = 2000
 _SHORT_FROM: Final = 20
 
 
-@overload
-def enqueue(
-    conn: UserConn,
-    kind: str | Handler[...],
-    payload: Mapping[str, Any] | None = None,
-    **options: Unpack[EnqueueOptions],
-) -> Enqueued: ...
-@overload
-def enqueue(
-    conn: AsyncUserConn,
-    kind: str | Handler[...],
-    payload: Mapping[str, Any] | None = None,
-    **options: Unpack[EnqueueOptions],
-) -> Coroutine[Any, Any, Enqueued]: ...
+@sync_or_async
 def enqueue(
     conn: UserConn | AsyncUserConn,
     kind: str | Handler[...],
@@ -126,14 +113,7 @@ def enqueue(
     return _CLIENT.one(conn, job, job.payload_json, options.get("on_conflict"), options.get("schema"))
 
 
-@overload
-def enqueue_many(
-    conn: UserConn, jobs: Iterable[NewJob], *, on_conflict: OnConflict | None = None, schema: str | None = None
-) -> list[Enqueued]: ...
-@overload
-def enqueue_many(
-    conn: AsyncUserConn, jobs: Iterable[NewJob], *, on_conflict: OnConflict | None = None, schema: str | None = None
-) -> Coroutine[Any, Any, list[Enqueued]]: ...
+@sync_or_async
 def enqueue_many(
     conn: UserConn | AsyncUserConn,
     jobs: Iterable[NewJob],
@@ -177,24 +157,7 @@ def enqueue_many(
     return _CLIENT.many(conn, listed, on_conflict, schema)
 
 
-@overload
-def enqueue_batch(
-    conn: UserConn,
-    jobs: Iterable[NewJob],
-    then: NewJob | BoundHandler[...],
-    *,
-    on_conflict: OnConflict | None = None,
-    schema: str | None = None,
-) -> EnqueuedBatch: ...
-@overload
-def enqueue_batch(
-    conn: AsyncUserConn,
-    jobs: Iterable[NewJob],
-    then: NewJob | BoundHandler[...],
-    *,
-    on_conflict: OnConflict | None = None,
-    schema: str | None = None,
-) -> Coroutine[Any, Any, EnqueuedBatch]: ...
+@sync_or_async
 def enqueue_batch(
     conn: UserConn | AsyncUserConn,
     jobs: Iterable[NewJob],

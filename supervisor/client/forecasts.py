@@ -11,27 +11,20 @@ Elsewhere: the estimate (model/forecast.py); what it is made of (db/queries/fore
 from __future__ import annotations
 
 from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any, overload
+from typing import Any
 
 from supervisor import adapters
 from supervisor.db.queries import forecast as forecast_sql
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob
+from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.forecast import Forecast
 from supervisor.model.job_options import Enqueued
-
-if TYPE_CHECKING:
-    from supervisor.model.connections import AsyncUserConn, UserConn
 
 __all__ = ["Forecast", "forecast"]
 
 
-@overload
-def forecast(conn: UserConn, job: Enqueued | int, *, schema: str | None = None) -> Forecast: ...
-@overload
-def forecast(
-    conn: AsyncUserConn, job: Enqueued | int, *, schema: str | None = None
-) -> Coroutine[None, None, Forecast]: ...
+@sync_or_async
 def forecast(
     conn: UserConn | AsyncUserConn, job: Enqueued | int, *, schema: str | None = None
 ) -> Forecast | Coroutine[None, None, Forecast]:

@@ -14,7 +14,7 @@ page for users (docs/messages.md).
 from __future__ import annotations
 
 from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any, overload
+from typing import TYPE_CHECKING, Any
 
 from supervisor import adapters
 from supervisor.client.inheriting import with_inherited
@@ -23,6 +23,7 @@ from supervisor.db.queries import enqueue as enqueue_sql
 from supervisor.db.queries import messages as messages_sql
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob
+from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.job_options import Enqueued, check_int
 from supervisor.model.new_job import NewJob
 from supervisor.model.payload import check_key, encode_value
@@ -31,19 +32,11 @@ from supervisor.runtime.encryption import seal
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
-    from supervisor.model.connections import AsyncUserConn, UserConn
 
 __all__ = ["hand_on_messages", "send", "send_or_start"]
 
 
-@overload
-def send(
-    conn: UserConn, job: Enqueued | int, topic: str, value: object = None, *, schema: str | None = None
-) -> None: ...
-@overload
-def send(
-    conn: AsyncUserConn, job: Enqueued | int, topic: str, value: object = None, *, schema: str | None = None
-) -> Coroutine[Any, Any, None]: ...
+@sync_or_async
 def send(
     conn: UserConn | AsyncUserConn, job: Enqueued | int, topic: str, value: object = None, *, schema: str | None = None
 ) -> Coroutine[Any, Any, None] | None:
@@ -71,14 +64,7 @@ def send(
     return adapters.of(conn).run(messages_sql.send(queue_schema(schema), _id("job", job), topic, _text(topic, value)))
 
 
-@overload
-def send_or_start(
-    conn: UserConn, job: NewJob, topic: str, value: object = None, *, schema: str | None = None
-) -> Enqueued: ...
-@overload
-def send_or_start(
-    conn: AsyncUserConn, job: NewJob, topic: str, value: object = None, *, schema: str | None = None
-) -> Coroutine[Any, Any, Enqueued]: ...
+@sync_or_async
 def send_or_start(
     conn: UserConn | AsyncUserConn, job: NewJob, topic: str, value: object = None, *, schema: str | None = None
 ) -> Enqueued | Coroutine[Any, Any, Enqueued]:
@@ -119,12 +105,7 @@ def send_or_start(
     return adapters.of(conn).run(operation())
 
 
-@overload
-def hand_on_messages(conn: UserConn, job: Enqueued | int, to: Enqueued | int, *, schema: str | None = None) -> int: ...
-@overload
-def hand_on_messages(
-    conn: AsyncUserConn, job: Enqueued | int, to: Enqueued | int, *, schema: str | None = None
-) -> Coroutine[Any, Any, int]: ...
+@sync_or_async
 def hand_on_messages(
     conn: UserConn | AsyncUserConn, job: Enqueued | int, to: Enqueued | int, *, schema: str | None = None
 ) -> int | Coroutine[Any, Any, int]:

@@ -10,16 +10,16 @@ from __future__ import annotations
 
 from collections.abc import Coroutine
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, overload
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from supervisor import adapters
 from supervisor.db.queries import citus as citus_sql
 from supervisor.errors import NodeUnknown
+from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
-    from supervisor.model.connections import AsyncUserConn, UserConn
 
 __all__ = ["CitusNode", "node_of"]
 
@@ -38,12 +38,7 @@ class CitusNode:
     is_here: bool
 
 
-@overload
-def node_of(conn: UserConn, table: str, tenant: int | str | UUID | None = None) -> CitusNode: ...
-@overload
-def node_of(
-    conn: AsyncUserConn, table: str, tenant: int | str | UUID | None = None
-) -> Coroutine[Any, Any, CitusNode]: ...
+@sync_or_async
 def node_of(
     conn: UserConn | AsyncUserConn, table: str, tenant: int | str | UUID | None = None
 ) -> CitusNode | Coroutine[Any, Any, CitusNode]:

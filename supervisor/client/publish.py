@@ -19,7 +19,7 @@ Elsewhere: checks (model/new_event.py, model/payload.py); statements (db/queries
 from __future__ import annotations
 
 from collections.abc import Coroutine, Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, overload
+from typing import TYPE_CHECKING, Any
 from uuid import UUID
 
 from supervisor import adapters
@@ -27,39 +27,18 @@ from supervisor.client.tracing import current_context
 from supervisor.db.queries import publish as publish_sql
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidEvent, InvalidJob
+from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.new_event import NewEvent, Published
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.adapters.operation import Operation
     from supervisor.db.queries.publish import PublishAnswer
-    from supervisor.model.connections import AsyncUserConn, UserConn
 
 __all__ = ["NewEvent", "Published", "publish", "publish_many"]
 
 
-@overload
-def publish(
-    conn: UserConn,
-    topic: str,
-    payload: Mapping[str, Any] | None = None,
-    *,
-    key: str | None = None,
-    headers: Mapping[str, Any] | None = None,
-    event_id: UUID | str | None = None,
-    schema: str | None = None,
-) -> Published: ...
-@overload
-def publish(
-    conn: AsyncUserConn,
-    topic: str,
-    payload: Mapping[str, Any] | None = None,
-    *,
-    key: str | None = None,
-    headers: Mapping[str, Any] | None = None,
-    event_id: UUID | str | None = None,
-    schema: str | None = None,
-) -> Coroutine[Any, Any, Published]: ...
+@sync_or_async
 def publish(
     conn: UserConn | AsyncUserConn,
     topic: str,
@@ -97,12 +76,7 @@ def publish(
     return adapter.run(operation())
 
 
-@overload
-def publish_many(conn: UserConn, events: Iterable[NewEvent], *, schema: str | None = None) -> list[Published]: ...
-@overload
-def publish_many(
-    conn: AsyncUserConn, events: Iterable[NewEvent], *, schema: str | None = None
-) -> Coroutine[Any, Any, list[Published]]: ...
+@sync_or_async
 def publish_many(
     conn: UserConn | AsyncUserConn, events: Iterable[NewEvent], *, schema: str | None = None
 ) -> list[Published] | Coroutine[Any, Any, list[Published]]:

@@ -14,19 +14,17 @@ Elsewhere: the same for SQL (db/schema/functions/057_steps.sql); waiting (durabl
 from __future__ import annotations
 
 from collections.abc import Coroutine, Mapping
-from typing import TYPE_CHECKING, Any, Final, overload
+from typing import Any, Final
 
 from supervisor import adapters
 from supervisor.db.queries import signals as signals_sql
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob
+from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.job_options import Seconds, check_seconds
 from supervisor.model.payload import check_key, encode_value
 from supervisor.model.steps import MAX_STEP_BYTES, MAX_STEP_NAME_BYTES
 from supervisor.runtime.encryption import seal
-
-if TYPE_CHECKING:
-    from supervisor.model.connections import AsyncUserConn, UserConn
 
 __all__ = ["remove_signal", "signal", "signal_many"]
 
@@ -35,14 +33,7 @@ MAX_KEPT_S: Final = 366 * 86_400.0
 MAX_BULK_BYTES: Final = 64 * 1024 * 1024
 
 
-@overload
-def signal(
-    conn: UserConn, name: str, value: object = None, *, keep: Seconds = KEPT_S, schema: str | None = None
-) -> bool: ...
-@overload
-def signal(
-    conn: AsyncUserConn, name: str, value: object = None, *, keep: Seconds = KEPT_S, schema: str | None = None
-) -> Coroutine[Any, Any, bool]: ...
+@sync_or_async
 def signal(
     conn: UserConn | AsyncUserConn,
     name: str,
@@ -80,14 +71,7 @@ def signal(
     return adapters.of(conn).run(signals_sql.signal(where, name, text, kept_s))
 
 
-@overload
-def signal_many(
-    conn: UserConn, signals: Mapping[str, object], *, keep: Seconds = KEPT_S, schema: str | None = None
-) -> set[str]: ...
-@overload
-def signal_many(
-    conn: AsyncUserConn, signals: Mapping[str, object], *, keep: Seconds = KEPT_S, schema: str | None = None
-) -> Coroutine[Any, Any, set[str]]: ...
+@sync_or_async
 def signal_many(
     conn: UserConn | AsyncUserConn, signals: Mapping[str, object], *, keep: Seconds = KEPT_S, schema: str | None = None
 ) -> set[str] | Coroutine[Any, Any, set[str]]:
@@ -116,10 +100,7 @@ def _text(name: str, value: object) -> str:
     return seal(encode_value(value, field="value", max_bytes=MAX_STEP_BYTES))
 
 
-@overload
-def remove_signal(conn: UserConn, name: str, *, schema: str | None = None) -> bool: ...
-@overload
-def remove_signal(conn: AsyncUserConn, name: str, *, schema: str | None = None) -> Coroutine[Any, Any, bool]: ...
+@sync_or_async
 def remove_signal(
     conn: UserConn | AsyncUserConn, name: str, *, schema: str | None = None
 ) -> bool | Coroutine[Any, Any, bool]:

@@ -13,7 +13,7 @@ from __future__ import annotations
 import inspect
 import json
 from collections.abc import Callable, Collection, Coroutine, Mapping
-from typing import TYPE_CHECKING, Any, NamedTuple, overload
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from supervisor import adapters
 from supervisor.adapters.operation import Block
@@ -23,6 +23,7 @@ from supervisor.db.queries.correction import command
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, PayloadInvalid
 from supervisor.model.batch import BatchSignature
+from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.finders import find
 from supervisor.model.handler import registry
 from supervisor.model.job_options import Enqueued
@@ -32,7 +33,6 @@ from supervisor.runtime import encryption
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
-    from supervisor.model.connections import AsyncUserConn, UserConn
     from supervisor.model.keys import Arguments
 
 HandlerCheck = Callable[[str, Mapping[str, Any], Mapping[str, Any]], dict[str, Any] | None]
@@ -55,34 +55,7 @@ class Corrected(NamedTuple):
     kept_steps: tuple[str, ...]
 
 
-@overload
-def correct_job(
-    conn: UserConn,
-    job: Enqueued | int,
-    arguments: Mapping[str, Any] | None = None,
-    *,
-    remove: Collection[str] = (),
-    queue: str | None = None,
-    priority: int | None = None,
-    retry: bool = False,
-    from_step: str | None = None,
-    by: str | None = None,
-    schema: str | None = None,
-) -> Corrected: ...
-@overload
-def correct_job(
-    conn: AsyncUserConn,
-    job: Enqueued | int,
-    arguments: Mapping[str, Any] | None = None,
-    *,
-    remove: Collection[str] = (),
-    queue: str | None = None,
-    priority: int | None = None,
-    retry: bool = False,
-    from_step: str | None = None,
-    by: str | None = None,
-    schema: str | None = None,
-) -> Coroutine[Any, Any, Corrected]: ...
+@sync_or_async
 def correct_job(
     conn: UserConn | AsyncUserConn,
     job: Enqueued | int,

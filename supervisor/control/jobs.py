@@ -38,6 +38,7 @@ from supervisor.control.selection import JobFilter, given, with_filter
 from supervisor.db.queries import job_commands as commands
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob
+from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.job_options import MAX_DELAY_S, Enqueued, check_seconds
 from supervisor.model.new_job import check_run_at
 from supervisor.model.payload import check_key, encode_value
@@ -45,7 +46,6 @@ from supervisor.model.steps import MAX_STEP_BYTES
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
-    from supervisor.model.connections import AsyncUserConn, UserConn
 
 __all__ = [
     "Cancelled",
@@ -119,28 +119,7 @@ class Deleted(NamedTuple):
     running: int
 
 
-@overload
-def cancel_jobs(
-    conn: UserConn,
-    jobs: JobsOrIds | None = None,
-    *,
-    force: bool = False,
-    grace: timedelta | float = GRACE_S,
-    dry_run: bool = False,
-    schema: str | None = None,
-    **filters: Unpack[JobFilter],
-) -> Cancelled: ...
-@overload
-def cancel_jobs(
-    conn: AsyncUserConn,
-    jobs: JobsOrIds | None = None,
-    *,
-    force: bool = False,
-    grace: timedelta | float = GRACE_S,
-    dry_run: bool = False,
-    schema: str | None = None,
-    **filters: Unpack[JobFilter],
-) -> Coroutine[Any, Any, Cancelled]: ...
+@sync_or_async
 @with_filter
 def cancel_jobs(
     conn: UserConn | AsyncUserConn,
@@ -171,30 +150,7 @@ def cancel_jobs(
     return _give(conn, schema, command, jobs, filters, dry_run, lambda answer: Cancelled(answer.done, answer.asked))
 
 
-@overload
-def retry_jobs(
-    conn: UserConn,
-    jobs: JobsOrIds | None = None,
-    *,
-    dry_run: bool = False,
-    from_step: str | None = None,
-    from_start: bool = False,
-    new_keys: bool = False,
-    schema: str | None = None,
-    **filters: Unpack[JobFilter],
-) -> Retried: ...
-@overload
-def retry_jobs(
-    conn: AsyncUserConn,
-    jobs: JobsOrIds | None = None,
-    *,
-    dry_run: bool = False,
-    from_step: str | None = None,
-    from_start: bool = False,
-    new_keys: bool = False,
-    schema: str | None = None,
-    **filters: Unpack[JobFilter],
-) -> Coroutine[Any, Any, Retried]: ...
+@sync_or_async
 @with_filter
 def retry_jobs(
     conn: UserConn | AsyncUserConn,
@@ -237,28 +193,7 @@ def retry_jobs(
     return _give(conn, schema, command, jobs, filters, dry_run, lambda answer: Retried(answer.done, len(answer.left)))
 
 
-@overload
-def reschedule_jobs(
-    conn: UserConn,
-    jobs: JobsOrIds | None = None,
-    *,
-    run_at: datetime | None = None,
-    in_: timedelta | float | None = None,
-    dry_run: bool = False,
-    schema: str | None = None,
-    **filters: Unpack[JobFilter],
-) -> Rescheduled: ...
-@overload
-def reschedule_jobs(
-    conn: AsyncUserConn,
-    jobs: JobsOrIds | None = None,
-    *,
-    run_at: datetime | None = None,
-    in_: timedelta | float | None = None,
-    dry_run: bool = False,
-    schema: str | None = None,
-    **filters: Unpack[JobFilter],
-) -> Coroutine[Any, Any, Rescheduled]: ...
+@sync_or_async
 @with_filter
 def reschedule_jobs(
     conn: UserConn | AsyncUserConn,
@@ -298,22 +233,7 @@ def reschedule_jobs(
     return _give(conn, schema, command, jobs, filters, dry_run, result)
 
 
-@overload
-def release_order(
-    conn: UserConn,
-    jobs: JobsOrIds | None = None,
-    *,
-    schema: str | None = None,
-    **filters: Unpack[JobFilter],
-) -> int: ...
-@overload
-def release_order(
-    conn: AsyncUserConn,
-    jobs: JobsOrIds | None = None,
-    *,
-    schema: str | None = None,
-    **filters: Unpack[JobFilter],
-) -> Coroutine[Any, Any, int]: ...
+@sync_or_async
 @with_filter
 def release_order(
     conn: UserConn | AsyncUserConn,
@@ -336,24 +256,7 @@ def release_order(
     return _give(conn, schema, ReleaseOrder(), jobs, filters, False, lambda answer: answer.done)
 
 
-@overload
-def delete_jobs(
-    conn: UserConn,
-    jobs: JobsOrIds | None = None,
-    *,
-    dry_run: bool = False,
-    schema: str | None = None,
-    **filters: Unpack[JobFilter],
-) -> Deleted: ...
-@overload
-def delete_jobs(
-    conn: AsyncUserConn,
-    jobs: JobsOrIds | None = None,
-    *,
-    dry_run: bool = False,
-    schema: str | None = None,
-    **filters: Unpack[JobFilter],
-) -> Coroutine[Any, Any, Deleted]: ...
+@sync_or_async
 @with_filter
 def delete_jobs(
     conn: UserConn | AsyncUserConn,

@@ -22,7 +22,7 @@ from __future__ import annotations
 import re
 from collections.abc import Coroutine
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
 from supervisor import adapters
 from supervisor.db.queries import queues as queues_sql
@@ -30,13 +30,13 @@ from supervisor.db.queries.queues import QueueSettings
 from supervisor.db.sending import ask
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, InvalidQueue
+from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.job_options import check_int
 from supervisor.model.payload import check_name, check_text
 from supervisor.runtime.durations import sum_of
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
-    from supervisor.model.connections import AsyncUserConn, UserConn
 
 __all__ = ["QueueSettings", "pause_queue", "queue_settings", "resume_queue", "set_queue", "unset_queue"]
 
@@ -49,12 +49,7 @@ RATE_PERIOD_S: Final = (1.0, 366 * 86400.0)
 MAX_BY_BYTES: Final = 200
 
 
-@overload
-def pause_queue(conn: UserConn, queue: str, *, by: str | None = None, schema: str | None = None) -> bool: ...
-@overload
-def pause_queue(
-    conn: AsyncUserConn, queue: str, *, by: str | None = None, schema: str | None = None
-) -> Coroutine[Any, Any, bool]: ...
+@sync_or_async
 def pause_queue(
     conn: UserConn | AsyncUserConn, queue: str, *, by: str | None = None, schema: str | None = None
 ) -> bool | Coroutine[Any, Any, bool]:
@@ -77,10 +72,7 @@ def pause_queue(
     return _whether(conn, schema, "pause_queue", queue=queue, by=by)
 
 
-@overload
-def resume_queue(conn: UserConn, queue: str, *, schema: str | None = None) -> bool: ...
-@overload
-def resume_queue(conn: AsyncUserConn, queue: str, *, schema: str | None = None) -> Coroutine[Any, Any, bool]: ...
+@sync_or_async
 def resume_queue(
     conn: UserConn | AsyncUserConn, queue: str, *, schema: str | None = None
 ) -> bool | Coroutine[Any, Any, bool]:
@@ -89,28 +81,7 @@ def resume_queue(
     return _whether(conn, schema, "resume_queue", queue=queue)
 
 
-@overload
-def set_queue(
-    conn: UserConn,
-    queue: str,
-    *,
-    max_running: int | None = None,
-    rate_limit: int | None = None,
-    rate_period: float | timedelta | None = None,
-    max_per_worker: int | None = None,
-    schema: str | None = None,
-) -> None: ...
-@overload
-def set_queue(
-    conn: AsyncUserConn,
-    queue: str,
-    *,
-    max_running: int | None = None,
-    rate_limit: int | None = None,
-    rate_period: float | timedelta | None = None,
-    max_per_worker: int | None = None,
-    schema: str | None = None,
-) -> Coroutine[Any, Any, None]: ...
+@sync_or_async
 def set_queue(
     conn: UserConn | AsyncUserConn,
     queue: str,
@@ -162,12 +133,7 @@ def set_queue(
     return adapters.of(conn, InvalidQueue).run(operation())
 
 
-@overload
-def unset_queue(conn: UserConn, queue: str, *, what: What | None = None, schema: str | None = None) -> bool: ...
-@overload
-def unset_queue(
-    conn: AsyncUserConn, queue: str, *, what: What | None = None, schema: str | None = None
-) -> Coroutine[Any, Any, bool]: ...
+@sync_or_async
 def unset_queue(
     conn: UserConn | AsyncUserConn, queue: str, *, what: What | None = None, schema: str | None = None
 ) -> bool | Coroutine[Any, Any, bool]:
@@ -179,10 +145,7 @@ def unset_queue(
     return _whether(conn, schema, "unset_queue", queue=queue, what=what)
 
 
-@overload
-def queue_settings(conn: UserConn, *, schema: str | None = None) -> list[QueueSettings]: ...
-@overload
-def queue_settings(conn: AsyncUserConn, *, schema: str | None = None) -> Coroutine[Any, Any, list[QueueSettings]]: ...
+@sync_or_async
 def queue_settings(
     conn: UserConn | AsyncUserConn, *, schema: str | None = None
 ) -> list[QueueSettings] | Coroutine[Any, Any, list[QueueSettings]]:

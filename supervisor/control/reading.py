@@ -18,7 +18,7 @@ import json
 from collections.abc import Coroutine, Iterator, Mapping
 from dataclasses import dataclass, field, fields
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, Literal, Unpack, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, Unpack
 
 from supervisor import adapters
 from supervisor.control import paging
@@ -28,12 +28,12 @@ from supervisor.control.selection import JobFilter, select, with_filter
 from supervisor.db.queries.details import details
 from supervisor.db.sending import moment
 from supervisor.db.statements import queue_schema
+from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.job_options import Enqueued, check_int
 from supervisor.runtime.encryption import open_
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
-    from supervisor.model.connections import AsyncUserConn, UserConn
 
 MAX_LISTED: Final = 1_000
 
@@ -192,12 +192,7 @@ class JobList:
         return len(self.jobs)
 
 
-@overload
-def get_job(conn: UserConn, job: Enqueued | int, *, schema: str | None = None) -> JobInfo | None: ...
-@overload
-def get_job(
-    conn: AsyncUserConn, job: Enqueued | int, *, schema: str | None = None
-) -> Coroutine[Any, Any, JobInfo | None]: ...
+@sync_or_async
 def get_job(
     conn: UserConn | AsyncUserConn, job: Enqueued | int, *, schema: str | None = None
 ) -> JobInfo | Coroutine[Any, Any, JobInfo | None] | None:
@@ -222,24 +217,7 @@ def get_job(
     return adapters.of(conn).run(operation())
 
 
-@overload
-def list_jobs(
-    conn: UserConn,
-    *,
-    limit: int = 50,
-    before: int | None = None,
-    schema: str | None = None,
-    **filters: Unpack[JobFilter],
-) -> JobList: ...
-@overload
-def list_jobs(
-    conn: AsyncUserConn,
-    *,
-    limit: int = 50,
-    before: int | None = None,
-    schema: str | None = None,
-    **filters: Unpack[JobFilter],
-) -> Coroutine[Any, Any, JobList]: ...
+@sync_or_async
 @with_filter
 def list_jobs(
     conn: UserConn | AsyncUserConn,

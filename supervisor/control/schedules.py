@@ -29,7 +29,7 @@ import json
 import warnings
 from collections.abc import Callable, Coroutine, Mapping
 from datetime import UTC, datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, Unpack
 
 from supervisor import adapters
 from supervisor.db.queries import enqueue as enqueue_sql
@@ -37,6 +37,7 @@ from supervisor.db.queries import schedules as schedules_sql
 from supervisor.db.queries.schedules import Schedule
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, InvalidSchedule
+from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.cron import check_missed, read_timing
 from supervisor.model.cron_pitfalls import warn_of_schedule, year_field
 from supervisor.model.handler import Handler
@@ -51,7 +52,6 @@ from supervisor.runtime.advice import warn
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Row
-    from supervisor.model.connections import AsyncUserConn, UserConn
 
 __all__ = [
     "Added",
@@ -163,36 +163,7 @@ class Added(NamedTuple):
     created: bool
 
 
-@overload
-def add_schedule(
-    conn: UserConn,
-    name: str,
-    kind: str | Handler[...],
-    payload: Mapping[str, Any] | None = None,
-    *,
-    cron: str | None = None,
-    every: timedelta | float | None = None,
-    jitter: timedelta | float | None = None,
-    tz: str | None = None,
-    missed: int | str = "once",
-    schema: str | None = None,
-    **options: Unpack[ScheduledOptions],
-) -> bool: ...
-@overload
-def add_schedule(
-    conn: AsyncUserConn,
-    name: str,
-    kind: str | Handler[...],
-    payload: Mapping[str, Any] | None = None,
-    *,
-    cron: str | None = None,
-    every: timedelta | float | None = None,
-    jitter: timedelta | float | None = None,
-    tz: str | None = None,
-    missed: int | str = "once",
-    schema: str | None = None,
-    **options: Unpack[ScheduledOptions],
-) -> Coroutine[Any, Any, bool]: ...
+@sync_or_async
 def add_schedule(
     conn: UserConn | AsyncUserConn,
     name: str,
@@ -275,10 +246,7 @@ def add_schedule(
     return adapters.of(conn, InvalidSchedule).run(operation())
 
 
-@overload
-def remove_schedule(conn: UserConn, name: str, *, schema: str | None = None) -> bool: ...
-@overload
-def remove_schedule(conn: AsyncUserConn, name: str, *, schema: str | None = None) -> Coroutine[Any, Any, bool]: ...
+@sync_or_async
 def remove_schedule(
     conn: UserConn | AsyncUserConn, name: str, *, schema: str | None = None
 ) -> bool | Coroutine[Any, Any, bool]:
@@ -291,12 +259,7 @@ def remove_schedule(
     return _send(conn, schema, _first, "remove_schedule", name=name)
 
 
-@overload
-def schedules(conn: UserConn, *, prefix: str | None = None, schema: str | None = None) -> list[Schedule]: ...
-@overload
-def schedules(
-    conn: AsyncUserConn, *, prefix: str | None = None, schema: str | None = None
-) -> Coroutine[Any, Any, list[Schedule]]: ...
+@sync_or_async
 def schedules(
     conn: UserConn | AsyncUserConn, *, prefix: str | None = None, schema: str | None = None
 ) -> list[Schedule] | Coroutine[Any, Any, list[Schedule]]:
@@ -311,12 +274,7 @@ def schedules(
     return adapters.of(conn, InvalidSchedule).run(schedules_sql.entries(queue_schema(schema), prefix))
 
 
-@overload
-def pause_schedule(conn: UserConn, name: str, *, by: str | None = None, schema: str | None = None) -> bool: ...
-@overload
-def pause_schedule(
-    conn: AsyncUserConn, name: str, *, by: str | None = None, schema: str | None = None
-) -> Coroutine[Any, Any, bool]: ...
+@sync_or_async
 def pause_schedule(
     conn: UserConn | AsyncUserConn, name: str, *, by: str | None = None, schema: str | None = None
 ) -> bool | Coroutine[Any, Any, bool]:
@@ -339,10 +297,7 @@ def pause_schedule(
     return _send(conn, schema, _first, "pause_schedule", name=name, by=by)
 
 
-@overload
-def resume_schedule(conn: UserConn, name: str, *, schema: str | None = None) -> bool: ...
-@overload
-def resume_schedule(conn: AsyncUserConn, name: str, *, schema: str | None = None) -> Coroutine[Any, Any, bool]: ...
+@sync_or_async
 def resume_schedule(
     conn: UserConn | AsyncUserConn, name: str, *, schema: str | None = None
 ) -> bool | Coroutine[Any, Any, bool]:
@@ -354,12 +309,7 @@ def resume_schedule(
     return _send(conn, schema, _first, "resume_schedule", name=name)
 
 
-@overload
-def run_schedule(conn: UserConn, name: str, *, by: str | None = None, schema: str | None = None) -> Added: ...
-@overload
-def run_schedule(
-    conn: AsyncUserConn, name: str, *, by: str | None = None, schema: str | None = None
-) -> Coroutine[Any, Any, Added]: ...
+@sync_or_async
 def run_schedule(
     conn: UserConn | AsyncUserConn, name: str, *, by: str | None = None, schema: str | None = None
 ) -> Added | Coroutine[Any, Any, Added]:
@@ -371,32 +321,7 @@ def run_schedule(
     return _send(conn, schema, _added, "run_schedule", name=name, by=by)
 
 
-@overload
-def set_schedule(
-    conn: UserConn,
-    name: str,
-    *,
-    cron: str | None = None,
-    every: timedelta | float | None = None,
-    jitter: timedelta | float | None = None,
-    tz: str | None = None,
-    missed: int | str | None = None,
-    by: str | None = None,
-    schema: str | None = None,
-) -> None: ...
-@overload
-def set_schedule(
-    conn: AsyncUserConn,
-    name: str,
-    *,
-    cron: str | None = None,
-    every: timedelta | float | None = None,
-    jitter: timedelta | float | None = None,
-    tz: str | None = None,
-    missed: int | str | None = None,
-    by: str | None = None,
-    schema: str | None = None,
-) -> Coroutine[Any, Any, None]: ...
+@sync_or_async
 def set_schedule(
     conn: UserConn | AsyncUserConn,
     name: str,
@@ -448,10 +373,7 @@ def set_schedule(
     return adapters.of(conn, InvalidSchedule).run(operation())
 
 
-@overload
-def unset_schedule(conn: UserConn, name: str, *, schema: str | None = None) -> bool: ...
-@overload
-def unset_schedule(conn: AsyncUserConn, name: str, *, schema: str | None = None) -> Coroutine[Any, Any, bool]: ...
+@sync_or_async
 def unset_schedule(
     conn: UserConn | AsyncUserConn, name: str, *, schema: str | None = None
 ) -> bool | Coroutine[Any, Any, bool]:

@@ -16,7 +16,7 @@ import secrets
 from collections.abc import Callable, Coroutine, Generator
 from contextlib import nullcontext
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar, overload, runtime_checkable
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar, runtime_checkable
 
 from supervisor import adapters, compatibility
 from supervisor.adapters.base import AsyncAdapter, SyncAdapter
@@ -33,6 +33,7 @@ from supervisor.inline.ran import Ran
 from supervisor.model import follow_up_rules
 from supervisor.model.backoff import Backoff
 from supervisor.model.claims import SettledJob
+from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.handler import registry
 from supervisor.model.job_options import MAX_DELAY_S, check_int, check_seconds
 from supervisor.model.outcome import Outcome
@@ -44,7 +45,6 @@ if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.adapters.operation import Operation
     from supervisor.model.claims import ClaimedJob
-    from supervisor.model.connections import AsyncUserConn, UserConn
     from supervisor.worker.shared_services import SharedServices
 
 _ABORTED: Final = Outcome(
@@ -92,24 +92,7 @@ class CallOfTest:
 Actions: TypeAlias = "Generator[Operation[Any] | Performs, Any, T]"
 
 
-@overload
-def drain(
-    conn: UserConn,
-    *,
-    queue: str | None = None,
-    ahead: timedelta | float = 0,
-    limit: int = 1000,
-    schema: str | None = None,
-) -> list[Ran]: ...
-@overload
-def drain(
-    conn: AsyncUserConn,
-    *,
-    queue: str | None = None,
-    ahead: timedelta | float = 0,
-    limit: int = 1000,
-    schema: str | None = None,
-) -> Coroutine[Any, Any, list[Ran]]: ...
+@sync_or_async
 def drain(
     conn: UserConn | AsyncUserConn,
     *,

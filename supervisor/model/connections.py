@@ -1,4 +1,4 @@
-"""The types of connections that users may pass, for type checkers.
+"""The types of connections that users may pass, and of the functions that take them, for type checkers.
 
 They are protocols, so that neither this package nor its users need the libraries or their stubs. Each protocol names
 members that only one class of connections has. At run time the adapters check the class itself.
@@ -6,11 +6,17 @@ members that only one class of connections has. At run time the adapters check t
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Any, Concatenate, ParamSpec, Protocol, TypeAlias, TypeVar, cast, overload
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+
     from psycopg import AsyncConnection, Connection
     from psycopg_pool import AsyncConnectionPool, ConnectionPool
+
+P = ParamSpec("P")
+T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
 
 SyncConn: TypeAlias = "Connection[Any]"
 AsyncConn: TypeAlias = "AsyncConnection[Any]"
@@ -93,3 +99,23 @@ UserConn: TypeAlias = "SyncConn | Psycopg2Connection | DjangoConnection | SqlAlc
 AsyncUserConn: TypeAlias = "AsyncConn | SqlAlchemyAsyncConnection | SqlAlchemyAsyncSession | AsyncpgConnection"
 SyncSource: TypeAlias = "UserConn | ConnectionPool[Any]"
 AsyncSource: TypeAlias = "AsyncUserConn | AsyncConnectionPool[Any] | str | SharedWaits"
+
+
+class SyncOrAsync(Protocol[P, T_co]):
+    """A function that returns its result for a synchronous connection, and a coroutine for an async connection."""
+
+    __name__: str
+    __qualname__: str
+
+    @overload
+    def __call__(self, conn: UserConn, *args: P.args, **kwargs: P.kwargs) -> T_co: ...
+    @overload
+    def __call__(self, conn: AsyncUserConn, *args: P.args, **kwargs: P.kwargs) -> Coroutine[Any, Any, T_co]: ...
+
+
+def sync_or_async(function: Callable[Concatenate[Any, P], T | Coroutine[Any, Any, T]]) -> SyncOrAsync[P, T]:
+    """Tell type checkers that the first parameter of *function*, `conn`, decides whether it returns a coroutine.
+
+    The function is returned unchanged.
+    """
+    return cast("SyncOrAsync[P, T]", function)

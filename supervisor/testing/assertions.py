@@ -7,19 +7,19 @@ from collections import Counter
 from collections.abc import Coroutine, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, overload
+from typing import TYPE_CHECKING, Any, Final
 
 from pydantic_core import to_jsonable_python
 
 from supervisor import adapters
 from supervisor.db.queries import testing as testing_sql
 from supervisor.db.statements import queue_schema
+from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.handler import Handler
 from supervisor.runtime.encryption import open_
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Row
-    from supervisor.model.connections import AsyncUserConn, UserConn
 
 _MOST_SHOWN: Final = 10
 
@@ -54,28 +54,7 @@ class EnqueuedJob:
         return f"EnqueuedJob({', '.join(f'{name}={getattr(self, name)!r}' for name in names)})"
 
 
-@overload
-def assert_enqueued(
-    conn: UserConn,
-    kind: str | Handler[...],
-    payload: Mapping[str, Any] | None = None,
-    *,
-    count: int | None = None,
-    queue: str | None = None,
-    unique_key: str | None = None,
-    schema: str | None = None,
-) -> list[EnqueuedJob]: ...
-@overload
-def assert_enqueued(
-    conn: AsyncUserConn,
-    kind: str | Handler[...],
-    payload: Mapping[str, Any] | None = None,
-    *,
-    count: int | None = None,
-    queue: str | None = None,
-    unique_key: str | None = None,
-    schema: str | None = None,
-) -> Coroutine[Any, Any, list[EnqueuedJob]]: ...
+@sync_or_async
 def assert_enqueued(
     conn: UserConn | AsyncUserConn,
     kind: str | Handler[...],

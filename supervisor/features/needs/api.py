@@ -16,20 +16,20 @@ Elsewhere: the page for users (docs/outages.md); how a need closes by itself (db
 from __future__ import annotations
 
 from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Final, overload
+from typing import TYPE_CHECKING, Final
 
 from supervisor import adapters
 from supervisor.db.sending import ask
 from supervisor.db.statements import queue_schema
 from supervisor.features.needs import queries as needs_sql
 from supervisor.features.needs.queries import Need
+from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.job_options import Seconds, check_seconds
 from supervisor.model.outcome import MAX_NEED_BYTES
 from supervisor.model.payload import check_name, check_text
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
-    from supervisor.model.connections import AsyncUserConn, UserConn
 
 __all__ = ["Need", "close_need", "needs", "open_need"]
 
@@ -38,10 +38,7 @@ MAX_CLOSED_S: Final = 31 * 86_400.0
 _MAX_BY_BYTES: Final = 200
 
 
-@overload
-def needs(conn: UserConn, *, schema: str | None = None) -> list[Need]: ...
-@overload
-def needs(conn: AsyncUserConn, *, schema: str | None = None) -> Coroutine[None, None, list[Need]]: ...
+@sync_or_async
 def needs(
     conn: UserConn | AsyncUserConn, *, schema: str | None = None
 ) -> list[Need] | Coroutine[None, None, list[Need]]:
@@ -52,14 +49,7 @@ def needs(
     return adapters.of(conn).run(needs_sql.listed(queue_schema(schema)))
 
 
-@overload
-def close_need(
-    conn: UserConn, name: str, *, for_: Seconds = CLOSED_S, by: str | None = None, schema: str | None = None
-) -> bool: ...
-@overload
-def close_need(
-    conn: AsyncUserConn, name: str, *, for_: Seconds = CLOSED_S, by: str | None = None, schema: str | None = None
-) -> Coroutine[None, None, bool]: ...
+@sync_or_async
 def close_need(
     conn: UserConn | AsyncUserConn,
     name: str,
@@ -93,10 +83,7 @@ def close_need(
     return adapters.of(conn).run(_changed(queue_schema(schema), "close_need", name=name, for_s=for_s, by=by))
 
 
-@overload
-def open_need(conn: UserConn, name: str, *, schema: str | None = None) -> bool: ...
-@overload
-def open_need(conn: AsyncUserConn, name: str, *, schema: str | None = None) -> Coroutine[None, None, bool]: ...
+@sync_or_async
 def open_need(
     conn: UserConn | AsyncUserConn, name: str, *, schema: str | None = None
 ) -> bool | Coroutine[None, None, bool]:

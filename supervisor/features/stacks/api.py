@@ -14,7 +14,7 @@ import time
 from collections.abc import Coroutine
 from dataclasses import dataclass
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final, overload
+from typing import TYPE_CHECKING, Any, Final
 
 from supervisor import adapters
 from supervisor.adapters.operation import while_listening
@@ -23,12 +23,12 @@ from supervisor.db.statements import queue_schema
 from supervisor.errors import CannotWait
 from supervisor.features.stacks import queries as stacks_sql
 from supervisor.features.stacks.model import Stack, from_data
+from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.job_options import Enqueued, Seconds, check_timeout
 
 if TYPE_CHECKING:
     from supervisor.adapters.base import Adapter
     from supervisor.adapters.operation import Operation
-    from supervisor.model.connections import AsyncUserConn, UserConn
 
 TIMEOUT_S: Final = 10.0
 MAX_WAIT_S: Final = 3600
@@ -60,14 +60,7 @@ class JobStack:
     note: str | None
 
 
-@overload
-def job_stack(
-    conn: UserConn, job: Enqueued | int, *, timeout: Seconds = TIMEOUT_S, schema: str | None = None
-) -> JobStack | None: ...
-@overload
-def job_stack(
-    conn: AsyncUserConn, job: Enqueued | int, *, timeout: Seconds = TIMEOUT_S, schema: str | None = None
-) -> Coroutine[Any, Any, JobStack | None]: ...
+@sync_or_async
 def job_stack(
     conn: UserConn | AsyncUserConn, job: Enqueued | int, *, timeout: Seconds = TIMEOUT_S, schema: str | None = None
 ) -> JobStack | Coroutine[Any, Any, JobStack | None] | None:
