@@ -23,7 +23,7 @@ _LISTS: Final = re.compile(r"(.*?)\)\s*(?:returns\s+table\s*\((.*?)\)|returns\s|
 _DECLARATION: Final = re.compile(r"(?:^|,)\s*(out\s+)?(\w+)\s+(double precision|[\w{}.]+)(\[\])?")
 
 
-class Signature(NamedTuple):
+class SqlSignature(NamedTuple):
     """One form of a function.
 
     Attributes:
@@ -47,12 +47,12 @@ def heads(script: str) -> Iterator[tuple[str, str]]:
     return ((found[1], found[2]) for found in _DEFINITION.finditer(script))
 
 
-def parse(function: str, head: str) -> Signature:
+def parse(function: str, head: str) -> SqlSignature:
     """The signature in a *head* that `heads` has found."""
     lists = _LISTS.match(_COMMENT_OR_STRING.sub("", head))
     if lists is None:
         raise RuntimeError(f"cannot parse the signature of the SQL function {function}")
-    signature = Signature(function, {}, [name for _, name, _, _ in _DECLARATION.findall(lists[2] or "")])
+    signature = SqlSignature(function, {}, [name for _, name, _, _ in _DECLARATION.findall(lists[2] or "")])
     for out, name, type_, brackets in _DECLARATION.findall(lists[1]):
         if out:
             signature.columns.append(name)

@@ -98,7 +98,7 @@ def statement(name: str, schema: str) -> bytes:
     return render("\n".join(lines).strip(), schema).encode()
 
 
-def signature(function: str) -> signatures.Signature:
+def signature(function: str) -> signatures.SqlSignature:
     """The current form of *function*. The forms that are kept for earlier releases have fewer parameters."""
     forms = [signatures.parse(function, head) for head in function_heads()[function]]
     return max(forms, key=lambda form: len(form.parameters))
