@@ -1,8 +1,3 @@
--- need_seen: report what runs have shown about needs. See functions/049_needs.sql.
-select {schema}.need_seen(%(names)s::text[], %(whats)s::text[], %(kinds)s::text[], %(sites)s::text[], %(jobs)s::bigint[],
-                          %(ages_s)s::float8[])
-
-
 -- needs: list what jobs lack or have lacked lately. See functions/049_needs.sql. Points in time are returned as texts.
 select n.name, n.state, to_json(n.since) #>> '{}', to_json(n.until) #>> '{}', n.closed_by, n.waiting, n.error,
        greatest(0, extract(epoch from clock_timestamp() - n.since))::float8
@@ -15,7 +10,3 @@ select w.need from {schema}.need_job w where w.job_id = %(id)s and coalesce(w.wa
 
 -- close_need: hold the jobs that need something. See functions/049_needs.sql.
 select {schema}.close_need(%(name)s, make_interval(secs => %(for_s)s::float8), coalesce(%(by)s::text, session_user))
-
-
--- open_need: admit all jobs that wait for a need. See functions/049_needs.sql.
-select {schema}.open_need(%(name)s)
