@@ -27,6 +27,7 @@ CORRECTED = {
     "[pg18-default_transaction_read_only": "it was only a note, although the service could not connect",
     "1 observe/test_numbers.py::test_each_outcome_is_counted": "a job with a newer handler's argument was dead",
     "1 observe/test_numbers.py::test_jobs_taken_from_a": "a lost machine made a job dead that need not have run",
+    "3 upgrade/test_agents.py::test_agents_go_on": "an agent of 0.2.0 whose model had failed once was dead",
     "1 outbox/test_consume.py::test_poison_is_parked": "generated event ids repeated when a stream was made again",
 }
 """These expect a wrong result."""
@@ -232,6 +233,12 @@ EDITS = {
     "12 db/test_roles.py": (
         '"select relname::text, relacl::text',
         '"select relname::text, array(select unnest(relacl)::text order by 1)::text',
+    ),
+    # It asks for the range of every setting, and there are newer ones.
+    "3 process/test_settings.py": (
+        '    "direct_hosts": (None, ',
+        '    **dict.fromkeys("as_release keep_history_by keep_dead_by celery patches_off".split(), (None, None)), '
+        '"direct_hosts": (None, ',
     ),
     # There is a newer kind of step.
     "2 observe/test_numbers.py": (
