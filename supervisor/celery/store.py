@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 def ask_on(conn: object, name: str, **arguments: Any) -> Rows:
-    """Send a statement of db/queries/celery.sql on *conn*."""
+    """Send a statement of celery/queries.sql on *conn*."""
     return adapter_of(conn).run(ask_often(database.schema(), name, **arguments))
 
 

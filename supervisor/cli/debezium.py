@@ -12,7 +12,7 @@ from supervisor.cli.database_options import DatabaseOptions, with_database_optio
 from supervisor.cli.options import DatabaseUrl, Json, Schema
 
 if TYPE_CHECKING:
-    from supervisor.db.queries.debezium import DebeziumState
+    from supervisor.outbox.queries.debezium import DebeziumState
 
 _MAX_BYTES: Final = 1_000_000
 """Just below what a Kafka server accepts by default."""
@@ -48,9 +48,9 @@ def debezium(
     """
     from supervisor.cli.common import connection, load
     from supervisor.cli.error_report import say, wrong_use
-    from supervisor.db.queries import debezium as debezium_sql
     from supervisor.model.new_event import HEADER_NAME, HEADER_NAME_RULE
     from supervisor.outbox.debezium import NAME, ROUTER_HEADER, configuration, default_name
+    from supervisor.outbox.queries import debezium as debezium_sql
 
     if sql and as_json:
         raise wrong_use("--sql", "and --json cannot be used together")
@@ -112,7 +112,7 @@ def switch(
     """
     from supervisor.cli import output
     from supervisor.cli.error_report import wrong_use
-    from supervisor.db.queries import debezium as debezium_sql
+    from supervisor.outbox.queries import debezium as debezium_sql
 
     if mode is Mode.RELAY and max_bytes is not None:
         raise wrong_use("--max-bytes", "is only for debezium")

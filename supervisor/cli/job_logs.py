@@ -12,7 +12,7 @@ from supervisor.cli.options import Decrypt, JobId, Json
 if TYPE_CHECKING:
     from rich.console import Console
 
-    from supervisor.db.queries.logs import RunLog
+    from supervisor.features.job_logs.queries import RunLog
 
 _STYLES: Final = {"debug": "dim", "warning": "yellow", "error": "bold red", "critical": "bold red"}
 
@@ -40,7 +40,7 @@ def logs(
     from supervisor.cli import output
     from supervisor.cli.jobs import no_such_job
     from supervisor.db.queries import operator as operator_sql
-    from supervisor.db.queries.logs import MOST_RUNS, job_logs
+    from supervisor.features.job_logs.queries import MOST_RUNS, job_logs
 
     with db.connect() as conn:
         found = job_logs(conn, db.schema, job_id, decrypt=decrypt)[-(runs or MOST_RUNS) :]

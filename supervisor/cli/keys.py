@@ -2,7 +2,7 @@
 
 Always true: `reencrypt` succeeds only if a count after its last change finds no other key than the first.
 
-Elsewhere: the statements (db/queries/keys.py).
+Elsewhere: the statements (db/queries/encryption_keys.py).
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from supervisor.cli.options import Json
 from supervisor.errors import SettingsInvalid
 
 if TYPE_CHECKING:
-    from supervisor.db.queries.keys import Usage
+    from supervisor.db.queries.encryption_keys import Usage
     from supervisor.runtime.encryption import Keyring
 
 _MOST_WALKS: Final = 5
@@ -32,7 +32,7 @@ def list_(db: DatabaseOptions, as_json: Json = False) -> None:
     running supervisor has.
     """
     from supervisor.cli import output
-    from supervisor.db.queries import keys as keys_sql
+    from supervisor.db.queries import encryption_keys as keys_sql
     from supervisor.runtime.encryption import keyring
 
     db.load()
@@ -77,7 +77,7 @@ def reencrypt(db: DatabaseOptions, as_json: Json = False) -> None:
     unencrypted.
     """
     from supervisor.cli import output
-    from supervisor.db.queries import keys as keys_sql
+    from supervisor.db.queries import encryption_keys as keys_sql
     from supervisor.runtime.encryption import VARIABLE, keyring
 
     db.load()

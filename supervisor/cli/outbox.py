@@ -24,9 +24,9 @@ _BATCH = 500
 def status(db: DatabaseOptions, as_json: Json = False) -> None:
     """Show the number of pending and parked events, and the state of the relays or of Debezium."""
     from supervisor.cli import debezium, output
-    from supervisor.db.queries import debezium as debezium_sql
-    from supervisor.db.queries import outbox as outbox_sql
     from supervisor.db.queries.operator import refusals
+    from supervisor.outbox.queries import debezium as debezium_sql
+    from supervisor.outbox.queries import operator as outbox_sql
 
     with db.connect() as conn, refusals(db.schema):
         state, relays = outbox_sql.state(conn, db.schema), outbox_sql.relays(conn, db.schema)
@@ -77,8 +77,8 @@ def list_(
     """
     from supervisor.cli import output
     from supervisor.cli.error_report import wrong_use
-    from supervisor.db.queries import outbox as outbox_sql
     from supervisor.db.queries.operator import refusals
+    from supervisor.outbox.queries import operator as outbox_sql
 
     if sent and pending:
         raise wrong_use("--sent", "and --pending cannot be used together")
@@ -158,8 +158,8 @@ def _change(
 ) -> None:
     from supervisor.cli import output, plan
     from supervisor.cli.error_report import say, wrong_use
-    from supervisor.db.queries import outbox as outbox_sql
     from supervisor.db.queries.operator import refusals
+    from supervisor.outbox.queries import operator as outbox_sql
 
     if every == bool(ids) or (topic is not None and not every):
         raise wrong_use("[ID]...", "or --all is required, but not both; --topic needs --all")

@@ -11,7 +11,8 @@ Always true: if several blocks for one event and consumer commit, exactly one of
 another one for the same event is open. This module commits and rolls back only the block's own savepoint. On an
 autocommit connection the caller has no transaction, so the block is a transaction of its own.
 
-Elsewhere: the statement (db/queries/inbox.py); pruning (functions/120_inbox.sql); events as jobs (outbox/consumer.py).
+Elsewhere: the statement (outbox/queries/inbox.py); pruning (functions/120_inbox.sql); events as jobs
+(outbox/consumer.py).
 """
 
 from __future__ import annotations
@@ -22,10 +23,10 @@ from uuid import UUID
 
 from supervisor import adapters
 from supervisor.adapters.base import SyncAdapter
-from supervisor.db.queries import inbox as inbox_sql
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidEvent, InvalidJob
 from supervisor.model.payload import check_name, check_text
+from supervisor.outbox.queries import inbox as inbox_sql
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Iterator

@@ -13,7 +13,7 @@ If Debezium is the relay, the database writes the event to its log instead (db/s
 Always true: after InvalidEvent the caller's transaction is as it was. This module never commits, rolls back or closes
 anything of the caller's. A bulk is stored whole or not at all.
 
-Elsewhere: checks (model/new_event.py, model/payload.py); statements (db/queries/publish.py); the relay (outbox/).
+Elsewhere: checks (model/new_event.py, model/payload.py); statements (outbox/queries/publish.py); the relay (outbox/).
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ from uuid import UUID
 
 from supervisor import adapters
 from supervisor.client.tracing import current_context
-from supervisor.db.queries import publish as publish_sql
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidEvent, InvalidJob
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.new_event import NewEvent, Published
+from supervisor.outbox.queries import publish as publish_sql
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.adapters.operation import Operation
-    from supervisor.db.queries.publish import PublishAnswer
+    from supervisor.outbox.queries.publish import PublishAnswer
 
 __all__ = ["NewEvent", "Published", "publish", "publish_many"]
 

@@ -25,11 +25,11 @@ from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.dashboard.trials import Trials
 from supervisor.db.connections.dashboard_pool import Conn
-from supervisor.db.queries import outbox as outbox_sql
 from supervisor.db.queries.failures import check_failure
 from supervisor.errors import InvalidJob, InvalidQueue, InvalidSchedule, MessageRefused
 from supervisor.features.needs.api import close_need, open_need
 from supervisor.model.payload import parse_json
+from supervisor.outbox.queries import operator as outbox_sql
 from supervisor.runtime.durations import SECONDS
 from supervisor.runtime.log import get_logger
 

@@ -34,7 +34,10 @@ from supervisor.errors import InvalidJob, SettingsInvalid
 
 DEFAULT_SCHEMA: Final = "supervisor"
 
-_STATEMENT_FOLDERS: Final = ("db/queries", "features/needs", "features/stacks")
+_STATEMENT_FOLDERS: Final = (
+    *("db/queries", "durable/queries", "outbox/queries", "celery"),
+    *("features/job_logs", "features/needs", "features/stacks"),
+)
 """The folders below supervisor/ whose SQL files have named statements."""
 
 #: What separates two statements of a file: two empty lines, followed by the name of the next statement.

@@ -16,9 +16,9 @@ from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 if TYPE_CHECKING:
-    from supervisor.db.queries.gathering import GatheredJob
-    from supervisor.db.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
     from supervisor.db.queries.streams import StreamChange
+    from supervisor.durable.queries.gathering import GatheredJob
+    from supervisor.durable.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
     from supervisor.features.needs.call_sites import StepCalls
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.handler import Handler

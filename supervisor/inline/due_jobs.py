@@ -21,16 +21,16 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeAlias, TypeVar, runt
 from supervisor import adapters, compatibility
 from supervisor.adapters.base import AsyncAdapter, SyncAdapter
 from supervisor.adapters.operation import drive, drive_async
-from supervisor.db.queries import follow_ups as follow_ups_sql
 from supervisor.db.queries import testing as testing_sql
 from supervisor.db.queries.run_ends import burial
 from supervisor.db.sending import ask
 from supervisor.db.statements import queue_schema
+from supervisor.features.follow_ups import model as follow_up_rules
+from supervisor.features.follow_ups import queries as follow_ups_sql
 from supervisor.inline import own_loop
 from supervisor.inline.job_services import OnConnection, on_connection
 from supervisor.inline.perform import Performance
 from supervisor.inline.ran import Ran
-from supervisor.model import follow_up_rules
 from supervisor.model.backoff import Backoff
 from supervisor.model.claims import SettledJob
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async

@@ -23,11 +23,11 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
 from supervisor.adapters import psycopg
-from supervisor.db.queries import steps as steps_sql
 from supervisor.db.queries import streams as streams_sql
 from supervisor.db.queries import testing as testing_sql
-from supervisor.db.queries.steps import StepNote, WaitAnswer
 from supervisor.durable.host import finish_on
+from supervisor.durable.queries import steps as steps_sql
+from supervisor.durable.queries.steps import StepNote, WaitAnswer
 from supervisor.durable.worker import child_job_store
 from supervisor.errors import LeaseLost
 from supervisor.inline import own_loop
@@ -39,10 +39,10 @@ from supervisor.worker.transactions import Transactions
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.adapters.operation import Operation
-    from supervisor.db.queries.gathering import GatheredJob
-    from supervisor.db.queries.steps import StoredStep, Wait
     from supervisor.db.queries.streams import StreamChange
     from supervisor.durable.host import HostedRun
+    from supervisor.durable.queries.gathering import GatheredJob
+    from supervisor.durable.queries.steps import StoredStep, Wait
     from supervisor.model.new_job import NewJob
 
 T = TypeVar("T")

@@ -27,7 +27,6 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from supervisor.db.connections.link import DatabaseError, Link, first_line, in_transaction
 from supervisor.db.connections.refusals import of_the_moment
-from supervisor.db.queries import inbox as inbox_sql
 from supervisor.db.queries import kinds as kinds_sql
 from supervisor.errors import DatabaseUnavailable, InvalidJob
 from supervisor.metrics import metrics
@@ -36,6 +35,7 @@ from supervisor.model.payload import MAX_KEY_BYTES
 from supervisor.outbox.driver import Delivery, Subscriber
 from supervisor.outbox.event import BrokerDown, TopicDown
 from supervisor.outbox.event_content import content
+from supervisor.outbox.queries import inbox as inbox_sql
 from supervisor.outbox.retention import tidy
 from supervisor.runtime import encryption
 from supervisor.runtime.lateness import Lateness, Limit

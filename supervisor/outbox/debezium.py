@@ -6,7 +6,7 @@ Debezium's event router makes headers of fields. A column is a field even where 
 breaks readers of CloudEvents. So the event is one JSON text with only the headers that it has, and the router runs
 twice: first to unpack the text, then to route the event. Heartbeats pass unchanged.
 
-Elsewhere: the message (db/schema/functions/105_debezium.sql); role and publication (db/queries/debezium.py).
+Elsewhere: the message (db/schema/functions/105_debezium.sql); role and publication (outbox/queries/debezium.py).
 """
 
 import json
@@ -15,7 +15,7 @@ from collections.abc import Iterable, Mapping
 from hashlib import sha256
 from typing import Final
 
-from supervisor.db.queries import debezium as debezium_sql
+from supervisor.outbox.queries import debezium as debezium_sql
 
 NAME: Final = re.compile(r"(?!pg_)[a-z_][a-z0-9_]{0,62}")
 """What a role, a publication and a replication slot can all be called."""

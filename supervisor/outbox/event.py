@@ -5,7 +5,7 @@ prefix of these headers differs between brokers, so a driver builds them from `a
 
 Always true: the attribute `id` is the event's id, and is the same each time the event is sent.
 
-Elsewhere: reading the outbox (db/queries/relay.py); the drivers (brokers/).
+Elsewhere: reading the outbox (outbox/queries/relay.py); the drivers (brokers/).
 """
 
 from __future__ import annotations

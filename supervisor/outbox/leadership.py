@@ -26,9 +26,9 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from supervisor.db.connections.link import DatabaseError, Link, first_line
-from supervisor.db.queries import relay as relay_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.outbox.event_buffer import EventBuffer
+from supervisor.outbox.queries import relay as relay_sql
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings

@@ -1,10 +1,10 @@
 """The state of the outbox as gauges of /metrics. Services, and relays or consumers that run alone, show them.
 
-Elsewhere: the state (db/queries/outbox.py); what the gauges mean (metrics/gauges.py).
+Elsewhere: the state (outbox/queries/operator.py); what the gauges mean (metrics/gauges.py).
 """
 
-from supervisor.db.queries.outbox import OutboxState
 from supervisor.metrics.gauges import Values
+from supervisor.outbox.queries.operator import OutboxState
 
 
 def of_outbox(state: OutboxState) -> Values:

@@ -25,10 +25,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from supervisor.db.connections.link import Link
-from supervisor.db.queries import relay as relay_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.outbox.event import Event
 from supervisor.outbox.event_buffer import EventBuffer, OutboxPart
+from supervisor.outbox.queries import relay as relay_sql
 from supervisor.settings import Settings
 
 _MOST_LATE: Final = 2000

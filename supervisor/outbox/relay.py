@@ -30,11 +30,11 @@ from typing import Any, Final
 
 from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.db.connections.listener import Listener
-from supervisor.db.queries import relay as relay_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.outbox.driver import Publisher
 from supervisor.outbox.event_buffer import EventBuffer
 from supervisor.outbox.leadership import Leadership
+from supervisor.outbox.queries import relay as relay_sql
 from supervisor.outbox.reader import Reader
 from supervisor.outbox.retention import tidy
 from supervisor.outbox.sender import Sender

@@ -10,8 +10,8 @@ from typing import Final, Literal
 
 from supervisor.db.chores import Chore
 from supervisor.db.connections.link import DatabaseError, Link, first_line
-from supervisor.db.queries import relay as relay_sql
 from supervisor.errors import DatabaseUnavailable
+from supervisor.outbox.queries import relay as relay_sql
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
 

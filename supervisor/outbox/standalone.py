@@ -27,11 +27,11 @@ import uvloop
 
 from supervisor import metrics
 from supervisor.db.connections.link import DatabaseError, Link, first_line
-from supervisor.db.queries import outbox as outbox_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics.gauges import Values
 from supervisor.outbox import process as roles
 from supervisor.outbox.outbox_metrics import of_outbox
+from supervisor.outbox.queries import operator as outbox_sql
 from supervisor.runtime.health_server import STALE_S, HealthServer
 from supervisor.runtime.lateness import Lateness
 from supervisor.runtime.log import LogThrottle, dropped_lines, get_logger

@@ -20,11 +20,11 @@ from itertools import islice
 from typing import Final
 
 from supervisor.db.connections.link import DatabaseError, Link, first_line
-from supervisor.db.queries import relay as relay_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
 from supervisor.outbox.event import Event
 from supervisor.outbox.event_buffer import EventBuffer
+from supervisor.outbox.queries import relay as relay_sql
 from supervisor.runtime.lateness import Lateness
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.secrets import mask

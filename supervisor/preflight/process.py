@@ -24,8 +24,8 @@ from typing import IO, TYPE_CHECKING, Any, Final
 from supervisor import compatibility
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.queries import preflight as preflight_sql
-from supervisor.db.queries.steps import read_step
 from supervisor.db.schema import expected_release
+from supervisor.durable.queries.steps import read_step
 from supervisor.errors import CannotDecrypt, HandlersFailed, PayloadInvalid, SupervisorError
 from supervisor.inline.mistakes import mistakes_in
 from supervisor.model.finders import advisers, find

@@ -26,10 +26,10 @@ from supervisor.rehearsal.outside_calls import speaks_of_refusal
 from supervisor.runtime.causes import with_causes
 
 if TYPE_CHECKING:
-    from supervisor.db.queries.gathering import GatheredJob
-    from supervisor.db.queries.steps import StoredStep, Wait
     from supervisor.durable.branches.conductor import Conductor
     from supervisor.durable.host import HostedRun
+    from supervisor.durable.queries.gathering import GatheredJob
+    from supervisor.durable.queries.steps import StoredStep, Wait
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.handler import Handler
     from supervisor.model.new_job import NewJob

@@ -26,9 +26,9 @@ from supervisor.model.transitions import JobEvent
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
-    from supervisor.db.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
     from supervisor.db.queries.streams import StreamChange
     from supervisor.durable.host import HostedRun
+    from supervisor.durable.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
     from supervisor.inline.perform import Performance
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.new_job import NewJob

@@ -21,9 +21,9 @@ from supervisor import adapters
 from supervisor.client.enqueueing import enqueue_many
 from supervisor.client.messages import send
 from supervisor.client.signals import signal
-from supervisor.db.queries import steps as steps_sql
 from supervisor.db.queries import testing as testing_sql
 from supervisor.db.statements import queue_schema
+from supervisor.durable.queries import steps as steps_sql
 from supervisor.inline.due_jobs import CallOfTest, carry_out
 from supervisor.inline.job_services import NeedsPsycopg
 from supervisor.model.bound_handler import BoundHandler

@@ -10,22 +10,26 @@ Elsewhere: the same for the parent (parent/features.py); workflows (workflow_eng
 from __future__ import annotations
 
 import socket
-from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Any
 
 from supervisor.db.connections.link import Link
+from supervisor.features.follow_ups import model as follow_ups
+from supervisor.features.job_logs.worker import LogStore
 from supervisor.features.needs.call_sites import StepCalls
 from supervisor.features.needs.worker import KnownNeeds, as_outage
 from supervisor.features.stacks.collect import last_stack
 from supervisor.features.stacks.worker import answer_requests
+from supervisor.model.handler import Handler
 from supervisor.model.outcome import Outcome
+from supervisor.runtime import log
 from supervisor.wire.messages import Message, NeedStates
 from supervisor.wire.worker_config import WorkerConfig
 
 if TYPE_CHECKING:
     from supervisor.worker.run import Run, RunKey
 
-__all__ = ["KnownNeeds", "StepCalls", "WorkerFeatures", "last_stack", "reclassify"]
+__all__ = ["KnownNeeds", "StepCalls", "WorkerFeatures", "declarations", "last_stack", "reclassify"]
 
 
 class WorkerFeatures:
@@ -33,10 +37,19 @@ class WorkerFeatures:
 
     Args:
         link: The worker's connection for claims and results.
+        new_link: Returns a further connection with this name.
     """
 
-    def __init__(self, config: WorkerConfig, link: Link) -> None:
-        self.needs = KnownNeeds(link, config.settings.schema_)
+    def __init__(self, config: WorkerConfig, link: Link, new_link: Callable[[str], Link]) -> None:
+        settings = config.settings
+        self.needs = KnownNeeds(link, settings.schema_)
+        self._logs = LogStore(
+            new_link("pg-supervisor logs"),
+            settings.schema_,
+            worker=f"{config.name}/{config.number}",
+            keep_s=settings.keep_log_days * 86400.0,
+        )
+        log.copy_to(self._logs.keep if settings.keep_log_days else None)
 
     def start(self, stack_socket: socket.socket, running: Mapping[RunKey, Run]) -> None:
         """Called after the application's start hooks, before the first claim."""
@@ -49,7 +62,17 @@ class WorkerFeatures:
 
     def tick(self, running: Mapping[RunKey, Run]) -> None:
         """Called four times a second."""
+        self._logs.tick()
         self.needs.tick(running.values())
+
+    async def close(self, timeout_s: float) -> None:
+        """Called at the end of a drain, when all results are stored."""
+        await self._logs.close(timeout_s)
+
+
+def declarations(handler: Handler[...]) -> dict[str, Any]:
+    """Called when the worker becomes ready. Returns what the features tell the database about *handler*."""
+    return follow_ups.for_service(handler)
 
 
 def reclassify(run: Run, outcome: Outcome, error: BaseException) -> Outcome:

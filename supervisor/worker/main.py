@@ -35,7 +35,6 @@ from supervisor import metrics
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.connections.link import Link, first_line
 from supervisor.errors import DatabaseUnavailable
-from supervisor.model import follow_up_rules
 from supervisor.model.claims import Lane, Mark, mark_at
 from supervisor.model.handler import Handler
 from supervisor.model.hooks import hooks
@@ -70,10 +69,9 @@ from supervisor.worker.claim_loop import ClaimLoop
 from supervisor.worker.claim_order import LaneMarks
 from supervisor.worker.crash_suspects import isolate
 from supervisor.worker.executor import Executor
-from supervisor.worker.features import WorkerFeatures
+from supervisor.worker.features import WorkerFeatures, declarations
 from supervisor.worker.hooks import RunningHooks, in_one_context
 from supervisor.worker.leftovers import subprocesses
-from supervisor.worker.log_store import LogStore
 from supervisor.worker.main_thread import MainThread, needs_main_thread
 from supervisor.worker.main_thread_executor import MainThreadExecutor
 from supervisor.worker.orphan import keep_alive
@@ -172,7 +170,7 @@ class Worker:
             lease_s=settings.lease_s,
             board=self._board,
         )
-        self._features = WorkerFeatures(config, link)
+        self._features = WorkerFeatures(config, link, self._new_link)
         self._claim_loop = ClaimLoop(
             link=link,
             session=self._session,
@@ -190,13 +188,6 @@ class Worker:
             steps_link, settings.schema_, self._session, counts, limits, self._draining.is_set
         )
         self._progress = Progress(link, settings.schema_, lambda: self._session.id)
-        self._logs = LogStore(
-            self._new_link("pg-supervisor logs"),
-            settings.schema_,
-            worker=f"{config.name}/{config.number}",
-            keep_s=settings.keep_log_days * 86400.0,
-        )
-        log.copy_to(self._logs.keep if settings.keep_log_days else None)
         needs_main = partial(needs_main_thread, settings)
         executor = Executor if self._main_thread is None else partial(MainThreadExecutor, self._main_thread, needs_main)
         self._executor: Executor = executor(
@@ -248,7 +239,7 @@ class Worker:
                 kinds, queues = tuple(sorted(self._handlers)), metrics.known_labels("queue")
                 entries = tuple(entry for kind in kinds for entry in self._handlers[kind].entries if entry.kind == kind)
                 declared = {
-                    kind: json.dumps(one.for_service(settings.kill_after_s) | follow_up_rules.for_service(one))
+                    kind: json.dumps(one.for_service(settings.kill_after_s) | declarations(one))
                     for kind, one in sorted(self._handlers.items())
                 }
                 rss = self._limits.birth_rss = resident_bytes()
@@ -488,7 +479,7 @@ class Worker:
         else:
             await _quietly(pools.close())
         await _quietly(link.close())
-        await self._logs.close(self._export_s())
+        await self._features.close(self._export_s())
         self._traces.stop(self._export_s())
         return exit_codes.CUT if interrupted else exit_codes.OK
 
@@ -545,7 +536,6 @@ class Worker:
             self._executor.tick()
             self._claim_loop.tick()
             self._progress.tick()
-            self._logs.tick()
             self._features.tick(self._executor.running)
             for state, count in pools.stats().items():
                 numbers.pool_connections.labels(state).set(count)

@@ -23,8 +23,8 @@ from supervisor.worker.tracing import Traces
 from supervisor.worker.transactions import StepCommit, Transactions
 
 if TYPE_CHECKING:
-    from supervisor.db.queries.steps import StepNote
     from supervisor.durable.host import HostedRun, Store
+    from supervisor.durable.queries.steps import StepNote
 
 
 @dataclass(frozen=True, slots=True)

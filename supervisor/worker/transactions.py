@@ -29,7 +29,6 @@ from supervisor.adapters.psycopg import async_transaction
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.queries.last_statement import LastStatement, commits_too, send_last, send_last_sync
 from supervisor.db.queries.run_ends import Cost, finishing, note_spent, note_spent_sync
-from supervisor.db.queries.steps import StepNote, noted
 from supervisor.errors import LeaseLost
 from supervisor.model.run_services import Lend
 from supervisor.worker.run import Run
@@ -37,6 +36,7 @@ from supervisor.worker.timeouts import RunTimeouts
 
 if TYPE_CHECKING:
     from supervisor.durable.calls.steps import WorkerSteps
+    from supervisor.durable.queries.steps import StepNote
 
 
 class Connections(Protocol):
@@ -232,7 +232,7 @@ class StepCommit(HandlerTransaction):
 
     def _last(self) -> LastStatement:
         self._noted = self._note()
-        return LastStatement("store_steps", noted(self._transactions.session(), [self._noted]), 1)
+        return LastStatement("store_steps", self._noted.parameters(self._transactions.session()), 1)
 
     def _committed(self) -> None:
         if (step := self._noted.step).state == "done":

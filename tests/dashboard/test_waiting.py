@@ -8,7 +8,7 @@ import pytest
 
 from supervisor import adapters, cancel_jobs
 from supervisor.db.queries import status as status_sql
-from supervisor.db.queries.steps import StepNote, StoredStep, Wait, await_steps, store_steps_sync
+from supervisor.durable.queries.steps import StepNote, StoredStep, Wait, await_steps, store_steps_sync
 from supervisor.errors import InvalidJob
 from supervisor.features.needs.api import close_need
 from supervisor.runtime import encryption

@@ -4,8 +4,8 @@ import pytest
 
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.control.canary import Canary
-from supervisor.db.queries.steps import Wait
 from supervisor.db.schema.migrate import migrate
+from supervisor.durable.queries.steps import Wait
 from tests.support.database import Database
 from tests.support.jobs import dead
 from tests.support.queue import Holder

@@ -20,8 +20,8 @@ from supervisor import (
     signal,
 )
 from supervisor.control.paging import BATCH
-from supervisor.db.queries.steps import Wait
 from supervisor.db.schema.rights import TABLES
+from supervisor.durable.queries.steps import Wait
 from supervisor.errors import InvalidJob, JobCancelled, JobUnknown
 from supervisor.runtime import encryption
 from tests.db.test_reading import finished

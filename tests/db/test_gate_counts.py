@@ -9,8 +9,8 @@ from supervisor.db.queries import depths as depths_sql
 from supervisor.db.queries import gates as gates_sql
 from supervisor.db.queries import status as status_sql
 from supervisor.db.queries.gates import Gate
-from supervisor.db.queries.steps import Wait
 from supervisor.db.statements import scripts, statement
+from supervisor.durable.queries.steps import Wait
 from tests.support.database import Database
 from tests.support.gates import MINUTE, at_gate, bring_notes, gated, look
 from tests.support.jobs import enqueue

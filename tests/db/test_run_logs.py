@@ -7,9 +7,9 @@ from structlog.testing import capture_logs
 
 from supervisor import delete_jobs
 from supervisor.db.connections.link import Link
-from supervisor.db.queries.logs import job_logs
-from supervisor.model.log_lines import LEAST_BYTES, MOST_BYTES, Excerpt, read_lines
-from supervisor.worker import log_store
+from supervisor.features.job_logs import worker as log_store
+from supervisor.features.job_logs.model import LEAST_BYTES, MOST_BYTES, Excerpt, read_lines
+from supervisor.features.job_logs.queries import job_logs
 from supervisor.worker.run import Run
 from tests.support.database import Database
 from tests.support.jobs import enqueue

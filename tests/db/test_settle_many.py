@@ -10,10 +10,10 @@ import pytest
 from supervisor.db.arrays import numbers, quoted
 from supervisor.db.queries.last_statement import send_last_sync
 from supervisor.db.queries.run_ends import finishing
-from supervisor.db.queries.steps import StepNote, StoredStep, store_steps_sync
 from supervisor.db.schema.constants import GATES
 from supervisor.db.sending import array
 from supervisor.db.statements import statement
+from supervisor.durable.queries.steps import StepNote, StoredStep, store_steps_sync
 from supervisor.model.claims import Ack
 from supervisor.model.transitions import RUN_ENDS
 from tests.db.shared import shares_db

@@ -19,7 +19,7 @@ from supervisor.control.paging import BATCH
 from supervisor.control.selection import CONDITIONS, from_texts
 from supervisor.dashboard.pages.jobs import FILTERS
 from supervisor.db.queries import job_commands
-from supervisor.db.queries.steps import Wait
+from supervisor.durable.queries.steps import Wait
 from supervisor.runtime import exit_codes
 from tests.django.test_admin import browser, told  # noqa: F401
 from tests.e2e.test_cli import Cli, cli  # noqa: F401

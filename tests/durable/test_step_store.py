@@ -9,8 +9,8 @@ import pytest
 
 from supervisor import send, signal, signal_many
 from supervisor.db.connections.link import Link
-from supervisor.db.queries.steps import StepNote, StoredStep, Wait
 from supervisor.db.statements import channel
+from supervisor.durable.queries.steps import StepNote, StoredStep, Wait
 from supervisor.durable.worker.step_store import StepStore
 from supervisor.errors import InvalidJob, InvalidStep, LeaseLost
 from tests.support.jobs import enqueue

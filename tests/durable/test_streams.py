@@ -31,8 +31,8 @@ from supervisor import (
     server_sent_events,
     stream_of,
 )  # fmt: skip
-from supervisor.db.queries.steps import StepNote, StoredStep, store_steps_sync
 from supervisor.db.queries.streams import StreamChange, write_streams
+from supervisor.durable.queries.steps import StepNote, StoredStep, store_steps_sync
 from supervisor.errors import CannotWait, InvalidJob, JobUnknown, StreamGone
 from supervisor.model.streams import MAX_CHUNK_BYTES
 from supervisor.pydantic_ai import JobDurability, steps_of

@@ -3,7 +3,7 @@
 from collections.abc import Callable
 from pathlib import Path
 
-from supervisor.db.queries.logs import job_logs
+from supervisor.features.job_logs.queries import job_logs
 from tests.e2e.test_cli import Cli
 from tests.e2e.test_encryption import KEY
 from tests.support.database import Database

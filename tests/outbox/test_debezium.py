@@ -9,13 +9,13 @@ import pytest
 from psycopg.types.json import Jsonb
 
 from supervisor import NewEvent, publish, publish_many
-from supervisor.db.queries import debezium as debezium_sql
-from supervisor.db.queries import outbox as outbox_sql
-from supervisor.db.queries.debezium import SwitchRefused
 from supervisor.doctor import Level, Thresholds
 from supervisor.outbox.debezium import HEADERS, NAME, PACKED, default_name, unpacked
 from supervisor.outbox.driver import split_headers
 from supervisor.outbox.event import Event
+from supervisor.outbox.queries import debezium as debezium_sql
+from supervisor.outbox.queries import operator as outbox_sql
+from supervisor.outbox.queries.debezium import SwitchRefused
 from tests.doctor.conftest import Patient
 from tests.outbox.test_commands import answer, command, park
 from tests.support.dashboard import Dashboard

@@ -8,8 +8,8 @@ import psycopg
 import pytest
 
 from supervisor import NewEvent, publish, publish_many
-from supervisor.db.queries import relay as relay_sql
-from supervisor.db.queries.relay import Lead, Row, TransactionSnapshot
+from supervisor.outbox.queries import relay as relay_sql
+from supervisor.outbox.queries.relay import Lead, Row, TransactionSnapshot
 from tests.support.database import Database
 from tests.support.sizes import FULL
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 
-from supervisor.model.log_lines import Excerpt
+from supervisor.features.job_logs.model import Excerpt
 from tests.support.database import Database
 
 

@@ -17,9 +17,9 @@ import psycopg
 
 from supervisor import adapters
 from supervisor.db.arrays import numbers, quoted, row_places, texts
-from supervisor.db.queries import gathering
-from supervisor.db.queries.steps import StepNote, StoredStep, Wait, await_steps, store_steps_sync
 from supervisor.db.statements import statement
+from supervisor.durable.queries import gathering
+from supervisor.durable.queries.steps import StepNote, StoredStep, Wait, await_steps, store_steps_sync
 from supervisor.model.claims import EPOCH, SUSPECTS, ClaimedJob, Lane, Mark, UnfinishedLane, WorkAnswer
 from tests.support.database import Database
 

@@ -7,8 +7,8 @@ from typing import Any, Final
 
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
-from supervisor.db.queries import debezium as debezium_sql
-from supervisor.db.queries import outbox as outbox_sql
+from supervisor.outbox.queries import debezium as debezium_sql
+from supervisor.outbox.queries import operator as outbox_sql
 
 PARTS: Final = 64
 MOST_SHOWN: Final = 100

@@ -19,7 +19,8 @@ from psycopg import AsyncConnection, Connection
 from pydantic import TypeAdapter, ValidationError
 
 from supervisor.db.fetch import FetchedRow, execute, rows, rows_sync
-from supervisor.db.queries import depths, failures, gates, outbox
+from supervisor.db.queries import depths, failures, gates
+from supervisor.outbox.queries import operator as outbox_sql
 
 T = TypeVar("T")
 
@@ -88,7 +89,7 @@ async def _count_failures(conn: AsyncConnection, schema: str) -> list[failures.F
 DEPTHS: Final = SharedFigure("depths", depths.Depths, depths.depths, _cost_of_depths)
 GATES: Final = SharedFigure("gates", gates.Gates | None, gates.waiting_async, _cost_of_gates)
 OUTBOX: Final = SharedFigure(
-    "outbox", outbox.OutboxState, outbox.state_async, lambda found: found.pending + found.parked
+    "outbox", outbox_sql.OutboxState, outbox_sql.state_async, lambda found: found.pending + found.parked
 )
 FAILURES: Final = SharedFigure(
     "failures", list[failures.Failure], _count_failures, lambda found: sum(one.dead + one.retried for one in found)

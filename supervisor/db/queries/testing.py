@@ -23,9 +23,9 @@ from supervisor.adapters.operation import Statement
 from supervisor.db.arrays import numbers
 from supervisor.db.queries.commits import never_commit
 from supervisor.db.queries.run_ends import with_results
-from supervisor.db.queries.steps import EndOfJob, noted, readable
 from supervisor.db.schema import expected_release
 from supervisor.db.sending import array, ask, send
+from supervisor.durable.queries.steps import EndOfJob, noted, readable
 from supervisor.model.claims import EPOCH, ClaimedJob, Lane, SettledJob
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from supervisor.adapters import Adapter
     from supervisor.adapters.operation import Operation, Rows
-    from supervisor.db.queries.steps import StepNote
+    from supervisor.durable.queries.steps import StepNote
     from supervisor.model.claims import Ack, Settlement
 
 _LEASE_S: Final = 3600.0

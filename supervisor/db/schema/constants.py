@@ -6,9 +6,9 @@ Rows and indexes hold the values that are defined here, so changing one needs a 
 from typing import Final, NamedTuple
 
 from supervisor import compatibility
+from supervisor.features.follow_ups.model import POINT as FOLLOW_UPS
 from supervisor.model.backoff import JITTER
 from supervisor.model.claims import CLAIM_BYTES, SUSPECTS
-from supervisor.model.follow_up_rules import POINT as FOLLOW_UPS
 from supervisor.model.outcome import RECYCLED
 from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_PAYLOAD_BYTES
 from supervisor.model.progress_timeout import PROGRESS_HEADER

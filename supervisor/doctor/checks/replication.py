@@ -3,10 +3,10 @@
 from collections.abc import Iterable
 
 from supervisor.db.queries.database_health import Slot
-from supervisor.db.queries.debezium import DebeziumState, publication
 from supervisor.db.queries.doctor import identifier, literal
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, counted, note, ok, problem, warning
+from supervisor.outbox.queries.debezium import DebeziumState, publication
 from supervisor.runtime.formatting import length, size
 
 

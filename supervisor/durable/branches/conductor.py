@@ -25,7 +25,6 @@ from collections.abc import Awaitable, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from supervisor.db.queries.steps import PAST
 from supervisor.durable.branches import kept_work
 from supervisor.durable.branches.cancellation import Unwinding
 from supervisor.durable.branches.pending import Pending
@@ -39,6 +38,7 @@ from supervisor.durable.journal.journal import Journal
 from supervisor.durable.journal.keys import Keys, Use
 from supervisor.durable.journal.notes import Notes
 from supervisor.durable.journal.versions import code_of_version, version_of
+from supervisor.durable.queries.steps import PAST
 from supervisor.errors import InvalidStep
 from supervisor.features.needs.call_sites import StepCalls
 from supervisor.model.outcome import Outcome
@@ -47,9 +47,9 @@ from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import get_logger
 
 if TYPE_CHECKING:
-    from supervisor.db.queries.steps import StoredStep
     from supervisor.durable.branches.tree import Tree
     from supervisor.durable.host import HostedRun
+    from supervisor.durable.queries.steps import StoredStep
 
 T = TypeVar("T")
 

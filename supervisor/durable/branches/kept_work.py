@@ -14,10 +14,10 @@ from collections import defaultdict
 from itertools import takewhile
 from typing import TYPE_CHECKING
 
-from supervisor.db.queries.steps import StepNote, StoredStep
 from supervisor.durable.branches.tree import functions_of
 from supervisor.durable.journal.call import label_of
 from supervisor.durable.journal.origin import Origin
+from supervisor.durable.queries.steps import StepNote, StoredStep
 from supervisor.errors import InvalidStep
 from supervisor.model.steps import FOLLOW_UP_HEADER
 from supervisor.runtime.log import get_logger

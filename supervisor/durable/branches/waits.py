@@ -17,9 +17,9 @@ import math
 import time
 from typing import TYPE_CHECKING, Final, cast
 
-from supervisor.db.queries.steps import Wait, WaitAnswer
 from supervisor.durable.calls import gather
 from supervisor.durable.journal.call import Call, Timer
+from supervisor.durable.queries.steps import Wait, WaitAnswer
 from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
 

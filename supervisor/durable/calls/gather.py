@@ -35,8 +35,8 @@ from supervisor.model.steps import MAX_GATHERED, MAX_GATHERED_BYTES, PARENT_HEAD
 from supervisor.runtime.suggestions import preview_retry
 
 if TYPE_CHECKING:
-    from supervisor.db.queries.gathering import GatheredJob
     from supervisor.durable.host import HostedRun
+    from supervisor.durable.queries.gathering import GatheredJob
 
 _APART: Final = '{"apart":'
 _ALL_ERROR_CHARS: Final = 2 * 1024 * 1024

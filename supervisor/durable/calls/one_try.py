@@ -25,8 +25,8 @@ from supervisor.model.return_values import Unstorable
 from supervisor.model.steps import Found
 
 if TYPE_CHECKING:
-    from supervisor.db.queries.steps import StoredStep
     from supervisor.durable.journal.call import Procedure
+    from supervisor.durable.queries.steps import StoredStep
 
 QUERY_CANCELED: Final = "57014"
 

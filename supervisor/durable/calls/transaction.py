@@ -22,8 +22,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.adapters.operation import drive, drive_async, sqlstate
 from supervisor.adapters.psycopg import async_transaction
-from supervisor.db.queries.steps import StepNote, StoredStep
 from supervisor.durable.calls.stream import trying
+from supervisor.durable.queries.steps import StepNote, StoredStep
 from supervisor.errors import LeaseLost
 from supervisor.model.outcome import Outcome
 from supervisor.model.run_services import InStep, Lend

@@ -14,8 +14,8 @@ import json
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
-from supervisor.db.queries.follow_ups import step_undone
 from supervisor.db.statements import DEFAULT_SCHEMA
+from supervisor.features.follow_ups.queries import step_undone
 from supervisor.model.ended import EndedStep
 from supervisor.model.steps import ALERT_OF_HEADER, FOLLOWS_HEADER, MAX_STEP_NAME_BYTES
 

@@ -26,8 +26,8 @@ from supervisor.durable.journal.call import Call, Hold, Timer
 from supervisor.durable.journal.versions import code_of_version
 
 if TYPE_CHECKING:
-    from supervisor.db.queries.steps import StoredStep
     from supervisor.durable.inferred.tree import WatchedTree
+    from supervisor.durable.queries.steps import StoredStep
     from supervisor.model.outcome import Outcome
 
 

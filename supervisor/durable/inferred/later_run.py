@@ -15,8 +15,8 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from supervisor.db.queries.steps import PAST
 from supervisor.durable.host import Store, finish_on
+from supervisor.durable.queries.steps import PAST
 from supervisor.runtime.log import get_logger
 
 if TYPE_CHECKING:

@@ -15,7 +15,6 @@ from functools import cached_property
 from itertools import pairwise
 from typing import Final
 
-from supervisor.db.queries.steps import Identity, StoredStep
 from supervisor.durable.branches.tree import Tree, lineages_of, upwards
 from supervisor.durable.inferred.branch_states import BranchStates
 from supervisor.durable.inferred.code_digest import is_same_code
@@ -26,6 +25,7 @@ from supervisor.durable.inferred.pools import exchange, function_names
 from supervisor.durable.journal.call import CANCELLED, TIMER, Call, Unsure, label_of
 from supervisor.durable.journal.journal import Entry, Journal
 from supervisor.durable.journal.origin import FORGOTTEN, OUT_OF_TURN, Origin, is_blank
+from supervisor.durable.queries.steps import Identity, StoredStep
 
 _ORDINALS: Final = re.compile(r"#\d+")
 

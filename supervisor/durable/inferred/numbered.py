@@ -11,9 +11,9 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 
-from supervisor.db.queries.steps import StoredStep
 from supervisor.durable.branches.tree import Branch, Tree, upwards
 from supervisor.durable.journal.call import Call, Unsure
+from supervisor.durable.queries.steps import StoredStep
 
 
 class NumberedSteps:

@@ -10,10 +10,10 @@ from __future__ import annotations
 from collections import Counter
 from functools import cached_property
 
-from supervisor.db.queries.steps import PAST, StoredStep
 from supervisor.durable.branches.tree import functions_of
 from supervisor.durable.inferred.digests import item_of
 from supervisor.durable.journal.keys import Keys, Use
+from supervisor.durable.queries.steps import PAST, StoredStep
 from supervisor.model.steps import forgotten_uses
 
 

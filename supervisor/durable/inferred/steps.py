@@ -30,7 +30,7 @@ from supervisor.durable.journal.call import UNSTORABLE, Call, Procedure
 from supervisor.durable.values import stored_errors
 from supervisor.durable.values.stored_classes import callers_variables
 from supervisor.errors import InvalidStep
-from supervisor.model.follow_up_rules import uses_later_option
+from supervisor.features.follow_ups.model import uses_later_option
 from supervisor.model.items import Item
 from supervisor.model.job_options import Seconds, check_timeout
 from supervisor.model.options import MAX_TIMEOUT_S

@@ -25,7 +25,6 @@ from types import FrameType, TracebackType
 from typing import Any, Final
 
 from supervisor.db.connections.committed_step import AlreadyCommitted, AsyncCommittedConnection, CommittedConnection
-from supervisor.db.queries.steps import StoredStep
 from supervisor.durable.calls.caller import StepCaller
 from supervisor.durable.calls.transaction import Writes, awaiting, blocking
 from supervisor.durable.inferred.block_probe import change_is_seen
@@ -33,6 +32,7 @@ from supervisor.durable.inferred.block_timeout import BlockLimit
 from supervisor.durable.inferred.skipped_block import JUMP, BlockWatch, Unwatched, digest_of_block
 from supervisor.durable.journal.call import Call, Procedure
 from supervisor.durable.journal.origin import NO_DIGEST
+from supervisor.durable.queries.steps import StoredStep
 from supervisor.durable.values import stored_errors
 from supervisor.durable.values.forms import ANYTHING
 from supervisor.errors import InvalidStep

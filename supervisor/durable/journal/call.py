@@ -12,9 +12,9 @@ from collections.abc import Generator, Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
-from supervisor.db.queries.steps import StoredStep, step_of
 from supervisor.db.schema.constants import BRANCH_END_STEP, TIMER_STEP
 from supervisor.durable.journal.origin import NO_DIGEST
+from supervisor.durable.queries.steps import StoredStep, step_of
 from supervisor.errors import InvalidStep
 from supervisor.model.steps import MAX_STEP_BYTES, WAITS
 from supervisor.runtime.suggestions import quoted

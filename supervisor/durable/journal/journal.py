@@ -20,7 +20,6 @@ from collections.abc import Iterator, Sequence
 from itertools import product
 
 from supervisor import compatibility
-from supervisor.db.queries.steps import Identity, StoredStep, step_of
 from supervisor.durable.branches.tree import Tree
 from supervisor.durable.journal.call import CANCELLED, TIMER, Call, Unsure, label_of
 from supervisor.durable.journal.origin import (
@@ -34,6 +33,7 @@ from supervisor.durable.journal.origin import (
 )
 from supervisor.durable.journal.outdated import has_other_arguments, is_shared, may_depend_on
 from supervisor.durable.journal.versions import is_version
+from supervisor.durable.queries.steps import Identity, StoredStep, step_of
 from supervisor.durable.values.stored_errors import ONLY_TEXT
 from supervisor.model.items import wholes_of
 from supervisor.model.new_job import NewJob

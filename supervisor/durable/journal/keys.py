@@ -19,8 +19,8 @@ from functools import cached_property
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from supervisor.db.queries.steps import StoredStep
 from supervisor.durable.journal.origin import FORGOTTEN, NO_DIGEST, Origin, is_blank
+from supervisor.durable.queries.steps import StoredStep
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.steps import BEGUN_BY_HEADER, round_of, undone_by, undone_steps
 

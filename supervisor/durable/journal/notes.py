@@ -10,10 +10,10 @@ import threading
 from copy import copy
 from typing import TYPE_CHECKING, Final
 
-from supervisor.db.queries.steps import StepNote
 from supervisor.durable.calls.stream import Streams
 from supervisor.durable.journal.call import CANCELLED
 from supervisor.durable.journal.origin import FORGOTTEN
+from supervisor.durable.queries.steps import StepNote
 
 if TYPE_CHECKING:
     from supervisor.durable.host import HostedRun, Store

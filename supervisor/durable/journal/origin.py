@@ -12,8 +12,8 @@ from collections.abc import Sequence
 from hashlib import blake2b
 from typing import Final, NamedTuple
 
-from supervisor.db.queries.steps import StoredStep
 from supervisor.db.schema.constants import FORGOTTEN_ORIGIN
+from supervisor.durable.queries.steps import StoredStep
 
 NO_DIGEST: Final = "-"
 OUT_OF_TURN: Final = "+"

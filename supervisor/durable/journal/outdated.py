@@ -11,10 +11,10 @@ Elsewhere: the steps that are known to depend on it (db/schema/functions/062_fol
 
 from collections.abc import Iterable
 
-from supervisor.db.queries.steps import StoredStep
 from supervisor.durable.branches.tree import functions_of
 from supervisor.durable.journal.call import Call
 from supervisor.durable.journal.origin import Origin, are_same_jobs
+from supervisor.durable.queries.steps import StoredStep
 
 
 def has_other_arguments(call: Call, step: StoredStep) -> bool:

@@ -4,8 +4,8 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-from supervisor.db.queries.steps import StoredStep
 from supervisor.durable.journal.origin import FORGOTTEN, Origin
+from supervisor.durable.queries.steps import StoredStep
 
 _VERSION: Final = re.compile(r"[sv](\d+)\.")
 

@@ -6,7 +6,7 @@
 Always true: all jobs of a gather are enqueued or none, once, and only by a run that holds its job. A gather that waits
 for a lock leaves the link to other runs meanwhile. A statement that the database refuses for good is not sent again.
 
-Elsewhere: what becomes of the results (durable/calls/gather.py); the statements (db/queries/gathering.py).
+Elsewhere: what becomes of the results (durable/calls/gather.py); the statements (durable/queries/gathering.py).
 """
 
 from __future__ import annotations
@@ -22,15 +22,15 @@ from supervisor.adapters.psycopg import PsycopgAsyncAdapter
 from supervisor.client.enqueueing import adding
 from supervisor.db.connections.link import DatabaseError, Link, first_line, in_transaction
 from supervisor.db.connections.refusals import of_the_moment
-from supervisor.db.queries import gathering
 from supervisor.durable.calls.gather import as_own, same_kind
+from supervisor.durable.queries import gathering
 from supervisor.errors import DatabaseUnavailable, InvalidJob, InvalidStep, LeaseLost
 from supervisor.runtime.log import LogThrottle, get_logger
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
-    from supervisor.db.queries.gathering import Circle, GatheredJob
     from supervisor.durable.host import HostedRun
+    from supervisor.durable.queries.gathering import Circle, GatheredJob
     from supervisor.model.new_job import NewJob
 
 T = TypeVar("T")

@@ -10,7 +10,7 @@ Always true: `store` returns only when its notes are stored, all or none. Every 
 has lost its job gets LeaseLost and stores nothing. If a run is cancelled while a step of it is being stored, it ends
 after that: the step has happened, and must not run again. A statement that is refused for good ends its job.
 
-Elsewhere: the statements (db/queries/steps.py); the stores of tests (inline/job_services.py).
+Elsewhere: the statements (durable/queries/steps.py); the stores of tests (inline/job_services.py).
 """
 
 import asyncio
@@ -25,13 +25,13 @@ from supervisor.adapters.operation import Operation
 from supervisor.adapters.psycopg import PsycopgAsyncAdapter
 from supervisor.db.connections.link import DatabaseError, Link, first_line
 from supervisor.db.connections.refusals import of_the_moment
-from supervisor.db.queries import steps as steps_sql
 from supervisor.db.queries import streams as streams_sql
-from supervisor.db.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
 from supervisor.db.queries.streams import StreamChange
 from supervisor.durable.branches.waits import IN_PLACE_S
 from supervisor.durable.host import HostedRun, finish_on
 from supervisor.durable.journal.call import TIMER, label_of
+from supervisor.durable.queries import steps as steps_sql
+from supervisor.durable.queries.steps import StepNote, StoredStep, Wait, WaitAnswer
 from supervisor.durable.worker.child_job_store import WorkerChildren
 from supervisor.errors import DatabaseUnavailable, InvalidStep, LeaseLost, SchemaMissing
 from supervisor.model.steps import WAITS

@@ -290,7 +290,7 @@ class _Trial:
 
 
 def _declare_follow_up(kind):
-    from supervisor.db.queries import follow_ups  # release 0.2.0 has none
+    from supervisor.features.follow_ups import queries as follow_ups  # release 0.2.0 has none
 
     yield follow_ups.declare(_SCHEMA, {kind: registry()[kind].follow_up})
 

@@ -1,7 +1,7 @@
 -- Questions about follow-ups that several files ask: which rules a kind has, and which follow-up belongs to which job.
 -- when_dead.sql explains the terms.
 
--- keeps_follow_ups: whether a kind keeps the failure handling of release 0.3.0 (model/follow_up_rules.py). Internal.
+-- keeps_follow_ups: whether a kind keeps the failure handling of release 0.3.0 (features/follow_ups/model.py). Internal.
 --
 -- The kind's declaration decides. Workers of earlier releases send none, and then the database's expected release does.
 create or replace function {schema}.keeps_follow_ups(p_kind text) returns boolean

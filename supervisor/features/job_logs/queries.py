@@ -1,6 +1,7 @@
 """The statements about what handlers have logged: store the logs of runs, read those of a job.
 
-Elsewhere: which lines are kept, and their form (model/log_lines.py); when they are stored (worker/log_store.py).
+Elsewhere: which lines are kept, and their form (features/job_logs/model.py); when they are stored
+(features/job_logs/worker.py).
 """
 
 import json
@@ -11,7 +12,7 @@ from psycopg import AsyncConnection, Connection
 
 from supervisor.db.arrays import numbers, quoted
 from supervisor.db.fetch import rows, rows_sync
-from supervisor.model.log_lines import LogLine, read_lines
+from supervisor.features.job_logs.model import LogLine, read_lines
 from supervisor.runtime.encryption import key_of, open_, seal
 
 MOST_RUNS: Final = 20

@@ -8,7 +8,7 @@ These jobs share the 64 KiB, but each gets at least 4 KiB.
 Always true: lines are numbered as they come, so a gap in the numbers says how many are left out. The text is ASCII, so
 a database of any encoding can store any line. `add` takes no lock: threads and signal handlers log too.
 
-Elsewhere: hiding passwords (runtime/log.py); storing (worker/log_store.py).
+Elsewhere: hiding passwords (runtime/log.py); storing (features/job_logs/worker.py).
 """
 
 import itertools

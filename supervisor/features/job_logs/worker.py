@@ -6,8 +6,10 @@ Always true: no job waits for this or fails because of it. It has a connection o
 log. A job that logs nothing never gets here. While the database takes no logs, a limited number of bytes waits. The
 oldest logs beyond that are dropped, and the service's log says how many.
 
-Elsewhere: which lines are kept (model/log_lines.py); the statement (functions/056_logs.sql).
+Elsewhere: which lines are kept (features/job_logs/model.py); the statement (functions/056_logs.sql).
 """
+
+from __future__ import annotations
 
 import asyncio
 import secrets
@@ -15,14 +17,16 @@ import time
 from collections import OrderedDict
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.db.connections.link import DatabaseError, Link, first_line
-from supervisor.db.queries.logs import LogNote, SharedCall, store_logs
 from supervisor.errors import DatabaseUnavailable
-from supervisor.model.log_lines import LEAST_BYTES, MOST_BYTES, Excerpt
+from supervisor.features.job_logs.model import LEAST_BYTES, MOST_BYTES, Excerpt
+from supervisor.features.job_logs.queries import LogNote, SharedCall, store_logs
 from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.worker.run import Run, RunKey
+
+if TYPE_CHECKING:
+    from supervisor.worker.run import Run, RunKey
 
 _EVERY_S: Final = 1.0
 _BYTES_PER_S: Final = 16 * 1024  # each write replaces the whole log of a run, so long logs are written less often

@@ -105,6 +105,10 @@ class StepNote(NamedTuple):
     ran_s: float | None = None
     pause_s: float | None = None
 
+    def parameters(self, session: int) -> dict[str, object]:
+        """The parameters of store_steps for this note alone."""
+        return noted(session, [self])
+
 
 class Wait(NamedTuple):
     """Where a job waits, and for what. Without *until* and *for_s* there is no limit."""
