@@ -7,10 +7,12 @@ from typing import Final, NamedTuple
 
 from supervisor import compatibility
 from supervisor.features.follow_ups.model import POINT as FOLLOW_UPS
+from supervisor.model import options
 from supervisor.model.backoff import JITTER
 from supervisor.model.claims import CLAIM_BYTES, SUSPECTS
-from supervisor.model.outcome import RECYCLED
-from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_PAYLOAD_BYTES
+from supervisor.model.job_options import MAX_DELAY_S, MAX_PARENTS
+from supervisor.model.outcome import MAX_NEED_BYTES, RECYCLED_PREFIX
+from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_KEY_BYTES, MAX_NAME_BYTES, MAX_PAYLOAD_BYTES
 from supervisor.model.progress_timeout import PROGRESS_HEADER
 from supervisor.model.steps import (
     ALERT_HEADER,
@@ -44,6 +46,10 @@ ENDED: Final = {"cancelled": 8, "dead": 9}
 OTHER_NOTES: Final = {"step": 5, "start": 6, "need": 7, "turn": 10}
 """`gate_note.gate` of notes that are about no gate: a job waits in a step; it must have started or ended by now; a
 need must be checked; a job with a fair_key is due, and needs a place in its lane."""
+
+STEP_TIMER_PREFIXES: Final = {"signal": "s:", "job": "j:", "cancel": "c:"}
+"""How the key of a timer of the type "step" begins. Each prefix has two characters. It is followed by the name of a
+signal that was sent, the id of a workflow that may resume, or the id of a child job to cancel."""
 
 PRUNED: Final = (
     "dead", "done", "history_default", "results", "logs", "failures", "unique_keys", "rates", "signals", "messages",
@@ -127,6 +133,21 @@ PLACEHOLDERS: Final = {
     "keep_sql_limits": f"array{[one for one in compatibility.RELEASES if 'sql_limits' in compatibility.kept_by(one)]}",
     "keep_follow_ups": f"array{[one for one in compatibility.RELEASES if FOLLOW_UPS in compatibility.kept_by(one)]}",
     "exact_release": f"'{EXACT_RELEASE}'",
+    "default_queue": f"'{options.DEFAULT_QUEUE}'",
+    "default_priority": str(options.DEFAULT_PRIORITY),
+    "default_max_attempts": str(options.DEFAULT_MAX_ATTEMPTS),
+    "default_max_crashes": str(options.DEFAULT_MAX_CRASHES),
+    "min_priority": str(options.MIN_PRIORITY),
+    "max_priority": str(options.MAX_PRIORITY),
+    "max_timeout_s": f"{options.MAX_TIMEOUT_S:.0f}",
+    "max_delay_s": f"{MAX_DELAY_S:.0f}",
+    "max_rate": str(options.MAX_RATE),
+    "max_starts_per_s": str(options.MAX_STARTS_PER_S),
+    "max_tags": str(options.MAX_TAGS),
+    "max_parents": str(MAX_PARENTS),
+    "max_name_bytes": str(MAX_NAME_BYTES),
+    "max_key_bytes": str(MAX_KEY_BYTES),
+    "max_need_bytes": str(MAX_NEED_BYTES),
     "max_payload_bytes": str(MAX_PAYLOAD_BYTES),
     "max_headers_bytes": str(MAX_HEADERS_BYTES),
     "max_step_bytes": str(MAX_STEP_BYTES),
@@ -138,7 +159,10 @@ PLACEHOLDERS: Final = {
     "run_ends": ", ".join(f"'{event}'" for event in RUN_ENDS if event != JobEvent.DONE),
     "pruned": ", ".join(f"'{chore}'" for chore in PRUNED),
     "claim_bytes": str(CLAIM_BYTES),
-    "interrupted_by_recycling": f"'{RECYCLED.partition(':')[0]}:%'",
+    # The constraint name of the error for a key template that cannot be filled in from an encrypted payload.
+    "encrypted_code": "'encrypted_payload'",
+    "recycled_prefix": f"'{RECYCLED_PREFIX}'",
+    **{f"{name}_prefix": f"'{prefix}'" for name, prefix in STEP_TIMER_PREFIXES.items()},
     "suspects": str(SUSPECTS),
     **{f"{name}_gate": str(number) for name, number in (GATES | ENDED | OTHER_NOTES).items()},
     **{f"before_{name}_gate": ", ".join(_IN_ORDER[:place]) for place, name in enumerate(GATES)},

@@ -5,7 +5,7 @@
 --
 -- What must hold   A member is cancelled only by the workflow that enqueued it, and only if no other job waits for it.
 --                  Nothing here waits for a member's row lock, because acknowledgements call it. A member that is
---                  locked, or is not reached in time, gets a note (046_timers.sql) with the key 'c:' and its id.
+--                  locked, or is not reached in time, gets a note (046_timers.sql) whose key has the cancel prefix.
 -- Rights           those of the caller, unless a function says otherwise.
 
 -- withdraw_links: flag that these workflows no longer wait for their queued or running members. Internal.
@@ -74,8 +74,7 @@ begin
     end loop;
     perform set_config('pg_supervisor.cancelling', 'off', true);
     if v_left || v_busy <> '{}' then
-        insert into {schema}.gate_note (at, gate, key)
-        select clock_timestamp() + interval '100 ms', {step_gate}, 'c:' || m.id from unnest(v_left || v_busy) as m (id);
+        {core.add_retry_timer({step_gate}, {cancel_prefix} || m.id)} from unnest(v_left || v_busy) as m (id);
         perform {schema}.tell_gates(clock_timestamp() + interval '100 ms');
     end if;
 end

@@ -28,27 +28,27 @@ end if;
 if {step_gate} = any (v_gates) then
     perform {schema}.cancel_unwanted(array(
         select distinct substr(n.key, 3)::bigint from unnest(v_gates, v_notes) as n (gate, key)
-         where n.gate = {step_gate} and n.key like 'c:%'));
+         where n.gate = {step_gate} and starts_with(n.key, {cancel_prefix})));
     v_in := v_in || {schema}.pass_steps(array(
-        select distinct n.key from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {step_gate} and n.key not like 'c:%'),
+        select distinct n.key from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {step_gate} and not starts_with(n.key, {cancel_prefix})),
         v_jobs, case when looked = p_most then v_first end, v_aside);  -- the rest of a burst keeps its age
     perform set_config('pg_supervisor.unreceived', {schema}.pass_unreceived(array(
         select distinct substr(n.key, 3)::bigint from unnest(v_gates, v_notes) as n (gate, key)
-         where n.gate = {step_gate} and n.key like 'j:%'))::text, true);
+         where n.gate = {step_gate} and starts_with(n.key, {job_prefix})))::text, true);
 end if;
 
 
 -- isolate_signal(aside): if a signal's timer has failed, blame only its first job, so that the others still wake.
 --
 -- Uses     the results `gate` and `key` of set_note_aside, and changes `key`.
-if gate = {step_gate} and key like 's:%' then
+if gate = {step_gate} and starts_with(key, {signal_prefix}) then
     declare
         v_job bigint;
     begin
         select w.job_id into v_job from {schema}.woken_by(substr(key, 3), $aside) w limit 1;
         if found then
-            key := 'j:' || v_job;
-            insert into {schema}.gate_note (gate, key) values (gate, key);
+            key := {job_prefix} || v_job;
+            {core.add_timer(gate, key)};
         end if;
     end;
 end if;

@@ -46,8 +46,7 @@ $fn$;
 create or replace function {schema}.note_unreceived(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 begin
-    insert into {schema}.gate_note (gate, key)
-    select {step_gate}, 'j:' || i.id from unnest(p_ids) as i (id)
+    {core.add_timer({step_gate}, {job_prefix} || i.id)} from unnest(p_ids) as i (id)
      where exists (select from {schema}.message m where m.job_id = i.id and not m.taken offset 0);
     if found then
         perform {schema}.tell_gates(date_trunc('second', clock_timestamp()));  -- one notification for many messages
@@ -219,7 +218,7 @@ begin
             update {schema}.message m set check_at = clock_timestamp() + interval '1 day' where m.job_id = v_id and not m.taken;
         exception
             when lock_not_available then
-                insert into {schema}.gate_note (at, gate, key) values (clock_timestamp() + interval '500 ms', {step_gate}, 'j:' || v_id);
+                {core.add_timer_at(clock_timestamp() + interval '500 ms', {step_gate}, {job_prefix} || v_id)};
                 continue;
             when invalid_parameter_value then
                 v_error := sqlerrm;
@@ -230,7 +229,7 @@ begin
     end loop;
     return nullif(v_left, '[]');
 exception when lock_not_available then  -- a table is locked, as by a migration
-    insert into {schema}.gate_note (at, gate, key) select clock_timestamp() + interval '500 ms', {step_gate}, 'j:' || unnest(p_ids);
+    {core.add_timer_at(clock_timestamp() + interval '500 ms', {step_gate}, {job_prefix} || unnest(p_ids))};
     return null;
 end
 $fn$;

@@ -19,8 +19,7 @@ $fn$;
 create or replace function {schema}.note_waits(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 begin
-    insert into {schema}.gate_note (gate, key)
-    select {step_gate}, 'j:' || i.id from unnest(p_ids) as i (id)
+    {core.add_timer({step_gate}, {job_prefix} || i.id)} from unnest(p_ids) as i (id)
      where exists (select from {schema}.step s where s.job_id = i.id and s.state || '' = 'waiting' and s.kind <> 'sleep' offset 0);
     if found then
         perform {schema}.tell_gates(now());  -- one notification for all of a transaction
@@ -43,7 +42,7 @@ $fn$;
 create or replace function {schema}.woken_by(p_signal text, p_aside text[]) returns table (job_id bigint)
 language sql stable as $fn$
     select s.job_id from {schema}.step s
-     where s.signal = p_signal and s.state = 'waiting' and {schema}.signalled(s) and '{step_gate} j:' || s.job_id <> all (p_aside)
+     where s.signal = p_signal and s.state = 'waiting' and {schema}.signalled(s) and '{step_gate} ' || {job_prefix} || s.job_id <> all (p_aside)
        and exists (select from {schema}.job j where j.id = s.job_id and j.lease is null offset 0)
      order by s.job_id
 $fn$;
@@ -101,8 +100,7 @@ begin
       from (select o.id, max(greatest(v_now, o.not_before)) filter (where o.free is not null) as at
               from over o group by o.id order by o.id) j;
     if v_later is not null then
-        insert into {schema}.gate_note (at, gate, key)
-        select clock_timestamp() + interval '100 ms', {step_gate}, 'j:' || j.id from {schema}.job j where j.id = any (v_later);
+        {core.add_retry_timer({step_gate}, {job_prefix} || j.id)} from {schema}.job j where j.id = any (v_later);
     end if;
     if woken = 0 then
         return;
@@ -127,14 +125,14 @@ $fn$;
 
 -- pass_steps: resume the jobs whose signal, message or child jobs have arrived. Internal; called by pass_notes.
 --
--- Params   p_keys: note keys, either 's:' and a signal's name or 'j:' and a waiting job's id. p_most: how many jobs the
+-- Params   p_keys: note keys, for a signal or a waiting job (STEP_TIMER_PREFIXES, constants.py). p_most: how many jobs the
 --          signals may wake, divided equally. p_again: the time of the note for the rest; null: now. p_aside: the
 --          result of items_aside.
 -- Returns  the ids of the jobs that are due now. The caller sends the wake-ups.
 create or replace function {schema}.pass_steps(p_keys text[], p_most bigint, p_again timestamptz, p_aside text[]) returns bigint[]
 language plpgsql {pinned_joins} set enable_sort = off as $fn$
 declare
-    c_names constant text[] := array(select substr(k, 3) from unnest(p_keys) as k where k like 's:%');
+    c_names constant text[] := array(select substr(k, 3) from unnest(p_keys) as k where starts_with(k, {signal_prefix}));
     c_share constant bigint := greatest(1, p_most / greatest(1, cardinality(c_names)));
     v_due   bigint[] := '{}';
     v_all   bigint[];
@@ -146,7 +144,7 @@ declare
 begin
     -- Most jobs that have just begun to wait have received nothing yet, and need no lock.
     v_all := array(
-        select k.id from (select substr(k, 3)::bigint from unnest(p_keys) as k where k like 'j:%' offset 0) k (id)
+        select k.id from (select substr(k, 3)::bigint from unnest(p_keys) as k where starts_with(k, {job_prefix}) offset 0) k (id)
          where exists (select from {schema}.waits_over(k.id) offset 0)
             or exists (select from {schema}.job j where j.id = k.id and j.gated is not true offset 0));
     for v_name, v_next in
@@ -166,9 +164,8 @@ begin
         if cardinality(v_next) <= v_room then
             v_all := v_all || v_next;
         else
-            insert into {schema}.gate_note (at, gate, key)
-            values (case when v_room = c_share then clock_timestamp() + interval '100 ms' else coalesce(p_again, clock_timestamp()) end,
-                    {step_gate}, 's:' || v_name);
+            {core.add_timer_at(case when v_room = c_share then clock_timestamp() + interval '100 ms' else coalesce(p_again, clock_timestamp()) end,
+                               {step_gate}, {signal_prefix} || v_name)};
         end if;
     end loop;
     return v_due || case when v_all <> '{}' then ({schema}.end_waits(v_all)).due end;
@@ -267,7 +264,7 @@ begin
             delete from {schema}.signal g where g.name = p_name;
         end if;
     end loop;
-    insert into {schema}.gate_note (gate, key) values ({step_gate}, 's:' || p_name);
+    {core.add_timer({step_gate}, {signal_prefix} || p_name)};
     perform {schema}.tell_gates(now());  -- one notification for all of a transaction
     return true;
 end

@@ -114,7 +114,7 @@ $fn$;
 -- delay_problem: an error text if a delay is too long, otherwise null. Internal; inlined.
 create or replace function {schema}.delay_problem(p_delay_s float8) returns text
 language sql stable as $fn$
-    select case when p_delay_s > 316224000 then {schema}.unless_kept('delay must be at most 3660 days. For a later time, give run_at') end
+    select case when p_delay_s > {max_delay_s} then {schema}.unless_kept('delay must be at most 3660 days. For a later time, give run_at') end
 $fn$;
 
 -- check_value: raise 22023 if the value of a signal or of a step is too large or too deep. Internal.

@@ -107,6 +107,8 @@ begin
                                else coalesce(v_value #>> '{}', '') end;
             elsif p_option like '%fair_key' then
                 raise warning '%: % cannot be filled%. Until then, such jobs share their turns', p_option, v_part, v_problem;
+            elsif v_sealed and v_name[2] is null then
+                raise exception '%: % cannot be filled%', p_option, v_part, v_problem using errcode = '22023', constraint = {encrypted_code};
             else
                 raise exception '%: % cannot be filled%', p_option, v_part, v_problem using errcode = '22023';
             end if;
@@ -118,7 +120,7 @@ begin
     elsif v_made = '' then
         raise exception '%: % is empty with these arguments: put a fixed text before the braces', p_option, p_key using errcode = '22023';
     end if;
-    if octet_length(v_made) > 1024 and v_made <> p_key then
+    if octet_length(v_made) > {max_key_bytes} and v_made <> p_key then
         return left(v_made, 200) || '#' || encode(sha256(convert_to(v_made, 'UTF8')), 'hex');
     end if;
     return v_made;

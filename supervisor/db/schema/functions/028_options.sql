@@ -40,17 +40,17 @@ language sql stable as $fn$
             then 'headers must be a JSON object, not ' || coalesce(jsonb_typeof(p_headers), 'null')
         when p_run_at = 'infinity' then 'run_at must be finite'
         when p_run_at > {schema}.parked_at() then 'run_at must be before the year 10000'
-        when p_kind is null or octet_length(p_kind) not between 1 and 128
-            then 'kind must be 1 to 128 bytes long, not ' || coalesce(octet_length(p_kind)::text, 'null')
-        when octet_length(p_queue) not between 1 and 128
-            then 'queue must be 1 to 128 bytes long, not ' || octet_length(p_queue)::text
-        when octet_length(p_unique_key) not between 1 and 1024
-            then 'unique_key must be 1 to 1024 bytes long, not ' || octet_length(p_unique_key)::text
-        when p_priority not between -100 and 100 then 'priority is ' || p_priority::text || ', must be -100 to 100'
+        when p_kind is null or octet_length(p_kind) not between 1 and {max_name_bytes}
+            then 'kind must be 1 to {max_name_bytes} bytes long, not ' || coalesce(octet_length(p_kind)::text, 'null')
+        when octet_length(p_queue) not between 1 and {max_name_bytes}
+            then 'queue must be 1 to {max_name_bytes} bytes long, not ' || octet_length(p_queue)::text
+        when octet_length(p_unique_key) not between 1 and {max_key_bytes}
+            then 'unique_key must be 1 to {max_key_bytes} bytes long, not ' || octet_length(p_unique_key)::text
+        when p_priority not between {min_priority} and {max_priority} then 'priority is ' || p_priority::text || ', must be {min_priority} to {max_priority}'
         when p_max_attempts < 1 then 'max_attempts is ' || p_max_attempts::text || ', must be at least 1'
         when p_max_crashes < 0 then 'max_crashes is ' || p_max_crashes::text || ', must be at least 0'
         when p_timeout_s <= 0 or p_timeout_s = 'NaN' then 'timeout must be above 0'
-        when p_timeout_s > 31622400 then 'timeout must be at most 366 days'
+        when p_timeout_s > {max_timeout_s} then 'timeout must be at most 366 days'
         else coalesce({schema}.json_problem('payload', p_payload, {max_payload_bytes}),
                       {schema}.json_problem('headers', p_headers, {max_headers_bytes}))
     end
@@ -62,52 +62,52 @@ $fn$;
 create or replace function {schema}.options_problem(p_unique_key text, {more_parameters}) returns text
 language sql stable as $fn$
     select case
-        when octet_length(p_ordering_key) not between 1 and 1024
-            then 'ordering_key must be 1 to 1024 bytes long, not ' || octet_length(p_ordering_key)::text
+        when octet_length(p_ordering_key) not between 1 and {max_key_bytes}
+            then 'ordering_key must be 1 to {max_key_bytes} bytes long, not ' || octet_length(p_ordering_key)::text
         when p_on_dead not in ('next', 'hold') then 'on_dead is ' || quote_literal(p_on_dead) || ', must be next or hold'
         when p_on_dead = 'hold' and p_ordering_key is null then 'on_dead is given, and ordering_key is not'
-        when octet_length(p_concurrency_key) not between 1 and 1024
-            then 'concurrency_key must be 1 to 1024 bytes long, not ' || octet_length(p_concurrency_key)::text
+        when octet_length(p_concurrency_key) not between 1 and {max_key_bytes}
+            then 'concurrency_key must be 1 to {max_key_bytes} bytes long, not ' || octet_length(p_concurrency_key)::text
         when p_concurrency_limit is null and p_concurrency_key is not null
             then 'concurrency_limit is not given, and concurrency_key is'
         when p_concurrency_key is null and p_concurrency_limit is not null
             then 'concurrency_key is not given, and concurrency_limit is'
         when p_concurrency_limit not between 1 and 10000
             then 'concurrency_limit is ' || p_concurrency_limit::text || ', must be 1 to 10000'
-        when octet_length(p_rate_key) not between 1 and 1024
-            then 'rate_key must be 1 to 1024 bytes long, not ' || octet_length(p_rate_key)::text
+        when octet_length(p_rate_key) not between 1 and {max_key_bytes}
+            then 'rate_key must be 1 to {max_key_bytes} bytes long, not ' || octet_length(p_rate_key)::text
         when p_rate_key is null and p_rate_limit is not null then 'rate_key is not given, and rate_limit is'
         when p_rate_key is null and p_rate_period_s is not null then 'rate_key is not given, and rate_period is'
         when p_rate_limit is null and p_rate_key is not null then 'rate_limit is not given, and rate_key is'
         when p_rate_period_s is null and p_rate_key is not null then 'rate_period is not given, and rate_key is'
         when p_rate_key is null and p_rate_cost is not null then 'rate_key is not given, and rate_cost is'
-        when p_rate_cost is null and p_rate_limit not between 1 and 1000000
-            then 'rate_limit is ' || p_rate_limit::text || ', must be 1 to 1000000'
+        when p_rate_cost is null and p_rate_limit not between 1 and {max_rate}
+            then 'rate_limit is ' || p_rate_limit::text || ', must be 1 to {max_rate}'
         when p_rate_limit not between 1 and 1000000000 then 'rate_limit is ' || p_rate_limit::text || ', must be 1 to 1000000000'
         when p_rate_cost not between 1 and p_rate_limit
             then 'rate_cost is ' || p_rate_cost::text || ', must be 1 to ' || p_rate_limit::text || ', the rate_limit'
         when p_rate_period_s not between 1 and 31622400
             then 'rate_period is ' || p_rate_period_s::text || ' s, must be 1 second to 366 days'
-        when p_rate_cost is null and p_rate_limit > 5000 * p_rate_period_s
-            then 'rate_limit is ' || p_rate_limit::text || ' in ' || p_rate_period_s::text || ' s, must be 5000 a second or less'
-        when octet_length(p_fair_key) not between 1 and 1024
-            then 'fair_key must be 1 to 1024 bytes long, not ' || octet_length(p_fair_key)::text
+        when p_rate_cost is null and p_rate_limit > {max_starts_per_s} * p_rate_period_s
+            then 'rate_limit is ' || p_rate_limit::text || ' in ' || p_rate_period_s::text || ' s, must be {max_starts_per_s} a second or less'
+        when octet_length(p_fair_key) not between 1 and {max_key_bytes}
+            then 'fair_key must be 1 to {max_key_bytes} bytes long, not ' || octet_length(p_fair_key)::text
         when p_fair_key is null and p_fair_weight is not null then 'fair_key is not given, and fair_weight is'
         when p_fair_weight not between 1 and 10 then 'fair_weight is ' || p_fair_weight::text || ', must be 1 to 10'
         when array_position(p_after, null) is not null then 'after must not hold null'
-        when cardinality(p_after) > 1000 then 'after has ' || cardinality(p_after)::text || ' ids, must be at most 1000: use a batch'
+        when cardinality(p_after) > {max_parents} then 'after has ' || cardinality(p_after)::text || ' ids, must be at most {max_parents}: use a batch'
         when p_after_failed not in ('hold', 'cancel', 'run')
             then 'after_failed is ' || quote_literal(p_after_failed) || ', must be hold, cancel or run'
         when p_unique_for_s is not null and p_unique_key is null then 'unique_for is given, and unique_key is not'
-        when p_unique_for_s <= 0 or p_unique_for_s > 316224000 then 'unique_for must be above 0 and at most 3660 days'
+        when p_unique_for_s <= 0 or p_unique_for_s > {max_delay_s} then 'unique_for must be above 0 and at most 3660 days'
         when p_unique_states is not null and p_unique_key is null then 'unique_states is given, and unique_key is not'
         when cardinality(p_unique_states) = 0 or not p_unique_states <@ array['queued', 'running', 'done', 'dead', 'cancelled']
             then 'unique_states must be one or more of queued, running, done, dead, cancelled'
         when p_unique_for_s is null and not p_unique_states <@ array['queued', 'running']
             then 'unique_for is required if unique_states includes done, dead or cancelled'
-        when p_start_within_s <= 0 or p_start_within_s > 316224000 then 'start_within must be above 0 and at most 3660 days'
-        when p_finish_within_s <= 0 or p_finish_within_s > 316224000 then 'finish_within must be above 0 and at most 3660 days'
-        when p_progress_timeout_s <= 0 or p_progress_timeout_s > 31622400 then 'progress_timeout must be above 0 and at most 366 days'
+        when p_start_within_s <= 0 or p_start_within_s > {max_delay_s} then 'start_within must be above 0 and at most 3660 days'
+        when p_finish_within_s <= 0 or p_finish_within_s > {max_delay_s} then 'finish_within must be above 0 and at most 3660 days'
+        when p_progress_timeout_s <= 0 or p_progress_timeout_s > {max_timeout_s} then 'progress_timeout must be above 0 and at most 366 days'
         when p_tags is null then null
         when array_ndims(p_tags) > 1 or array_position(p_tags, null) is not null then 'tags must be a list of texts, without null'
         when strpos(array_to_string(p_tags, ''), ',') > 0
@@ -115,8 +115,8 @@ language sql stable as $fn$
         when '' = any (p_tags) or array_to_string(p_tags, ',') collate "C" ~ '[^,]{101}' then 'tags must be 1 to 100 characters long each'
         when array_to_string(p_tags, ',') collate "C" ~ E'[\\u0001-\\u001f\\u007f]|(^|,) | (,|$)'
             then 'tags must not hold control characters, or begin or end with a space'
-        when length(array_to_tsvector(p_tags)) > 32
-            then 'tags are ' || length(array_to_tsvector(p_tags))::text || ', the limit is 32 with those of the handler'
+        when length(array_to_tsvector(p_tags)) > {max_tags}
+            then 'tags are ' || length(array_to_tsvector(p_tags))::text || ', the limit is {max_tags} with those of the handler'
     end
 $fn$;
 

@@ -52,10 +52,10 @@ declare
 begin
     -- Omitted options come from the handler's declared values, and then from the defaults.
     if num_nulls(nullif(enqueue.as_given, false), enqueue.queue, enqueue.priority, enqueue.max_attempts, enqueue.max_crashes) > 0 then
-        select coalesce(enqueue.queue, h.options ->> 'queue', 'default'),
-               coalesce(enqueue.priority, (h.options ->> 'priority')::integer, 0),
-               coalesce(enqueue.max_attempts, (h.options ->> 'max_attempts')::integer, 20),
-               coalesce(enqueue.max_crashes, (h.options ->> 'max_crashes')::integer, 3),
+        select coalesce(enqueue.queue, h.options ->> 'queue', {default_queue}),
+               coalesce(enqueue.priority, (h.options ->> 'priority')::integer, {default_priority}),
+               coalesce(enqueue.max_attempts, (h.options ->> 'max_attempts')::integer, {default_max_attempts}),
+               coalesce(enqueue.max_crashes, (h.options ->> 'max_crashes')::integer, {default_max_crashes}),
                h.options - '{queue,priority,max_attempts,max_crashes}'::text[]
           into enqueue.queue, enqueue.priority, enqueue.max_attempts, enqueue.max_crashes, v_declared
           from (select) as one left join {schema}.handler h on h.kind = enqueue.kind and enqueue.as_given is not true;
@@ -72,9 +72,9 @@ begin
     v_usual := array[enqueue.after_failed, jsonb_typeof(enqueue.payload), jsonb_typeof(enqueue.headers)] = '{hold,object,object}'
         and enqueue.on_conflict = any ('{skip,replace,raise}')
         and 1 <= all (array[octet_length(enqueue.kind), octet_length(enqueue.queue), enqueue.max_attempts, enqueue.max_crashes])
-        and 128 >= all (array[octet_length(enqueue.kind), octet_length(enqueue.queue)])
+        and {max_name_bytes} >= all (array[octet_length(enqueue.kind), octet_length(enqueue.queue)])
         and {small_json} > greatest(pg_column_size(enqueue.payload), pg_column_size(enqueue.headers))
-        and enqueue.priority between -100 and 100;
+        and enqueue.priority between {min_priority} and {max_priority};
     v_options := num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.timeout, enqueue.unique_key, {enqueue.optional_names});
     v_now := clock_timestamp();
     if v_usual and v_options = 0 then
@@ -91,7 +91,7 @@ begin
     if (v_usual and v_run_at < v_now + interval '365 days' and (enqueue.run_at is null or enqueue.delay is null)
         and v_options = num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.unique_key, enqueue.ordering_key, enqueue.fair_key)
         and ('' = any (array[enqueue.unique_key, enqueue.ordering_key, enqueue.fair_key])) is not true
-        and octet_length(concat(enqueue.unique_key, enqueue.ordering_key, enqueue.fair_key)) <= 1024) is not true then
+        and octet_length(concat(enqueue.unique_key, enqueue.ordering_key, enqueue.fair_key)) <= {max_key_bytes}) is not true then
         v_problem := {schema}.problem(
             enqueue.kind, enqueue.payload, enqueue.queue, enqueue.priority, v_run_at,
             enqueue.run_at is not null and enqueue.delay is not null, enqueue.max_attempts, enqueue.max_crashes,

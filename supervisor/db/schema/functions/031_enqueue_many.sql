@@ -9,9 +9,9 @@ create or replace function {schema}.new_job(p_job jsonb, p_now timestamptz) retu
     kind text, payload jsonb, queue text, priority integer, run_at timestamptz, created_at timestamptz, max_attempts integer,
     max_crashes integer, timeout interval, headers jsonb
 ) language sql stable as $fn$
-    select x.kind, coalesce(x.payload, '{}'), coalesce(x.queue, 'default'), coalesce(x.priority, 0),
+    select x.kind, coalesce(x.payload, '{}'), coalesce(x.queue, {default_queue}), coalesce(x.priority, {default_priority}),
            greatest(p_now, coalesce(x.run_at, p_now + make_interval(secs => coalesce(x.delay, 0)))), p_now,
-           coalesce(x.max_attempts, 20), coalesce(x.max_crashes, 3), make_interval(secs => x.timeout),
+           coalesce(x.max_attempts, {default_max_attempts}), coalesce(x.max_crashes, {default_max_crashes}), make_interval(secs => x.timeout),
            case when p_job ->> 'progress_timeout' is null then coalesce(x.headers, '{}')
                 else coalesce(x.headers, '{}') || jsonb_build_object({progress_header}, (p_job ->> 'progress_timeout')::float8) end
       from jsonb_to_record(p_job) as x (kind text, payload jsonb, {plain_record})
@@ -49,7 +49,7 @@ create or replace function {schema}.long_form(p_like jsonb, p_each jsonb)
 returns table (ord bigint, job jsonb, payload jsonb, keys_fit boolean)
 language sql stable as $fn$
     select own.ord, p_like || jsonb_strip_nulls(jsonb_build_object({own.keys_pairs})) || jsonb_build_object('payload', own.payload),
-           own.payload, least({own.keys_bytes}) >= 1 and greatest({own.keys_bytes}) <= 1024
+           own.payload, least({own.keys_bytes}) >= 1 and greatest({own.keys_bytes}) <= {max_key_bytes}
       from rows from (jsonb_array_elements(p_each -> 'payload'), {keys_lists}) with ordinality as own (payload, {keys_names}, ord)
 $fn$;
 

@@ -83,8 +83,8 @@ begin
             delete from {schema}.gate_note n where n.ctid = any (v_rows)
             returning n.gate, n.key, n.gate || ' ' || n.key = any (v_aside) as aside),
         put_off as (
-            insert into {schema}.gate_note (at, gate, key)
-            select distinct v_now + interval '5 seconds', g.gate, g.key from gone g where g.aside)
+            {core.add_timer_at(v_now + interval '5 seconds', a.gate, a.key)}
+              from (select distinct g.gate, g.key from gone g where g.aside) a)
         select array_agg(g.gate), array_agg(g.key) into v_gates, v_notes from gone g where not g.aside;
     end if;
     {seam.timer_due()}

@@ -143,9 +143,9 @@ begin
                    j.max_crashes = 0 and (m.event = 'suspect' or m.event = 'interrupted' and m.reason = 'progress') as last,
                    case when m.event = 'unavailable' then {seam.fails_alone(j.id, j.started_at, m.reason)}
                         -- Its worker was recycled during this run and the previous two, and no step finished meanwhile.
-                        when m.event = 'interrupted' and m.error like {interrupted_by_recycling}
-                             and j.errors -> -1 ->> 'error' like {interrupted_by_recycling}
-                             and j.errors -> -2 ->> 'error' like {interrupted_by_recycling}
+                        when m.event = 'interrupted' and starts_with(m.error, {recycled_prefix})
+                             and starts_with(j.errors -> -1 ->> 'error', {recycled_prefix})
+                             and starts_with(j.errors -> -2 ->> 'error', {recycled_prefix})
                         then not {seam.made_progress(j.id, (j.errors -> -2 ->> 'at')::timestamptz)}
                         else false end as charged
               from unnest(p_ids, p_events, p_errors, p_reasons, p_delays_s, p_bases_s, p_caps_s)

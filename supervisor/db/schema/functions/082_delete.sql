@@ -27,7 +27,7 @@ begin
     delete from {schema}.gate_note n where n.ctid = any (array(
         select x.ctid from {schema}.gate_note x
          where case when x.gate in ({parents_gate}, {start_gate}, {turn_gate}) then split_part(x.key, ':', 1) = any (p_ids::text[])
-                    when x.gate = {step_gate} then left(x.key, 2) <> 's:' and substr(x.key, 3) = any (p_ids::text[])
+                    when x.gate = {step_gate} then left(x.key, 2) <> {signal_prefix} and substr(x.key, 3) = any (p_ids::text[])
                     when x.gate || ':' || x.key <> all (v_unused) then false
                     when x.at <= clock_timestamp() and x.gate || ':' || x.key <> all (v_locked) then false
                     when x.gate = {order_gate}

@@ -1,1 +1,20 @@
 -- Blocks that any function may use (db/schema/inline_blocks.py).
+--
+-- They add timers (046_timers.sql), and are the only inserts into gate_note. Each is an `insert ... select`
+-- without its end, so a `from` clause may follow to add many timers. type: one of GATES or OTHER_NOTES (constants.py).
+
+
+-- add_timer(type, key): add a timer that is due now.
+insert into {schema}.gate_note (gate, key) select $type, $key
+
+
+-- add_distinct_timers(type, key): as add_timer, but rows with the same type and key share one timer.
+insert into {schema}.gate_note (gate, key) select distinct $type, $key
+
+
+-- add_timer_at(at, type, key): add a timer for a given time.
+insert into {schema}.gate_note (at, gate, key) select $at, $type, $key
+
+
+-- add_retry_timer(type, key): add a timer to try again shortly, usually because a row or a key was locked.
+{core.add_timer_at(clock_timestamp() + interval '100 ms', $type, $key)}

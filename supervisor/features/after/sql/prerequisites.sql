@@ -60,7 +60,7 @@ begin
         end if;
     end loop;
     if v_again then
-        insert into {schema}.gate_note (at, gate, key) values (clock_timestamp() + interval '100 ms', {parents_gate}, p_child::text);
+        {core.add_retry_timer({parents_gate}, p_child::text)};
     end if;
     if v_again or v_left or not {schema}.ready_follow_up(p_child) then
         return '{}';
@@ -76,9 +76,8 @@ $fn$;
 create or replace function {schema}.parents_ended(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 begin
-    insert into {schema}.gate_note (gate, key)
-    select distinct case when l.failed = 'gather' then {step_gate} else {parents_gate} end,
-           case when l.failed = 'gather' then 'j:' || l.child else l.child || ':' || l.parent end
+    {core.add_distinct_timers(case when l.failed = 'gather' then {step_gate} else {parents_gate} end,
+                              case when l.failed = 'gather' then {job_prefix} || l.child else l.child || ':' || l.parent end)}
       from {schema}.job_after l where l.parent = any (p_ids);
     if found then
         perform {schema}.tell_gates(clock_timestamp());
@@ -145,8 +144,8 @@ begin
         if r.lost is not null then
             perform {schema}.cancel_child(r.child, format('prerequisite job %s was deleted', r.lost));
         else
-            insert into {schema}.gate_note (gate, key)
-            values (case when r.gathers then {step_gate} else {parents_gate} end, case when r.gathers then 'j:' else '' end || r.child);
+            {core.add_timer(case when r.gathers then {step_gate} else {parents_gate} end,
+                            case when r.gathers then {job_prefix} else '' end || r.child)};
             perform {schema}.tell_gates(date_trunc('second', clock_timestamp()));  -- one notification for many jobs
         end if;
     end loop;

@@ -259,7 +259,8 @@ create or replace function {schema}.run_schedule(name text, by text default null
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 #variable_conflict use_column
 declare
-    v_row {schema}.schedule := {schema}.check_schedule(run_schedule.name, run_schedule.by);
+    v_row  {schema}.schedule := {schema}.check_schedule(run_schedule.name, run_schedule.by);
+    v_code text;
 begin
     if v_row.retired_at is not null then
         raise exception 'name: schedule % is retired: no running supervisor has its handler', quote_literal(v_row.name)
@@ -269,7 +270,8 @@ begin
         v_row, jsonb_build_object('schedule', v_row.name, 'tick', to_char(clock_timestamp() at time zone 'UTC', 'YYYY-MM-DD"T"HH24:MI:SS"Z"'))
                || coalesce(jsonb_build_object('run_by', run_schedule.by), '{}')))) e;
 exception when invalid_parameter_value then
-    if sqlerrm like '%cannot be filled from an encrypted payload%' then
+    get stacked diagnostics v_code = constraint_name;
+    if v_code = {encrypted_code} then
         raise exception 'name: schedule % is encrypted, and the keys that its handler declares now are not filled for it. %',
             quote_literal(v_row.name), 'A supervisor that can decrypt it fills them within a minute, if the payload has their arguments'
             using errcode = '22023', hint = 'start a supervisor and try again, or add the schedule again';

@@ -22,8 +22,8 @@ begin
          where j.id = any (p_ids) and j.finish_within is not null
         returning j.id, j.finish_by),
     noted as (
-        insert into {schema}.gate_note (at, gate, key)
-        select to_timestamp(floor(extract(epoch from l.finish_by) * 10 + 1.01) / 10), {start_gate}, l.id from limited l
+        {core.add_timer_at(to_timestamp(floor(extract(epoch from l.finish_by) * 10 + 1.01) / 10), {start_gate}, l.id)}
+          from limited l
         returning at)
     select min(n.at) into v_first from noted n;
     if v_first < clock_timestamp() + interval '1 minute' then  -- idle supervisors poll less often
@@ -57,8 +57,7 @@ begin
         select j.* into v_job from {schema}.job j where j.id = v_id and j.finish_by <= clock_timestamp()
            for update skip locked;  -- a weaker lock is not enough: see db/README.md
         if not found then
-            insert into {schema}.gate_note (at, gate, key)
-            select clock_timestamp() + interval '100 ms', {start_gate}, v_id where exists (select from {schema}.job j where j.id = v_id);
+            {core.add_retry_timer({start_gate}, v_id)} where exists (select from {schema}.job j where j.id = v_id);
         elsif v_job.lease is null then
             perform {schema}.move(v_job, 'expired', null, null, null, 0, 0, null, null);
             v_ended := v_ended || jsonb_build_array(jsonb_build_array(v_job.queue, v_job.kind));

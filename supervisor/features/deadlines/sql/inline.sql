@@ -25,8 +25,7 @@ case when $overdue then left({schema}.overdue_error($job.finish_by, coalesce($er
 
 -- requeued(job): a job that was claimed but has not started needs a new timer for its start deadline.
 if $job.start_by is not null then
-    insert into {schema}.gate_note (at, gate, key)
-    values (greatest(clock_timestamp(), $job.start_by) + interval '1 second', {start_gate}, $job.id);
+    {core.add_timer_at(greatest(clock_timestamp(), $job.start_by) + interval '1 second', {start_gate}, $job.id)};
 end if;
 
 
@@ -35,7 +34,7 @@ if $job.start_by is not null then
     -- A job from an earlier release has only start_by. If it waits for a dependency, it has no due time either.
     $left := coalesce($job.start_within, $job.start_by - greatest($job.created_at, nullif(
         coalesce((select g.due_at from {schema}.gated g where g.job_id = $job.id), $job.run_at), {schema}.parked_at())));
-    insert into {schema}.gate_note (at, gate, key) values ($at + $left + interval '1 second', {start_gate}, $job.id);
+    {core.add_timer_at($at + $left + interval '1 second', {start_gate}, $job.id)};
 end if;
 
 

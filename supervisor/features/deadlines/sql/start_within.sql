@@ -23,8 +23,7 @@ begin
          cross join lateral (select x.ctid from {schema}.job x where x.id = l.id offset 0) own
          where j.ctid = own.ctid
         returning j.id, j.start_by)
-    insert into {schema}.gate_note (at, gate, key)
-    select date_trunc('second', l.start_by) + interval '1 second', {start_gate}, l.id from limited l;
+    {core.add_timer_at(date_trunc('second', l.start_by) + interval '1 second', {start_gate}, l.id)} from limited l;
 end
 $fn$;
 
@@ -45,8 +44,7 @@ begin
     if v_ids is not null then
         perform {schema}.move_jobs(v_ids, array_fill('expired'::text, array[cardinality(v_ids)]), null, null, null, null, null, null, null);
     end if;
-    insert into {schema}.gate_note (at, gate, key)
-    select clock_timestamp() + interval '100 ms', {start_gate}, j.id from {schema}.job j
+    {core.add_retry_timer({start_gate}, j.id)} from {schema}.job j
      where j.id = any (p_ids) and j.lease is null and j.start_by <= clock_timestamp();
     return coalesce(v_expired, '[]');
 end

@@ -107,7 +107,7 @@ begin
         with gone as (
             delete from {schema}.job_after l where l.parent = any (v_holders) and l.child = any (p_members) and l.failed = 'run'
             returning l.child)
-        insert into {schema}.gate_note (gate, key) select {parents_gate}, g.child from gone g;
+        {core.add_timer({parents_gate}, g.child)} from gone g;
     end if;
 end
 $fn$;
@@ -132,8 +132,8 @@ declare
     v_held constant text[] := array(select k from unnest(p_keys) k where {schema}.key_holders(k, true) <> '{}');
 begin
     -- Aligning the time makes all notes for one key coincide, so they do not multiply.
-    insert into {schema}.gate_note (at, gate, key)
-    select date_bin('10 seconds', clock_timestamp(), 'epoch') + interval '10 seconds', {order_gate}, k from unnest(v_held) k
+    {core.add_timer_at(date_bin('10 seconds', clock_timestamp(), 'epoch') + interval '10 seconds', {order_gate}, k)}
+      from unnest(v_held) k
      where exists (select from {schema}.gated g where g.ordering_key = k and g.gate = {order_gate} offset 0);
     return array(select k from unnest(p_keys) k where k <> all (v_held));
 end

@@ -108,7 +108,7 @@ begin
            for update skip locked
     loop
         if r.run_at > v_now then
-            insert into {schema}.gate_note (at, gate, key) values (r.run_at, {turn_gate}, r.id);
+            {core.add_timer_at(r.run_at, {turn_gate}, r.id)};
             perform {schema}.tell_gates(r.run_at);
         else
             v_ids := array_append(v_ids, r.id);
@@ -186,8 +186,7 @@ begin
      where g.job_id = d.id and g.gate + 0 = p_gate and g.due_at <= p_now;
     get diagnostics v_dealt = row_count;
     if v_dealt < cardinality(v_ids) or v_dealt = c_most then
-        insert into {schema}.gate_note (at, gate, key)
-        values (clock_timestamp() + case when v_dealt = c_most then interval '0' else '100 ms' end, p_gate, p_key);
+        {core.add_timer_at(clock_timestamp() + case when v_dealt = c_most then interval '0' else '100 ms' end, p_gate, p_key)};
     end if;
 end
 $fn$;

@@ -57,8 +57,7 @@ begin
     if found then
         return true;
     end if;
-    insert into {schema}.gate_note (at, gate, key)
-    select clock_timestamp() + interval '100 ms', p_gate, p_key
+    {core.add_retry_timer(p_gate, p_key)}
      where exists (select from {schema}.job j where j.id = p_id);
     return false;
 end
@@ -170,8 +169,7 @@ declare
     v_at  timestamptz;
 begin
     with noted as (
-        insert into {schema}.gate_note (at, gate, key)
-        select x.at, x.gate, x.key
+        {core.add_timer_at(x.at, x.gate, x.key)}
           from (select case when g.gate in ({before_concurrency_gate}) then v_now else greatest(v_now, g.due_at) end as at, g.gate,
                        {schema}.gate_key(g.gate, g.job_id, g.ordering_key, g.concurrency_key, g.rate_key) as key, g.job_id
                   from {schema}.gated g where g.job_id = any (p_ids) and g.gate is not null) x
@@ -313,10 +311,10 @@ $fn$;
 create or replace function {schema}.freed(p_orders text[], p_concurrencies text[]) returns void
 language plpgsql as $fn$
 begin
-    insert into {schema}.gate_note (gate, key)
-    select distinct {order_gate}, k.key from unnest(p_orders) as k (key) where k.key is not null
-    union all
-    select distinct {concurrency_gate}, k.key from unnest(p_concurrencies) as k (key) where k.key is not null;
+    {core.add_timer(t.gate, t.key)}
+      from (select distinct {order_gate}, k.key from unnest(p_orders) as k (key) where k.key is not null
+             union all
+            select distinct {concurrency_gate}, k.key from unnest(p_concurrencies) as k (key) where k.key is not null) as t (gate, key);
     if found then
         perform {schema}.tell_gates(clock_timestamp());
     end if;
@@ -386,9 +384,8 @@ begin
     update {schema}.gated g set gate = v_gate, due_at = v_due where g.job_id = p_id;
     update {schema}.job j set run_at = {schema}.parked_at() where j.id = p_id;
     if v_due < {schema}.parked_at() then  -- else it waits for a signal or child jobs, with no timeout
-        insert into {schema}.gate_note (at, gate, key)
-        values (greatest(clock_timestamp(), v_due), v_gate,
-                {schema}.gate_key(v_gate, p_id, null, v_gated.concurrency_key, v_gated.rate_key));
+        {core.add_timer_at(greatest(clock_timestamp(), v_due),
+                           v_gate, {schema}.gate_key(v_gate, p_id, null, v_gated.concurrency_key, v_gated.rate_key))};
         perform {schema}.tell_gates(greatest(clock_timestamp(), v_due));
     end if;
     if v_gate = {concurrency_gate} then
@@ -412,9 +409,8 @@ begin
     end if;
     update {schema}.gated g set due_at = p_at, turn = null where g.job_id = p_id;
     if v_gated.gate in ({concurrency_gate}, {rate_gate}) then
-        insert into {schema}.gate_note (at, gate, key)
-        values (greatest(clock_timestamp(), p_at), v_gated.gate,
-                {schema}.gate_key(v_gated.gate, p_id, null, v_gated.concurrency_key, v_gated.rate_key));
+        {core.add_timer_at(greatest(clock_timestamp(), p_at),
+                           v_gated.gate, {schema}.gate_key(v_gated.gate, p_id, null, v_gated.concurrency_key, v_gated.rate_key))};
         perform {schema}.tell_gates(greatest(clock_timestamp(), p_at));
     end if;
     return v_gated.due_at;

@@ -139,10 +139,9 @@ begin
         continue when v_keys = '{}';
         v_got := {schema}.lock_keys(v_gate, v_keys);
         if cardinality(v_got) < cardinality(v_keys) then
-            insert into {schema}.gate_note (at, gate, key)
-            select distinct v_now + interval '100 ms', v_gate::smallint, n.key
-              from unnest(v_gates, v_notes) as n (gate, key)
-             where n.gate = v_gate and (case when v_gate = {parents_gate} then split_part(n.key, ':', 1) else n.key end) <> all (v_got);
+            {core.add_timer_at(v_now + interval '100 ms', v_gate, locked.key)}
+              from (select distinct n.key from unnest(v_gates, v_notes) as n (gate, key)
+                     where n.gate = v_gate and (case when v_gate = {parents_gate} then split_part(n.key, ':', 1) else n.key end) <> all (v_got)) locked;
         end if;
         continue when v_got = '{}';
         case v_gate

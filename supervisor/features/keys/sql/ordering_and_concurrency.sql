@@ -44,8 +44,7 @@ begin
     end if;
     v_passed := {schema}.advance({order_gate}, v_ids, v_rows, null);
     if cardinality(v_passed.moved) < cardinality(v_ids) then
-        insert into {schema}.gate_note (at, gate, key)
-        select clock_timestamp() + interval '100 ms', {order_gate}, k.key from unnest(v_keys, v_ids) as k (key, id)
+        {core.add_retry_timer({order_gate}, k.key)} from unnest(v_keys, v_ids) as k (key, id)
          where k.id <> all (v_passed.moved);
     end if;
     return v_passed.let_in;
@@ -131,8 +130,8 @@ begin
         end if;
     end loop;
     if v_wanted is not null then
-        insert into {schema}.gate_note (at, gate, key)
-        select clock_timestamp() + case when k.allowed = 0 then interval '0' else '100 ms' end, {concurrency_gate}, k.key
+        {core.add_timer_at(clock_timestamp() + case when k.allowed = 0 then interval '0' else '100 ms' end,
+                           {concurrency_gate}, k.key)}
           from unnest(p_keys, v_left) as k (key, allowed) where k.key = any (v_wanted);
     end if;
     return v_in;

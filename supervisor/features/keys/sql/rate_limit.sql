@@ -158,8 +158,7 @@ begin
     if v_ids <> '{}' then
         v_in := ({schema}.advance({rate_gate}, v_ids, v_rows, v_at)).let_in;
     end if;
-    insert into {schema}.gate_note (at, gate, key)
-    select k.at, {rate_gate}, k.key from unnest(p_keys, v_again) as k (key, at)
+    {core.add_timer_at(k.at, {rate_gate}, k.key)} from unnest(p_keys, v_again) as k (key, at)
      where exists (select from {schema}.gated g where g.gate = {rate_gate} and g.rate_key = k.key and g.due_at <= v_now offset 0);
     return v_in;
 end
@@ -202,8 +201,7 @@ begin
     select g.rate_key, greatest(least(g.rate_spent, 10 * g.rate_limit::bigint) - coalesce(g.rate_cost, 1), -g.rate_limit),
            clock_timestamp() + 10 * g.rate_period
       from unnest(p_gates) as g where g.rate_spent <> coalesce(g.rate_cost, 1);
-    insert into {schema}.gate_note (gate, key)
-    select distinct {rate_gate}, g.rate_key from unnest(p_gates) as g where g.rate_spent < coalesce(g.rate_cost, 1);
+    {core.add_distinct_timers({rate_gate}, g.rate_key)} from unnest(p_gates) as g where g.rate_spent < coalesce(g.rate_cost, 1);
     if found then
         perform {schema}.tell_gates(clock_timestamp());  -- the next job may start sooner
     end if;

@@ -55,7 +55,7 @@ begin
        set need = excluded.need, waits = true, since = excluded.since, not_before = excluded.not_before,
            tries = excluded.tries + case when w.need = excluded.need then w.tries else 0 end,
            began_at = coalesce(excluded.began_at, case when w.need = excluded.need then w.began_at end);
-    insert into {schema}.gate_note (gate, key) values ({need_gate}, p_need);
+    {core.add_timer({need_gate}, p_need)};
     -- If other jobs are already waiting, supervisors check the dependency often enough without a notification.
     if p_tried or not exists (select from {schema}.need_job w where w.need = p_need and w.waits and w.job_id <> p_id) then
         perform {schema}.tell_gates(date_trunc('second', v_now));  -- the same for many jobs, so that one notification is sent
@@ -90,7 +90,7 @@ begin
     waiting as (
         insert into {schema}.need_job (job_id, need, waits, since, tries) select h.id, h.need, true, v_now, 0 from held h),
     noted as (
-        insert into {schema}.gate_note (gate, key) select distinct {need_gate}, h.need from held h)
+        {core.add_distinct_timers({need_gate}, h.need)} from held h)
     select h.id from held h;
     -- If other jobs are already waiting, supervisors check the dependency often enough without a notification.
     if found and exists (
@@ -266,7 +266,7 @@ begin
     end if;
 
     if v_need.noted_at is null or v_need.noted_at <= v_now or v_again < v_need.noted_at then
-        insert into {schema}.gate_note (at, gate, key) values (v_again, {need_gate}, p_name);
+        {core.add_timer_at(v_again, {need_gate}, p_name)};
         v_need.noted_at := v_again;
     end if;
     update {schema}.need n
@@ -282,8 +282,7 @@ $fn$;
 -- the note was deleted. Internal; called by pass_gates.
 create or replace function {schema}.recall_needs() returns void
 language sql as $fn$
-    insert into {schema}.gate_note (gate, key)
-    select {need_gate}, n.name from {schema}.need n
+    {core.add_timer({need_gate}, n.name)} from {schema}.need n
      where n.stage_at > clock_timestamp() or n.noted_at < clock_timestamp() - interval '10 seconds'
 $fn$;
 
@@ -307,8 +306,7 @@ begin
         returning n.name)
     select coalesce(array_agg(noted.name), '{}') into v_noted from noted;
     if v_noted <> '{}' then
-        insert into {schema}.gate_note (gate, key)
-        select {need_gate}, n.name from {schema}.need n
+        {core.add_timer({need_gate}, n.name)} from {schema}.need n
          where n.name = any (v_noted)
            and (n.state <> 'watched' or exists (select from {schema}.need_job w where w.need = n.name and w.waits));
         if found then
@@ -405,8 +403,8 @@ declare
     v_now  timestamptz;
     v_open boolean;
 begin
-    if p_name is null or p_name = '' or octet_length(p_name) > 200 then
-        raise exception 'the name of a dependency must be 1 to 200 bytes long' using errcode = '22023';
+    if p_name is null or p_name = '' or octet_length(p_name) > {max_need_bytes} then
+        raise exception 'the name of a dependency must be 1 to {max_need_bytes} bytes long' using errcode = '22023';
     end if;
     if {schema}.name_problem('name', p_name) is not null then
         raise exception '%', {schema}.name_problem('name', p_name) using errcode = '22023';
@@ -425,7 +423,7 @@ begin
         on conflict (name) do update
        set state = 'closed', since = case when v_open then v_now else n.since end, closed_at = greatest(v_now, n.closed_at),
            held_until = excluded.held_until, closed_by = p_by, stage = 0, stage_at = v_now, noted_at = excluded.noted_at;
-    insert into {schema}.gate_note (at, gate, key) values (v_now + p_for, {need_gate}, p_name);
+    {core.add_timer_at(v_now + p_for, {need_gate}, p_name)};
     perform {schema}.tell_gates(v_now);
     return v_open;
 end
@@ -450,7 +448,7 @@ begin
     if not found then
         return false;
     end if;
-    insert into {schema}.gate_note (gate, key) values ({need_gate}, p_name);
+    {core.add_timer({need_gate}, p_name)};
     perform {schema}.tell_gates(v_now);
     return true;
 end

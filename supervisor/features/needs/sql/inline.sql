@@ -39,13 +39,12 @@ if {need_gate} = any (v_gates) then
     begin
         v_keys := array(select distinct n.key from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {need_gate});
         v_got := {schema}.lock_keys({need_gate}, v_keys);
-        insert into {schema}.gate_note (at, gate, key)
-        select clock_timestamp() + interval '100 ms', {need_gate}, k from unnest(v_keys) as k where k <> all (v_got);
+        {core.add_retry_timer({need_gate}, k)} from unnest(v_keys) as k where k <> all (v_got);
         foreach v_key in array v_got loop
             if v_key = v_got[1] or cardinality(v_in) < v_jobs then
                 v_in := v_in || {schema}.pass_need(v_key);
             else
-                insert into {schema}.gate_note (gate, key) values ({need_gate}, v_key);
+                {core.add_timer({need_gate}, v_key)};
             end if;
         end loop;
     end;

@@ -7,8 +7,8 @@
 create or replace function {schema}.check_queue(p_queue text) returns void
 language plpgsql as $fn$
 begin
-    if p_queue is null or octet_length(p_queue) not between 1 and 128 then
-        raise exception 'queue must be 1 to 128 bytes long, not %', coalesce(octet_length(p_queue)::text, 'null')
+    if p_queue is null or octet_length(p_queue) not between 1 and {max_name_bytes} then
+        raise exception 'queue must be 1 to {max_name_bytes} bytes long, not %', coalesce(octet_length(p_queue)::text, 'null')
             using errcode = '22023';
     end if;
 end
@@ -121,8 +121,8 @@ begin
         raise exception 'max_per_worker is %, must be 1 to 1000', set_queue.max_per_worker using errcode = '22023',
             hint = 'to stop a queue, use pause_queue';
     end if;
-    if set_queue.rate_limit not between 1 and 1000000 then
-        raise exception 'rate_limit is %, must be 1 to 1000000', set_queue.rate_limit using errcode = '22023',
+    if set_queue.rate_limit not between 1 and {max_rate} then
+        raise exception 'rate_limit is %, must be 1 to {max_rate}', set_queue.rate_limit using errcode = '22023',
             hint = 'to stop a queue, use pause_queue';
     end if;
     if set_queue.rate_period not between interval '1 second' and interval '366 days' then
