@@ -29,7 +29,7 @@ from supervisor.model.transitions import RUN_ENDS
 from supervisor.runtime.formatting import length
 from supervisor.runtime.tracebacks import with_whole_errors
 
-KEPT_ENTRIES: Final = 10  # the SQL function `noted` keeps as many
+KEPT_ENTRIES: Final = 10  # the SQL function `append_event` keeps as many
 _AT_ONCE_S: Final = 1.0
 _NOT_STARTED: Final = ("unknown", "expired", "released", "held")  # ends of claims that have called no handler
 _NEVER: Final = 9999  # the year of a run_at that stands for none

@@ -98,7 +98,7 @@ def test_a_claim_of_a_queue_with_a_limit_costs_the_same_under_a_pin(db: Database
         db.execute("update supervisor.job set claims = 1")
         db.execute("delete from supervisor.job")
         db.execute(
-            "select supervisor.take_places(queue, turn + n, ids, tokens)"
+            "select supervisor.store_permits(queue, turn + n, ids, tokens)"
             " from supervisor.place, generate_series(0, 2999) n"
         )
     last = drain(100)

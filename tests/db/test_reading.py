@@ -22,7 +22,7 @@ def finished(db: Database, job_id: int, value: str) -> None:
     assert reschedule_jobs(worker.conn, job_id) == (1, 0)
     [run] = worker.claim().jobs
     db.execute(
-        "select supervisor.held_runs(%s, %s::bigint[], %s::bigint[], '{f}')", [worker.session, [job_id], [run.token]]
+        "select supervisor.lock_runs(%s, %s::bigint[], %s::bigint[], '{f}')", [worker.session, [job_id], [run.token]]
     )
     db.execute(
         "insert into supervisor.step (job_id, name, number, place, kind, state, value, ended_at)"

@@ -95,7 +95,7 @@ language plpgsql {pinned_scans} as $fn$
 declare
     v_members bigint[];
 begin
-    if {schema}.held_runs(p_session, array[p_id], array[p_claims], array[false]) is null then
+    if {schema}.lock_runs(p_session, array[p_id], array[p_claims], array[false]) is null then
         return null;
     end if;
     select s.jobs into v_members from {schema}.step s where s.job_id = p_id and s.name = p_name and s.number = p_number;

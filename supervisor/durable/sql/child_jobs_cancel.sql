@@ -5,7 +5,7 @@
 --
 -- What must hold   A member is cancelled only by the workflow that enqueued it, and only if no other job waits for it.
 --                  Nothing here waits for a member's row lock, because acknowledgements call it. A member that is
---                  locked, or is not reached in time, gets a note (046_timers.sql) whose key has the cancel prefix.
+--                  locked, or is not reached in time, gets a timer (046_timers.sql) whose key has the cancel prefix.
 -- Rights           those of the caller, unless a function says otherwise.
 
 -- withdraw_links: flag that these workflows no longer wait for their queued or running members. Internal.
@@ -35,8 +35,9 @@ $fn$;
 -- cancel_unwanted: cancel these members, and recursively their own members, unless a job still gathers them. Internal.
 --
 -- Depth    A loop walks the generations. Meanwhile a setting stops bury_jobs from calling this function again.
--- Time     It stops after 2 seconds of statement time, or a quarter of statement_timeout. Notes cover the rest.
--- Reason   `operator` if an operator cancelled the member's workflow, otherwise `parent` (recorded through `noted`).
+-- Time     It stops after 2 seconds of statement time, or a quarter of statement_timeout. Timers cover the rest.
+-- Reason   `operator` if an operator cancelled the member's workflow, otherwise `parent` (recorded through
+--          `append_event`).
 -- Rights   those of its owner: a worker may not run operator commands.
 create or replace function {schema}.cancel_unwanted(p_ids bigint[]) returns void
 language plpgsql security definer
@@ -64,7 +65,7 @@ begin
                                 where l.parent = m.id and l.failed = 'gather' and l.withdrawn is null offset 0));
         update {schema}.job j
            set cancel_at = clock_timestamp(),
-               errors = {schema}.noted(j.errors, jsonb_build_object(
+               errors = {schema}.append_event(j.errors, jsonb_build_object(
                    'at', clock_timestamp(), 'event', 'cancelled', 'by', session_user, 'claims', j.claims, 'parent', j.headers ->> {parent_header}))
          where j.id = any (v_part) and j.cancel_at is null
            and case when j.headers ->> {parent_header} ~ '^[0-9]{1,18}$' then not exists (
@@ -75,7 +76,7 @@ begin
     perform set_config('pg_supervisor.cancelling', 'off', true);
     if v_left || v_busy <> '{}' then
         {core.add_retry_timer({step_gate}, {cancel_prefix} || m.id)} from unnest(v_left || v_busy) as m (id);
-        perform {schema}.tell_gates(clock_timestamp() + interval '100 ms');
+        perform {schema}.announce_timer(clock_timestamp() + interval '100 ms');
     end if;
 end
 $fn$;

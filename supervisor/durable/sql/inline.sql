@@ -27,13 +27,13 @@ end if;
 -- Uses     the variables of pass_notes.
 if {step_gate} = any (v_gates) then
     perform {schema}.cancel_unwanted(array(
-        select distinct substr(n.key, 3)::bigint from unnest(v_gates, v_notes) as n (gate, key)
+        select distinct substr(n.key, 3)::bigint from unnest(v_gates, v_timer_keys) as n (gate, key)
          where n.gate = {step_gate} and starts_with(n.key, {cancel_prefix})));
     v_in := v_in || {schema}.pass_steps(array(
-        select distinct n.key from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {step_gate} and not starts_with(n.key, {cancel_prefix})),
+        select distinct n.key from unnest(v_gates, v_timer_keys) as n (gate, key) where n.gate = {step_gate} and not starts_with(n.key, {cancel_prefix})),
         v_jobs, case when looked = p_most then v_first end, v_aside);  -- the rest of a burst keeps its age
     perform set_config('pg_supervisor.unreceived', {schema}.pass_unreceived(array(
-        select distinct substr(n.key, 3)::bigint from unnest(v_gates, v_notes) as n (gate, key)
+        select distinct substr(n.key, 3)::bigint from unnest(v_gates, v_timer_keys) as n (gate, key)
          where n.gate = {step_gate} and starts_with(n.key, {job_prefix})))::text, true);
 end if;
 

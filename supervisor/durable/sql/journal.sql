@@ -33,7 +33,7 @@ declare
 begin
     v_progress := array(select n.state = 'done' and n.kind <> 'branch' and n.ran_s is not null
                           from unnest(p_states, p_kinds, p_ran_s) as n (state, kind, ran_s));
-    v_kept := {schema}.held_runs(p_session, p_ids, p_claims, v_progress);
+    v_kept := {schema}.lock_runs(p_session, p_ids, p_claims, v_progress);
     if v_kept is null then
         return;
     end if;
@@ -177,7 +177,7 @@ language plpgsql {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
     v_now  constant timestamptz := clock_timestamp();
-    v_held constant bigint[] := array(select p_ids[i] from unnest({schema}.held_runs(p_session, p_ids, p_claims, '{}')) as i);
+    v_held constant bigint[] := array(select p_ids[i] from unnest({schema}.lock_runs(p_session, p_ids, p_claims, '{}')) as i);
 begin
     return query select unnest(v_held), 0, null::text, null::text, null::float8, null::float8;
     update {schema}.step s set state = 'woken'
@@ -232,7 +232,7 @@ create or replace function {schema}.start_afresh(p_session bigint, p_id bigint, 
 returns boolean
 language plpgsql {pinned_scans} as $fn$
 begin
-    if {schema}.held_runs(p_session, array[p_id], array[p_claims], array[true]) is null then
+    if {schema}.lock_runs(p_session, array[p_id], array[p_claims], array[true]) is null then
         return false;
     end if;
     perform {schema}.cancel_gathered(p_id);
@@ -284,7 +284,7 @@ begin
     perform {schema}.drop_given_up(p_ids);
     perform {schema}.forget_received(x.job_id) from (select distinct m.job_id from {schema}.message m where m.job_id = any (p_ids)) x;
     if found then
-        perform {schema}.note_unreceived(p_ids);
+        perform {schema}.add_message_timers(p_ids);
     end if;
     perform {schema}.detach_streams(x.job_id, true)
        from (select distinct p.job_id from {schema}.stream_part p where p.job_id = any (p_ids)) x;

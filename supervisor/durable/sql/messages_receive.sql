@@ -8,7 +8,7 @@
 --                  settle_offers copies that decision to the message before the next offer, and before steps are
 --                  deleted.
 --                  Only a topic's first waiting message is offered, so a message that is returned is still the first.
---                  A sender locks nothing. It leaves a note, which wakes the job (signals_and_waking.sql).
+--                  A sender locks nothing. It adds a timer, which wakes the job (signals_and_waking.sql).
 -- Rights           those of the caller, unless a function says otherwise.
 
 -- is_received: whether the job has received a message. Internal.

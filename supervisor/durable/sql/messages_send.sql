@@ -1,7 +1,7 @@
 -- Sending messages to workflows, and handling messages that are never received. For receiving, see
 -- messages_receive.sql.
 --
---   the job finishes, or a message commits later --note--> pass_unreceived --> logged; hand_on_messages can move it
+--   the job finishes, or a message commits later --timer--> pass_unreceived --> logged; hand_on_messages can move it
 --                                                              '--from send_or_start, and the job is done--> a new job
 --
 -- What must hold   A job with a message has job.gated set (pass_steps), so that finishing it finds the message.
@@ -42,14 +42,14 @@ begin
 end
 $fn$;
 
--- note_unreceived: leave a note (046_timers.sql) for each of these jobs that has unreceived messages. Internal.
-create or replace function {schema}.note_unreceived(p_ids bigint[]) returns void
+-- add_message_timers: add a timer (046_timers.sql) for each of these jobs that has unreceived messages. Internal.
+create or replace function {schema}.add_message_timers(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 begin
     {core.add_timer({step_gate}, {job_prefix} || i.id)} from unnest(p_ids) as i (id)
      where exists (select from {schema}.message m where m.job_id = i.id and not m.taken offset 0);
     if found then
-        perform {schema}.tell_gates(date_trunc('second', clock_timestamp()));  -- one notification for many messages
+        perform {schema}.announce_timer(date_trunc('second', clock_timestamp()));  -- one notification for many messages
     end if;
 end
 $fn$;
@@ -70,7 +70,7 @@ begin
     if v_why is null then
         insert into {schema}.message (job_id, topic, value, unique_key, starts)
         values (p_job, p_topic, coalesce(p_value, 'null'), p_key, p_starts);
-        perform {schema}.note_unreceived(array[p_job]);
+        perform {schema}.add_message_timers(array[p_job]);
     end if;
     return v_why;
 end
@@ -118,7 +118,7 @@ begin
        set job_id = p_job, step = null,
            (unique_key, starts) = (select m.unique_key, m.starts where not p_started or m.id > (select min(x.id) from left_over x))
       from left_over l where m.job_id = l.job_id and m.id = l.id and m.job_id = any (array(select x.job_id from left_over x));
-    perform {schema}.note_unreceived(array[p_job]);
+    perform {schema}.add_message_timers(array[p_job]);
 end
 $fn$;
 
@@ -188,7 +188,7 @@ $fn$;
 -- pass_unreceived: handle the unreceived messages of the given jobs that have finished. Internal; called by pass_notes.
 --
 -- Returns  [id, count, topics, error] for each job that still has messages. error: why no new job could be enqueued.
--- Locks    It waits only briefly for a unique key, and then leaves a note instead.
+-- Locks    It waits only briefly for a unique key, and then adds a timer instead.
 create or replace function {schema}.pass_unreceived(p_ids bigint[]) returns jsonb
 language plpgsql security definer set search_path = pg_catalog, pg_temp set lock_timeout = '20ms' {pinned_joins} as $fn$
 declare
@@ -247,7 +247,7 @@ begin
     if refusal is null then
         update {schema}.message m set job_id = p_to, step = null where m.job_id = p_from and not m.taken and not {schema}.is_received(m);
         get diagnostics moved = row_count;
-        perform {schema}.note_unreceived(array[p_to]);
+        perform {schema}.add_message_timers(array[p_to]);
     end if;
 end
 $fn$;

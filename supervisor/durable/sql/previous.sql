@@ -157,7 +157,7 @@ declare
     v_step   {schema}.step;
     v_signal json;
 begin
-    if {schema}.held_runs(p_session, array[p_id], array[p_claims], array[false]) is null then
+    if {schema}.lock_runs(p_session, array[p_id], array[p_claims], array[false]) is null then
         return;
     end if;
     insert into {schema}.step as s (job_id, name, number, place, kind, state, until, signal, jobs)
@@ -196,7 +196,7 @@ begin
     if state = 'waiting' or v_step.jobs is not null then
         return;  -- the worker reads what the jobs returned, and stores that
     end if;
-    perform {schema}.held_runs(p_session, array[p_id], array[p_claims], array[true]);
+    perform {schema}.lock_runs(p_session, array[p_id], array[p_claims], array[true]);
     update {schema}.step s
        set state = wait_step.state, value = v_signal, ended_at = v_now
      where s.job_id = p_id and s.name = p_name and s.number = p_number;

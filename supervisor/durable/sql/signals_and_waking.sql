@@ -1,8 +1,8 @@
 -- Signals, and waking a suspended workflow.
 --
---   a signal, a message, or a finished child job --note (046_timers.sql)--> pass_steps --> the workflow is due now
+--   a signal, a message, or a finished child job --timer (046_timers.sql)--> pass_steps --> the workflow is due now
 --
--- What must hold   Whenever a waiting job could resume, there is a note. Each of the three events leaves one, and so
+-- What must hold   Whenever a waiting job could resume, there is a timer. Each of the three events adds one, and so
 --                  does the job when it begins to wait, so whichever commits last triggers a check that sees both.
 --                  A wait reads its signal from the table `signal`, however old it is. Before a signal is deleted, it
 --                  is copied to the waits that it reached in time (hand_signal).
@@ -14,15 +14,15 @@ language sql stable as $fn$
     select min(coalesce(s.until, {schema}.parked_at())) from {schema}.step s where s.job_id = p_id and s.state || '' = 'waiting'
 $fn$;
 
--- note_waits: leave a note for each of these jobs that waits for a signal, a message or child jobs, because that may
--- have arrived before the job was suspended. Internal; called by move_jobs.
-create or replace function {schema}.note_waits(p_ids bigint[]) returns void
+-- add_wait_timers: add a timer for each of these jobs that waits for a signal, a message or child jobs, because that
+-- may have arrived before the job was suspended. Internal; called by move_jobs.
+create or replace function {schema}.add_wait_timers(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 begin
     {core.add_timer({step_gate}, {job_prefix} || i.id)} from unnest(p_ids) as i (id)
      where exists (select from {schema}.step s where s.job_id = i.id and s.state || '' = 'waiting' and s.kind <> 'sleep' offset 0);
     if found then
-        perform {schema}.tell_gates(now());  -- one notification for all of a transaction
+        perform {schema}.announce_timer(now());  -- one notification for all of a transaction
     end if;
 end
 $fn$;
@@ -60,10 +60,10 @@ $fn$;
 -- end_waits: resume the given jobs that have a completed wait. Internal; called by pass_steps.
 --
 -- Returns  woken: how many were resumed. due: the ids of those that no gate blocks.
--- Running  A job that is still on its worker is skipped. It leaves a note when it suspends.
+-- Running  A job that is still on its worker is skipped. It adds a timer when it suspends.
 -- Delayed  A job that an operator has postponed becomes due at that time (step.not_before).
 -- Locks    never waits, because a signal's sender may hold a lock on a wait in a long transaction. A job gets a new
---          note if its row is locked, or all its completed waits are.
+--          timer if its row is locked, or all its completed waits are.
 create or replace function {schema}.end_waits(p_ids bigint[], out woken integer, out due bigint[])
 language plpgsql {pinned_joins} as $fn$
 declare
@@ -125,8 +125,8 @@ $fn$;
 
 -- pass_steps: resume the jobs whose signal, message or child jobs have arrived. Internal; called by pass_notes.
 --
--- Params   p_keys: note keys, for a signal or a waiting job (STEP_TIMER_PREFIXES, constants.py). p_most: how many jobs the
---          signals may wake, divided equally. p_again: the time of the note for the rest; null: now. p_aside: the
+-- Params   p_keys: timer keys, for a signal or a waiting job (STEP_TIMER_PREFIXES, constants.py). p_most: how many jobs
+--          the signals may wake, divided equally. p_again: the time of the timer for the rest; null: now. p_aside: the
 --          result of items_aside.
 -- Returns  the ids of the jobs that are due now. The caller sends the wake-ups.
 create or replace function {schema}.pass_steps(p_keys text[], p_most bigint, p_again timestamptz, p_aside text[]) returns bigint[]
@@ -185,7 +185,7 @@ $fn$;
 -- hand_signal: copy a signal to its waits, so that it can be deleted. Internal; the caller has locked the signal.
 --
 -- Params   p_most: lock at most this many waits, with SKIP LOCKED. null: lock all of them, waiting if necessary.
--- Returns  how many waits got a copy. Their state is unchanged, because the signal's note wakes their jobs.
+-- Returns  how many waits got a copy. Their state is unchanged, because the signal's timer wakes their jobs.
 create or replace function {schema}.hand_signal(p_signal {schema}.signal, p_most integer) returns integer
 language plpgsql {pinned_scans} as $fn$
 declare
@@ -265,7 +265,7 @@ begin
         end if;
     end loop;
     {core.add_timer({step_gate}, {signal_prefix} || p_name)};
-    perform {schema}.tell_gates(now());  -- one notification for all of a transaction
+    perform {schema}.announce_timer(now());  -- one notification for all of a transaction
     return true;
 end
 $fn$;

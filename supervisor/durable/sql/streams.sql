@@ -138,7 +138,7 @@ declare
     v_known integer;       -- the chunks of a change that are stored already
     v_last  bigint;
 begin
-    if {schema}.held_runs(p_session, array[p_id], array[p_claims], array[false]) is null then
+    if {schema}.lock_runs(p_session, array[p_id], array[p_claims], array[false]) is null then
         return false;
     end if;
     for i in 1 .. cardinality(p_whats) loop

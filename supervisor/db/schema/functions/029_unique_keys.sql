@@ -86,7 +86,7 @@ begin
                 end if;
                 if v_other is null then
                     if v_held then
-                        perform {schema}.hold_key(p.unique_key, v_id, p.created_at, p.unique_for, p.unique_states);
+                        perform {schema}.reserve_unique_key(p.unique_key, v_id, p.created_at, p.unique_for, p.unique_states);
                     end if;
                     if not v_row_holds then
                         update {schema}.job j set unique_key = null where j.id = v_id;
@@ -163,7 +163,7 @@ begin
                    unique_key = case when v_row_holds then p.unique_key end
              where j.id = v_other;
             if v_held then
-                perform {schema}.hold_key(p.unique_key, v_other, p.created_at, p.unique_for, p.unique_states);
+                perform {schema}.reserve_unique_key(p.unique_key, v_other, p.created_at, p.unique_for, p.unique_states);
             else
                 delete from {schema}.unique_hold h where h.unique_key = p.unique_key and h.job_id = v_other;
             end if;
@@ -189,8 +189,9 @@ begin
 end
 $fn$;
 
--- hold_key: record which job holds a key, until when, and in which states. Internal; the caller owns the index entry.
-create or replace function {schema}.hold_key(p_key text, p_id bigint, p_now timestamptz, p_keep interval, p_states text[])
+-- reserve_unique_key: record which job holds a key, until when, and in which states. Internal; the caller owns the
+-- index entry.
+create or replace function {schema}.reserve_unique_key(p_key text, p_id bigint, p_now timestamptz, p_keep interval, p_states text[])
 returns void
 language sql as $fn$
     insert into {schema}.unique_hold as h (unique_key, job_id, until, states)

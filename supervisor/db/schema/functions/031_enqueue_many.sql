@@ -153,7 +153,7 @@ begin
                 end if;
             end if;
             if p_jobs @? '$[*].unique_for' then
-                perform {schema}.hold_key(n.unique_key, ids[n.ord], n.created_at, n.unique_for, n.unique_states)
+                perform {schema}.reserve_unique_key(n.unique_key, ids[n.ord], n.created_at, n.unique_for, n.unique_states)
                    from {schema}.new_jobs(p_jobs, p_each, p_now) n
                   where n.unique_for is not null and ids[n.ord] = p_ids[n.ord];
             end if;

@@ -1,10 +1,8 @@
--- Notes: the queue's timers. A note is a row of gate_note that asks a supervisor to check something at a given time: a
--- gate (features/keys/sql/gates.sql), a deadline (features/deadlines), a dependency (features/needs/sql/circuit_breaker.sql), a
--- job's fair position (features/keys/sql/fair_scheduling.sql), or a waiting workflow
--- (durable/sql/signals_and_waking.sql).
+-- Timers. A timer is a row of gate_note that asks a supervisor to check something at a given time. Its column `gate`
+-- is its type, and `key` says what to check. Features add timers (inline.sql), and handle them in the seam timer_due.
 
--- tell_gates: tell idle supervisors that a note is due at p_at. Older releases see a wake-up for an unknown queue.
-create or replace function {schema}.tell_gates(p_at timestamptz) returns void
+-- announce_timer: tell idle supervisors that a timer is due at p_at. Older releases see a wake-up for an unknown queue.
+create or replace function {schema}.announce_timer(p_at timestamptz) returns void
 language plpgsql as $fn$
 begin
     if exists (select from {schema}.waiting) and current_setting('pg_supervisor.notify', true) is distinct from 'off' then
@@ -32,15 +30,15 @@ begin
 end
 $fn$;
 
--- pass_notes: consume the notes that are due, check their gates, and admit the jobs that are no longer blocked.
+-- pass_notes: consume the timers that are due, check their gates, and admit the jobs that are no longer blocked.
 --
--- Params   p_from: read notes from this time on, to skip dead tuples that an old snapshot may keep. p_most: the most
---          notes to take. It also limits how many jobs signals and dependencies wake; a new note covers the rest.
--- Order    oldest first. When notes are overdue, up to three quarters of the batch are the newest ones instead, so that
---          a burst does not stall other gates. A note that is set aside (044_set_aside.sql) is postponed.
--- Returns  looked: notes taken. let_in: jobs admitted. next_s: seconds until the next note, or null. read_ms: the time
---          spent finding the notes. expired, overdue: [queue, kind] of each job that missed its start_within or its
---          finish_within, or null. The result of pass_unreceived goes in the transaction-local setting
+-- Params   p_from: read timers from this time on, to skip dead tuples that an old snapshot may keep. p_most: the most
+--          timers to take. It also limits how many jobs signals and dependencies wake; a new timer covers the rest.
+-- Order    oldest first. When timers are overdue, up to three quarters of the batch are the newest ones instead, so
+--          that a burst does not stall other gates. A timer that is set aside (044_set_aside.sql) is postponed.
+-- Returns  looked: timers taken. let_in: jobs admitted. next_s: seconds until the next timer, or null. read_ms: the
+--          time spent finding the timers. expired, overdue: [queue, kind] of each job that missed its start_within or
+--          its finish_within, or null. The result of pass_unreceived goes in the transaction-local setting
 --          pg_supervisor.unreceived, because older supervisors have prepared statements with this result type.
 -- Locks    keys are only tried, and locked rows are skipped.
 create or replace function {schema}.pass_notes(p_from timestamptz, p_most integer)
@@ -56,7 +54,7 @@ declare
     v_last  timestamptz;
     v_aside text[] := '{}';
     v_gates smallint[];
-    v_notes text[];
+    v_timer_keys text[];  -- parallel to v_gates
     v_in    bigint[] := '{}';
 begin
     if current_setting('transaction_isolation') <> 'read committed' then
@@ -85,11 +83,11 @@ begin
         put_off as (
             {core.add_timer_at(v_now + interval '5 seconds', a.gate, a.key)}
               from (select distinct g.gate, g.key from gone g where g.aside) a)
-        select array_agg(g.gate), array_agg(g.key) into v_gates, v_notes from gone g where not g.aside;
+        select array_agg(g.gate), array_agg(g.key) into v_gates, v_timer_keys from gone g where not g.aside;
     end if;
     {seam.timer_due()}
     let_in := cardinality(v_in);
-    -- Notes that this call added are later than v_now. Notes that it left because of p_most may be earlier.
+    -- Timers that this call added are later than v_now. Timers that it left because of p_most may be earlier.
     select extract(epoch from n.at - clock_timestamp()) into next_s from {schema}.gate_note n
      where n.at >= case when looked < p_most then v_now else p_from end
      order by n.at, n.id limit 1;
@@ -116,9 +114,9 @@ begin
 end
 $fn$;
 
--- set_note_aside: make pass_notes skip its first note. For a signal, skip only one job, so that the others still wake.
+-- set_note_aside: make pass_notes skip its first timer. For a signal, skip only one job, so that the others still wake.
 --
--- Returns  the gate and the key of the note; no row if none is due.
+-- Returns  the gate and the key of the timer; no row if none is due.
 create or replace function {schema}.set_note_aside(p_from timestamptz) returns table (gate smallint, key text)
 language plpgsql {pinned_joins} as $fn$
 declare

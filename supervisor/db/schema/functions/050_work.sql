@@ -137,7 +137,7 @@ declare
     v_gated   bigint[];                    -- the acknowledged jobs that had gates
     v_started timestamptz[];               -- and when they were claimed
     -- set by the seams; all are null unless the acknowledged jobs had keys, or a queue has settings
-    v_let_in  bigint[];                    -- jobs that the acknowledgements have unblocked
+    v_admitted bigint[];                   -- jobs that the acknowledgements have unblocked
     v_rows    tid[];                       -- those of them that the claim takes while they are parked,
     v_of      integer[];                   -- and their lanes
     v_set     text[];                      -- the queues in this call that have settings
@@ -212,7 +212,7 @@ begin
             select array_agg(x) into v_lost from unnest(p_ids) x where x <> all (v_acked);
         end if;
         -- Unblock jobs only if this call also claims. Otherwise it may be in a handler's long transaction.
-        {seam.done(v_acked, v_gated, v_started, v_now, p_limit > 0 and p_queues <> '{}', v_let_in)}
+        {seam.done(v_acked, v_gated, v_started, v_now, p_limit > 0 and p_queues <> '{}', v_admitted)}
         if p_limit > 0 then
             -- Lock before reading the settings, so that await_claims waits for claims that missed a new limit.
             perform pg_advisory_xact_lock_shared({schema}.claims_key());
@@ -270,7 +270,7 @@ begin
                           case when least(j.start_by, j.finish_by) < v_now then 0 else extract(epoch from j.timeout)::float8 end, j.created_at, j.run_at, p.mark_at, p.mark_id, j.ctid
             loop
                 v_claimed := v_claimed + 1;
-                if lane <> v_marked or payload is null or v_queue is not null or v_let_in is not null then  -- one test for most jobs
+                if lane <> v_marked or payload is null or v_queue is not null or v_admitted is not null then  -- one test for most jobs
                     if payload is null and (v_queue is not null or (v_bytes >= p_bytes) is not true) then
                         select j.payload::text into payload from {schema}.job j where j.ctid = tid;
                         v_bytes := coalesce(v_bytes, 0) + octet_length(payload);
@@ -281,7 +281,7 @@ begin
                         v_at := v_at || to_char(mark_at at time zone 'UTC', 'YYYY-MM-DD HH24:MI:SS.US"+00"');
                         v_at_id := v_at_id || mark_id;
                     end if;
-                    if v_queue is not null or v_let_in is not null then
+                    if v_queue is not null or v_admitted is not null then
                         v_ids := v_ids || id;
                         v_tokens := v_tokens || claims;
                     end if;
@@ -289,7 +289,7 @@ begin
                 return next;
             end loop;
             if v_claimed = p_limit and p_foreign = '{}' then  -- others must not skip the foreign jobs left for them
-                id := {schema}.note_front(p_queues[lane], id);  -- an assignment costs less than a statement
+                id := {schema}.store_cursor(p_queues[lane], id);  -- an assignment costs less than a statement
             end if;
         end if;
         exit when v_set is null;  -- without settings, one statement has read all lanes

@@ -14,8 +14,8 @@ language sql stable as $fn$
     select ('{schema}.front_' || (hashtext(p_queue) & 7)::text)::regclass
 $fn$;
 
--- note_front: note the last job that a claim took. Internal.
-create or replace function {schema}.note_front(p_queue text, p_id bigint) returns bigint
+-- store_cursor: store the last job that a claim took as the front of its queue. Internal.
+create or replace function {schema}.store_cursor(p_queue text, p_id bigint) returns bigint
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 begin
     return setval({schema}.front_of(p_queue), p_id);

@@ -2,14 +2,14 @@
 -- cancelled. A suspect is a job that may have crashed its worker. It runs alone next, so that a crash can be
 -- attributed.
 
--- noted: append an entry to a job's event history (job.errors), keeping the last ten. Internal.
+-- append_event: append an entry to a job's event history (job.errors), keeping the last ten. Internal.
 --
 -- Consecutive 'unknown' or 'unavailable' entries collapse into the latest, so they do not push out earlier failures.
 -- The last three edits (083_edit_job.sql) are never pushed out.
 -- Params   p_entry: an object with "at", "event" and other fields. Events of move_jobs that had an error add "attempt",
 --          "claims" and "error". Operator commands add "by", the database role: retried, cancelled (a running job was
 --          asked to stop) and rescheduled (with "was", "to"). A cancellation by the job's workflow has "parent".
-create or replace function {schema}.noted(p_errors jsonb, p_entry jsonb) returns jsonb
+create or replace function {schema}.append_event(p_errors jsonb, p_entry jsonb) returns jsonb
 language sql immutable as $fn$
     select case when jsonb_typeof(p_errors) <> 'array' then '[]'
                 when p_entry ->> 'event' in ('unknown', 'unavailable') and p_errors -> -1 ->> 'event' = p_entry ->> 'event' then p_errors - -1
@@ -24,8 +24,8 @@ $fn$;
 -- Only this function and bury_finished insert into dead_letter.
 -- Params   parallel arrays, with each job once. The caller has locked the rows. p_statuses: dead or cancelled.
 --          p_reasons: attempts, crashes, payload, cancel, unknown_kind, no_key, operator, parent, expired or deadline.
---          p_attempts, p_crashes: the final counts. p_errors, p_entries: the last error, and its entry for `noted`. A
---          null in these last four keeps the job's current value.
+--          p_attempts, p_crashes: the final counts. p_errors, p_entries: the last error, and its entry for
+--          `append_event`. A null in these last four keeps the job's current value.
 -- Seams    `buried` releases the jobs' keys, enqueues their failure handlers, and unblocks what waits for them.
 create or replace function {schema}.bury_jobs(
     p_ids bigint[], p_statuses text[], p_reasons text[], p_attempts integer[], p_crashes integer[], p_errors text[], p_entries jsonb[]
@@ -54,7 +54,7 @@ begin
                        else b.reason end as reason,
                   coalesce(b.attempts, j.attempts) as attempts, coalesce(b.crashes, j.crashes) as crashes,
                   coalesce(b.error, j.last_error) as last_error,
-                  case when b.entry is null then j.errors else {schema}.noted(j.errors, b.entry) end as errors,
+                  case when b.entry is null then j.errors else {schema}.append_event(j.errors, b.entry) end as errors,
                   coalesce({seam.blocked_due_at(j)}, j.run_at) as run_at),
     kept as (
         insert into {schema}.dead_letter (status, reason, finished_at, attempts, crashes, last_error, errors, priority, run_at,
@@ -211,7 +211,7 @@ begin
                        -- jobs cheap.
                        else v_now + make_interval(secs => least(300, greatest(1, extract(epoch from v_now - x.since))) * {jitter}) end,
                    last_error = coalesce(x.error, j.last_error),
-                   errors = case when x.error is null then j.errors else {schema}.noted(j.errors, x.entry) end
+                   errors = case when x.error is null then j.errors else {schema}.append_event(j.errors, x.entry) end
               from judged x
              where j.ctid = x.tid and x.over is null
             returning j.id, j.run_at, j.start_by, x.kind, x.gated, x.fair_key, x.started_at, x.ends, x.over, x.reason, x.delay_s, x.error,
@@ -288,7 +288,7 @@ declare
     v_done    bigint[];
     v_gated   bigint[];
     v_started timestamptz[];
-    v_let_in  bigint[];
+    v_admitted bigint[];
     v_ends    record;
     v_queued  bigint[];
     r         record;
@@ -318,7 +318,7 @@ begin
             select clock_timestamp(), g.started_at, {g.history_columns} from gone g where p_keep > 0)
         select array_agg(g.id) filter (where g.gated), array_agg(g.started_at) filter (where g.gated)
           into v_gated, v_started from gone g;
-        {seam.done(v_done, v_gated, v_started, clock_timestamp(), false, v_let_in)}
+        {seam.done(v_done, v_gated, v_started, clock_timestamp(), false, v_admitted)}
         return query select unnest(v_done), 'done', null::float8;
     end if;
     if v_ends.ids is null then

@@ -121,7 +121,7 @@ begin
                    $5[$4] is not null or min(t.last) = min(t.last) filter (where t.n = $14) as short
               from (select max($7 * id) as last, count(*) as n from seen where $5 is null group by source having count(*) in ($4, $14)
                     union all
-                    select $7 * $16[$14], $14) t)  -- a step or a need may name a job that has ended
+                    select $7 * $16[$14], $14) t)  -- a feature's row may name a job that has ended
         select array(select id from seen where fits and $7 * id <= $7 * coalesce(read.edge, id) order by $7 * id limit $8),
                read.edge, (select count(*) from seen), read.short
           from read

@@ -20,7 +20,7 @@ begin
         insert into {schema}.job (run_at, gated, errors, {retried_columns})
         select case when g.job_id is null then clock_timestamp() else {schema}.parked_at() end,
                case when g.job_id is not null then true end,
-               {schema}.noted(b.errors, jsonb_build_object('at', clock_timestamp(), 'event', 'retried', 'by', session_user,
+               {schema}.append_event(b.errors, jsonb_build_object('at', clock_timestamp(), 'event', 'retried', 'by', session_user,
                                                            'status', b.status, 'attempt', b.attempts, 'claims', b.claims)),
                {b.retried_columns}
           from back b
@@ -67,7 +67,7 @@ begin
                set cancel_at = coalesce(j.cancel_at, clock_timestamp()),
                    kill_at = v_kill,
                    errors = case when j.cancel_at is null
-                                 then {schema}.noted(j.errors, jsonb_build_object(
+                                 then {schema}.append_event(j.errors, jsonb_build_object(
                                           'at', clock_timestamp(), 'event', 'cancelled', 'by', session_user, 'claims', j.claims))
                                  else j.errors end
              where j.id = v_job.id;
@@ -157,7 +157,7 @@ begin
         update {schema}.job j
            set run_at = case when v_was is null then v_at else j.run_at end,
                start_by = case when v_job.start_by is not null then least(v_at + v_left, {schema}.parked_at()) end,
-               errors = {schema}.noted(j.errors, jsonb_build_object(
+               errors = {schema}.append_event(j.errors, jsonb_build_object(
                    'at', v_now, 'event', 'rescheduled', 'by', session_user, 'was', coalesce(v_was, v_job.run_at), 'to', v_at))
          where j.id = v_job.id;
         {seam.rescheduled(v_job)}

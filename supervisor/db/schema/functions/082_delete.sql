@@ -1,13 +1,15 @@
 -- Deleting jobs. A feature with per-job rows erases them in the seam `deleted`. tests/db/test_delete.py searches all
 -- tables for what is left.
 
--- forget_notes: delete the notes that mention deleted jobs, or keys that only they had. Internal; called by delete_job.
+-- forget_notes: delete the timers that mention deleted jobs, or keys that only they had. Internal; called by
+-- delete_job.
 --
 -- Params   p_gates: the rows that the jobs had in gated.
 -- Keys     A concurrently enqueued job may have its gate checked before this commits, while the deleted job still holds
---          the key. A due note is therefore deleted only under its key's lock, which postpones that check. The server's
---          lock table has a fixed size, so only a few keys are locked. Supervisors soon consume the remaining notes.
--- Index    none: all notes are read.
+--          the key. A due timer is therefore deleted only under its key's lock, which postpones that check. The
+--          server's lock table has a fixed size, so only a few keys are locked. Supervisors soon consume the remaining
+--          timers.
+-- Index    none: all timers are read.
 create or replace function {schema}.forget_notes(p_ids bigint[], p_gates {schema}.gated[]) returns void
 language plpgsql set plan_cache_mode = force_custom_plan as $fn$
 declare

@@ -174,7 +174,7 @@ begin
            set payload = case when p_changed is null then j.payload else p_payload end, queue = p_queue,
                priority = j.priority - v_job.priority + p_priority,  -- a suspect stays one
                unique_key = v_keys ->> 'unique_key', fair_key = v_keys ->> 'fair_key', tags = v_tags,
-               run_at = greatest(j.run_at, case when v_moves then clock_timestamp() end), errors = {schema}.noted(j.errors, v_entry)
+               run_at = greatest(j.run_at, case when v_moves then clock_timestamp() end), errors = {schema}.append_event(j.errors, v_entry)
          where j.id = p_id
         returning j.run_at, j.priority into v_run_at, v_lane;
         if v_run_at < {parked_at} then  -- also if it stays: a claim may have skipped the locked row
@@ -184,7 +184,7 @@ begin
     elsif changed then
         update {schema}.dead_letter d
            set payload = case when p_changed is null then d.payload else p_payload end, queue = p_queue, priority = p_priority,
-               unique_key = v_keys ->> 'unique_key', fair_key = v_keys ->> 'fair_key', tags = v_tags, errors = {schema}.noted(d.errors, v_entry)
+               unique_key = v_keys ->> 'unique_key', fair_key = v_keys ->> 'fair_key', tags = v_tags, errors = {schema}.append_event(d.errors, v_entry)
          where d.id = p_id;
     end if;
     if (p_retry or p_from_step is not null) and exists (select from {schema}.dead_letter d where d.id = p_id and d.reason = 'committed') then

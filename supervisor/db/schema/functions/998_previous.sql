@@ -1,9 +1,10 @@
--- Wrappers for earlier releases. This release calls none of them. There are two groups:
+-- Wrappers for earlier releases. This release calls none of them. There are three groups:
 --
 -- 1. Functions that the supervisors of an earlier release call during a rolling upgrade.
 -- 2. Functions that only other functions called. A call that begins during a migration waits for a table lock and then
 --    continues with its old function body, which calls other functions by their old names and signatures.
 --    tests/upgrade/test_calls_under_way.py tests such calls.
+-- 3. As 2, where only the name has changed.
 --
 -- What must hold   The old callers never unpark a job, so each function here unparks the jobs that it admits.
 -- Elsewhere        functions that no such call can reach (000_dropped.sql); workflows of earlier releases, which need
@@ -310,10 +311,10 @@ language sql as $fn$
     select {schema}.prune_piece('need_sites', null, p_limit)
 $fn$;
 
--- waits_until: note_waits and first_wait_end, for one job.
+-- waits_until: add_wait_timers and first_wait_end, for one job.
 create or replace function {schema}.waits_until(p_id bigint) returns timestamptz
 language sql as $fn$
-    select {schema}.note_waits(array[p_id]);
+    select {schema}.add_wait_timers(array[p_id]);
     select w.at from {schema}.first_wait_end(p_id) w
 $fn$;
 
@@ -328,3 +329,52 @@ create or replace function {schema}.offer_messages(p_id bigint, p_names text[], 
 language sql as $fn$
     select {schema}.offer_messages(array_fill(p_id, array[cardinality(p_names)]), p_names, p_numbers)
 $fn$;
+
+
+-- 3. The former names of renamed functions, which the function bodies of earlier releases call.
+
+create or replace function {schema}.hold_row(p_id bigint, p_gate integer, p_key text) returns boolean
+language sql as $fn$ select {schema}.try_lock_job($1, $2, $3) $fn$;
+
+create or replace function {schema}.held_runs(p_session bigint, p_ids bigint[], p_claims bigint[], p_progress boolean[])
+returns integer[]
+language sql as $fn$ select {schema}.lock_runs($1, $2, $3, $4) $fn$;
+
+create or replace function {schema}.hold_places(p_queue text)
+returns table (free integer, turn bigint, ids bigint[], tokens bigint[])
+language sql as $fn$ select * from {schema}.lock_permits($1) $fn$;
+
+create or replace function {schema}.take_places(p_queue text, p_turn bigint, p_ids bigint[], p_tokens bigint[]) returns void
+language sql as $fn$ select {schema}.store_permits($1, $2, $3, $4) $fn$;
+
+create or replace function {schema}.hold_jobs(p_session bigint, p_ids bigint[], p_claims bigint[], p_events text[], p_needs text[])
+returns setof bigint
+language sql as $fn$ select * from {schema}.park_held_jobs($1, $2, $3, $4, $5) $fn$;
+
+create or replace function {schema}.hold_key(p_key text, p_id bigint, p_now timestamptz, p_keep interval, p_states text[])
+returns void
+language sql as $fn$ select {schema}.reserve_unique_key($1, $2, $3, $4, $5) $fn$;
+
+create or replace function {schema}.hold_keys(p_ids bigint[]) returns void
+language sql as $fn$ select {schema}.reserve_keys($1) $fn$;
+
+create or replace function {schema}.tell_let_in(p_ids bigint[]) returns void
+language sql as $fn$ select {schema}.announce_admitted($1) $fn$;
+
+create or replace function {schema}.tell_gates(p_at timestamptz) returns void
+language sql as $fn$ select {schema}.announce_timer($1) $fn$;
+
+create or replace function {schema}.note_arrivals(p_ids bigint[]) returns timestamptz
+language sql as $fn$ select {schema}.add_gate_timers($1) $fn$;
+
+create or replace function {schema}.note_waits(p_ids bigint[]) returns void
+language sql as $fn$ select {schema}.add_wait_timers($1) $fn$;
+
+create or replace function {schema}.note_unreceived(p_ids bigint[]) returns void
+language sql as $fn$ select {schema}.add_message_timers($1) $fn$;
+
+create or replace function {schema}.note_front(p_queue text, p_id bigint) returns bigint
+language sql as $fn$ select {schema}.store_cursor($1, $2) $fn$;
+
+create or replace function {schema}.noted(p_errors jsonb, p_entry jsonb) returns jsonb
+language sql immutable as $fn$ select {schema}.append_event($1, $2) $fn$;

@@ -1,7 +1,7 @@
 -- The seams: the places where the core uses its optional features, and the order in which the features run there.
 --
--- A seam is a block of SQL that is pasted into a core function at installation (db/schema/inline_blocks.py), so it costs
--- no call. The core writes {seam.name(arguments)}. Longer SQL of a feature is in the inline.sql of its folder.
+-- A seam is a block of SQL that is pasted into a core function at installation (db/schema/inline_blocks.py), so it
+-- costs no call. The core writes {seam.name(arguments)}. Longer SQL of a feature is in the inline.sql of its folder.
 --
 --   handlers          kinds_declared
 --   enqueue           validate, before_enqueue, before_insert, inserted, added; replacing a job; bulk enqueues
@@ -128,7 +128,7 @@ v_parked  record;
 {keys.announce_admitted()}
 
 
--- done(ids, gated, started, now, admit, admitted): jobs have succeeded, and an earlier statement has deleted their rows.
+-- done(ids, gated, started, now, admit, admitted): jobs have succeeded, and their rows are already deleted.
 --
 -- Params   gated, started: those of the jobs that had job.gated set, and when they were claimed. admit: whether to
 --          admit the next jobs of their keys now. admitted: the variable that receives the ids of those jobs.
@@ -226,7 +226,7 @@ end if;
 
 -- moved(): move_jobs has moved all of its jobs, so it is now safe to cancel others.
 if v_waiting is not null then
-    perform {schema}.note_waits(v_waiting);
+    perform {schema}.add_wait_timers(v_waiting);
     perform {schema}.drop_given_up(v_waiting);
 end if;
 
@@ -264,11 +264,11 @@ begin
         perform {schema}.add_alerts(v_dead);
     end if;
     if v_gated is not null or v_followed then
-        perform {schema}.hold_keys(v_buried);
+        perform {schema}.reserve_keys(v_buried);
     end if;
     if v_gated is not null then
         perform {schema}.buried(b.id, b.status) from unnest(v_gated, v_statuses) as b (id, status);
-        perform {schema}.note_unreceived(v_gated);
+        perform {schema}.add_message_timers(v_gated);
     end if;
     if exists (select from {schema}.job_after l where l.parent = any (v_buried)) then
         perform {schema}.parents_ended(v_buried);
@@ -331,14 +331,14 @@ perform {schema}.recall_needs();
 
 -- timer_due(): timers were taken, and each feature handles its own.
 --
--- Uses     the variables of pass_notes. v_gates and v_notes have the type and the key of each timer. Features add the
---          jobs that they unblock to v_in.
+-- Uses     the variables of pass_notes. v_gates and v_timer_keys have the type and the key of each timer. Features add
+--          the jobs that they unblock to v_in.
 {keys.check_gates()}
 {durable.timers_due()}
 {needs.timers_due()}
 {keys.place_due_jobs()}
 {deadlines.timers_due()}
-perform {schema}.tell_let_in(v_in);
+perform {schema}.announce_admitted(v_in);
 
 
 -- dependency_states(): what supervisors pass on to their workers after each check of the timers.

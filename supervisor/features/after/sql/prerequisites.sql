@@ -8,7 +8,7 @@ begin
     perform from {schema}.job j where j.id = p_child for update;
     update {schema}.job j
        set last_error = p_why,
-           errors = {schema}.noted(j.errors, jsonb_build_object(
+           errors = {schema}.append_event(j.errors, jsonb_build_object(
                'at', clock_timestamp(), 'event', 'cancelled', 'attempt', j.attempts, 'claims', j.claims, 'error', p_why))
      where j.id = p_child;
     perform {schema}.bury(p_child, 'cancelled', 'parent');
@@ -18,7 +18,7 @@ $fn$;
 -- pass_child: advance a job that no longer waits for any prerequisite. The caller has locked its gate key.
 --
 -- Params   p_parents: the prerequisites that have finished; null: check all.
--- Parents  A parent that is still in `job` leaves a note when it finishes. One that is finishing right now may have
+-- Parents  A parent that is still in `job` adds a timer when it finishes. One that is finishing right now may have
 --          missed the link, so the child is checked again. A parent in neither `job` nor dead_letter has succeeded. For
 --          a dead or cancelled parent, job_after.failed says whether the child waits, is cancelled or runs.
 create or replace function {schema}.pass_child(p_child bigint, p_parents bigint[]) returns bigint[]
@@ -28,7 +28,7 @@ declare
     v_left  boolean := false;
     r       record;
 begin
-    if not {schema}.hold_row(p_child, {parents_gate}, p_child::text)
+    if not {schema}.try_lock_job(p_child, {parents_gate}, p_child::text)
        or not exists (select from {schema}.gated g where g.job_id = p_child and g.gate = {parents_gate}) then
         return '{}';
     end if;
@@ -69,7 +69,7 @@ begin
 end
 $fn$;
 
--- parents_ended: leave notes for the jobs that wait for these finished jobs, through `after` or a gather. Internal.
+-- parents_ended: add timers for the jobs that wait for these finished jobs, through `after` or a gather. Internal.
 --
 -- Call it in a later statement than the one that locked or deleted the rows. A link that this statement cannot see was
 -- committed after that lock was taken, so the check of that link runs into the lock.
@@ -80,7 +80,7 @@ begin
                               case when l.failed = 'gather' then {job_prefix} || l.child else l.child || ':' || l.parent end)}
       from {schema}.job_after l where l.parent = any (p_ids);
     if found then
-        perform {schema}.tell_gates(clock_timestamp());
+        perform {schema}.announce_timer(clock_timestamp());
     end if;
     if exists (select from {schema}.key_hold h where h.job_id = any (p_ids)) then
         perform {schema}.release_keys(p_ids, null);
@@ -146,7 +146,7 @@ begin
         else
             {core.add_timer(case when r.gathers then {step_gate} else {parents_gate} end,
                             case when r.gathers then {job_prefix} else '' end || r.child)};
-            perform {schema}.tell_gates(date_trunc('second', clock_timestamp()));  -- one notification for many jobs
+            perform {schema}.announce_timer(date_trunc('second', clock_timestamp()));  -- one notification for many jobs
         end if;
     end loop;
 end

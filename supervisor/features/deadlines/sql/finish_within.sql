@@ -1,15 +1,15 @@
 -- Completion deadlines (finish_within). A job that has not succeeded in time becomes dead, with the reason deadline.
 --
---   enqueue, retry --limit_finish--> finish_by, and a note (046_timers.sql) for that time --pass_notes--> end_overdue
+--   enqueue, retry --limit_finish--> finish_by, and a timer (046_timers.sql) for that time --pass_notes--> end_overdue
 --       a queued job is marked dead; a running job is asked to stop, as by a cancel, and is dead when its run ends
 --   a claim after the deadline: work() flags it, and the worker reports the event 'expired' without running the job
 --
--- What must hold   There is a note for each finish_by until the job is dead or has been asked to stop.
+-- What must hold   There is a timer for each finish_by until the job is dead or has been asked to stop.
 --                  cancel_at = finish_by means that the deadline, not an operator, asked the job to stop.
 
 -- limit_finish: set finish_by to the due time plus finish_within. Internal; the caller has inserted or locked the jobs.
 --
--- Notes    are rounded up to a tenth of a second, so that one check covers many jobs.
+-- Timers   are rounded up to a tenth of a second, so that one check covers many jobs.
 create or replace function {schema}.limit_finish(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 declare
@@ -27,7 +27,7 @@ begin
         returning at)
     select min(n.at) into v_first from noted n;
     if v_first < clock_timestamp() + interval '1 minute' then  -- idle supervisors poll less often
-        perform {schema}.tell_gates(date_trunc('second', clock_timestamp()));
+        perform {schema}.announce_timer(date_trunc('second', clock_timestamp()));
     end if;
 end
 $fn$;
@@ -42,7 +42,7 @@ $fn$;
 -- end_overdue: mark the given jobs dead if past their deadline, or ask them to stop. Internal; called by pass_notes.
 --
 -- Returns  [queue, kind] of each job that is now dead.
--- Locks    the jobs, with SKIP LOCKED. A job that is locked gets a new note.
+-- Locks    the jobs, with SKIP LOCKED. A job that is locked gets a new timer.
 -- Sends    for a running job, the same as cancel_job. The worker is killed after the kill_after that its supervisor
 --          declares, but not while other jobs of the same batch may continue.
 create or replace function {schema}.end_overdue(p_ids bigint[]) returns jsonb

@@ -43,7 +43,7 @@ end if;
 -- Uses     the variables of pass_notes. Sets its results `expired` and `overdue`.
 if {start_gate} = any (v_gates) then
     expired := {schema}.expire_jobs(array(
-        select distinct n.key::bigint from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {start_gate} order by 1));
+        select distinct n.key::bigint from unnest(v_gates, v_timer_keys) as n (gate, key) where n.gate = {start_gate} order by 1));
     overdue := {schema}.end_overdue(array(
-        select distinct n.key::bigint from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {start_gate}));
+        select distinct n.key::bigint from unnest(v_gates, v_timer_keys) as n (gate, key) where n.gate = {start_gate}));
 end if;

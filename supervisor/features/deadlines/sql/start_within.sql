@@ -1,16 +1,16 @@
 -- Start deadlines (start_within). A job that has not started in time is cancelled as expired.
 --
---   enqueue --limit_start--> start_by, and a note (046_timers.sql) --pass_notes--> expire_jobs: cancelled if queued
+--   enqueue --limit_start--> start_by, and a timer (046_timers.sql) --pass_notes--> expire_jobs: cancelled if queued
 --   a claim after the deadline: work() flags it, and the worker reports the event 'expired' without running the job
 --
--- What must hold   Every queued job with a start_by has a note. A claimed job that is released before it starts gets a
---                  new note (move_jobs).
+-- What must hold   Every queued job with a start_by has a timer. A claimed job that is released before it starts gets a
+--                  new timer (move_jobs).
 
 -- limit_start: set the start deadline of jobs. Internal; the caller has inserted or locked them.
 --
 -- Params   parallel arrays. p_within: counted from the job's due time. p_due: a lower bound for that due time, because
 --          a replaced job keeps its created_at and a fair position may be far in the past.
--- Notes    are rounded up to a full second, so that one check covers many jobs.
+-- Timers   are rounded up to a full second, so that one check covers many jobs.
 create or replace function {schema}.limit_start(p_ids bigint[], p_within interval[], p_due timestamptz default null) returns void
 language plpgsql {pinned_joins} as $fn$
 begin
@@ -30,7 +30,7 @@ $fn$;
 -- expire_jobs: cancel the given jobs that should have started by now and still wait. Internal; called by pass_notes.
 --
 -- Returns  [queue, kind] of each job that was cancelled.
--- Locks    the jobs, with SKIP LOCKED. A job that is locked gets a new note.
+-- Locks    the jobs, with SKIP LOCKED. A job that is locked gets a new timer.
 create or replace function {schema}.expire_jobs(p_ids bigint[]) returns jsonb
 language plpgsql {pinned_scans} as $fn$
 declare

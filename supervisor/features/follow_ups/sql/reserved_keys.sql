@@ -1,10 +1,10 @@
 -- Keeping a failed job's keys until its cleanup is over. A dead or cancelled job can leave child jobs that are still
 -- stopping, and a follow-up (when_dead.sql). The next job with its ordering_key or unique_key waits for them.
 --
---   bury_jobs --hold_keys--> key_hold --the holder finishes: parents_ended --release_keys--> the key's next job
+--   bury_jobs --reserve_keys--> key_hold --the holder finishes: parents_ended --release_keys--> the key's next job
 --
 -- What must hold   A row of key_hold counts only while its job is queued or running. That job is a parent in job_after,
---                  so finishing it calls parents_ended. If that misses the row, a note rechecks the key within 10
+--                  so finishing it calls parents_ended. If that misses the row, a timer rechecks the key within 10
 --                  seconds.
 --                  A hold never rejects an enqueue, and never blocks a follow-up's own child jobs.
 
@@ -45,17 +45,17 @@ begin
     select j.id, {parents_gate}, j.run_at, j.fair_key from {schema}.job j where j.id = p_id
         on conflict (job_id) do update set gate = excluded.gate;
     update {schema}.job j set gated = true, run_at = {parked_at} where j.id = p_id;
-    perform {schema}.tell_gates({schema}.note_arrivals(array[p_id]));
+    perform {schema}.announce_timer({schema}.add_gate_timers(array[p_id]));
     return true;
 end
 $fn$;
 
--- hold_keys: pass the keys of newly dead or cancelled jobs to their cleanup jobs. Internal; called by bury_jobs.
+-- reserve_keys: pass the keys of newly dead or cancelled jobs to their cleanup jobs. Internal; called by bury_jobs.
 --
 -- A job that never ran has nothing to clean up. A dead job's child jobs continue independently, unless it has a
 -- follow-up or missed its deadline. Kinds under the rules of release 0.3.0 hold no keys.
 -- Rights   those of its owner: a worker may not add links.
-create or replace function {schema}.hold_keys(p_ids bigint[]) returns void
+create or replace function {schema}.reserve_keys(p_ids bigint[]) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 begin
     with ended as materialized (
@@ -131,7 +131,7 @@ language plpgsql {pinned_scans} as $fn$
 declare
     v_held constant text[] := array(select k from unnest(p_keys) k where {schema}.key_holders(k, true) <> '{}');
 begin
-    -- Aligning the time makes all notes for one key coincide, so they do not multiply.
+    -- Aligning the time makes all timers for one key coincide, so they do not multiply.
     {core.add_timer_at(date_bin('10 seconds', clock_timestamp(), 'epoch') + interval '10 seconds', {order_gate}, k)}
       from unnest(v_held) k
      where exists (select from {schema}.gated g where g.ordering_key = k and g.gate = {order_gate} offset 0);

@@ -157,7 +157,7 @@ begin
     insert into {schema}.gated (job_id, gate, due_at)
     select w.id, {dead_gate}, clock_timestamp() from waits w where w.follow_up <> w.id
         on conflict do nothing;
-    -- hold_keys linked some jobs to follow-ups that have finished since. No gate would remove those links.
+    -- reserve_keys linked some jobs to follow-ups that have finished since. No gate would remove those links.
     delete from {schema}.job_after l
      where l.child = any (array(select d.id from {schema}.dead_letter d where d.id = any (p_ids) and d.headers ? {follow_up_header}))
        and l.failed = 'run' and not exists (select from {schema}.gated g where g.job_id = l.child offset 0);

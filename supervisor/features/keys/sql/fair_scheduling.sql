@@ -10,7 +10,8 @@
 -- Gap      10 microseconds, since jobs are never claimed faster. In a large batch the last places may be in the future.
 --          That time has usually passed once the rows are written, and await_place waits for the rest.
 -- Races    Concurrent producers neither see nor wait for each other, so their jobs may get equal places.
--- Later    A job due later is placed when it becomes due, by a note (046_timers.sql) of {turn_gate} with its id as key.
+-- Later    A job due later is placed when it becomes due, by a timer (046_timers.sql) of {turn_gate} with its id as
+--          key.
 
 -- turn_places: compute the run_at of jobs that are due now. Internal.
 --
@@ -85,7 +86,7 @@ end
 $fn$;
 
 -- take_turns: move due jobs with a fair_key to their fair places, in id order, ignoring where they are now. Jobs that
--- are due later get a note for that time. Internal.
+-- are due later get a timer for that time. Internal.
 --
 -- Locks    the jobs, with SKIP LOCKED: a job that is being claimed needs no place.
 create or replace function {schema}.take_turns(p_ids bigint[]) returns void
@@ -109,7 +110,7 @@ begin
     loop
         if r.run_at > v_now then
             {core.add_timer_at(r.run_at, {turn_gate}, r.id)};
-            perform {schema}.tell_gates(r.run_at);
+            perform {schema}.announce_timer(r.run_at);
         else
             v_ids := array_append(v_ids, r.id);
             v_queues := array_append(v_queues, r.queue);
@@ -138,7 +139,7 @@ $fn$;
 --          weight n, a key gets n turns per round. A job loses its turn when it passes the gate or is rescheduled.
 -- Celery   Under a Celery rate limit, each priority has its own range of turns, within which the queues alternate. An
 --          urgent task thus overtakes a backlog, as with a broker. All other jobs share one range.
--- Locks    the jobs, with SKIP LOCKED. A note causes another call for those that are left.
+-- Locks    the jobs, with SKIP LOCKED. A timer causes another call for those that are left.
 -- Index    gated_turn_wanted, gated_turn_next; gated_turn_last once per fair_key.
 create or replace function {schema}.deal_turns(p_gate integer, p_key text, p_now timestamptz) returns void
 language plpgsql {pinned_joins} set enable_sort = off as $fn$

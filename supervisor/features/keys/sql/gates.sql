@@ -3,11 +3,11 @@
 --
 --   parked   a blocked job has run_at = parked_at(), which claims never reach. gated.due_at is its real due time
 --   admit    let a job through its last gate (gated.gate becomes null). To unpark it is to give it a real run_at
---   note     a timer row in gate_note that makes a supervisor check a gate (046_timers.sql)
+--   timer    a row in gate_note that makes a supervisor check a gate (046_timers.sql)
 --
---   enqueue --parked, with a note--> first gate --pass_*--> next gate, or admitted (run_at is due_at or now)
+--   enqueue --parked, with a timer--> first gate --pass_*--> next gate, or admitted (run_at is due_at or now)
 --   a run finishes --work()--> the next job of its keys is admitted in the same transaction
---                  --else----> a note
+--                  --else----> a timer
 --
 -- This file moves jobs between gates. The rules of each gate are in ordering_and_concurrency.sql, rate_limit.sql and
 -- features/after/sql/prerequisites.sql.
@@ -16,15 +16,13 @@
 --                  long.
 --                  Admitting a job requires the advisory lock on its key (lock_keys), taken in an earlier statement
 --                  than the gate check and held until commit. The lock is tried, never waited for. A transaction that
---                  fails to get it leaves a note, so a check that missed a finished or new job is always followed by
+--                  fails to get it adds a timer, so a check that missed a finished or new job is always followed by
 --                  another. Only the holder of an ordering_key may hand it on without the lock, because everyone else
 --                  sees the key as held both before and after that commit.
 --                  A transaction must lock a job's row before it changes the job's row in gated or removes one of its
---                  links in job_after. A transaction that admits jobs skips locked rows and leaves a note.
---                  A transaction that updates a job and may delete it later must first lock it `for update`. With a
---                  weaker lock, another transaction's `for key share` would follow the update chain and wait for the
---                  delete, even with SKIP LOCKED. That would stall gate checks and callers that await a result.
--- Notes            Whenever a blocked job could proceed, there is a note for it, or an uncommitted end of a run.
+--                  links in job_after. A transaction that admits jobs skips locked rows and adds a timer.
+--                  A job that may be deleted is locked `for update` (db/README.md explains why).
+-- Timers           Whenever a blocked job could proceed, there is a timer for it, or an uncommitted end of a run.
 -- Rights           those of the caller, unless a function says otherwise.
 
 -- next_gate: the first gate after p_after at which a job with these keys must wait; null if there is none. Internal.
@@ -47,10 +45,10 @@ language sql immutable as $fn$
                        when {rate_gate} then p_rate_key end
 $fn$;
 
--- hold_row: try to lock the row of a job that may pass a gate. Internal.
+-- try_lock_job: try to lock the row of a job that may pass a gate. Internal.
 --
--- Returns  whether it got the lock. If not, it leaves a note, because the lock holder may roll back.
-create or replace function {schema}.hold_row(p_id bigint, p_gate integer, p_key text) returns boolean
+-- Returns  whether it got the lock. If not, it adds a timer, because the lock holder may roll back.
+create or replace function {schema}.try_lock_job(p_id bigint, p_gate integer, p_key text) returns boolean
 language plpgsql as $fn$
 begin
     perform from {schema}.job j where j.id = p_id for no key update skip locked;
@@ -63,13 +61,13 @@ begin
 end
 $fn$;
 
--- advance: move jobs that have passed a gate to their next gate, with a note, or admit them. Internal.
+-- advance: move jobs that have passed a gate to their next gate, with a timer, or admit them. Internal.
 --
 -- Params   p_ids: the caller has locked these jobs, and their keys at the gate p_from. p_rows: the ctids of their rows
 --          in gated. A row that changed before its job was locked is skipped. p_at: each job's earliest start; null:
 --          now.
 -- Returns  moved: the jobs that left the gate. let_in: the admitted ones. Admitted jobs that are already due stay
---          parked, so before it commits the caller must claim or unpark them, and send wake-ups (tell_let_in).
+--          parked, so before it commits the caller must claim or unpark them, and send wake-ups (announce_admitted).
 create or replace function {schema}.advance(p_from integer, p_ids bigint[], p_rows tid[], p_at timestamptz[],
                                             out moved bigint[], out let_in bigint[])
 language plpgsql {pinned_joins} as $fn$
@@ -91,7 +89,7 @@ begin
         perform {schema}.unpark(v_later, array(select least(unnest, {schema}.parked_at() - interval '1 microsecond') from unnest(v_at)));
     end if;
     if cardinality(let_in) < cardinality(moved) then
-        perform {schema}.note_arrivals(moved);
+        perform {schema}.add_gate_timers(moved);
     end if;
 end
 $fn$;
@@ -159,10 +157,10 @@ begin
 end
 $fn$;
 
--- note_arrivals: leave notes for jobs that have reached a gate: one per key and future due time. Internal.
+-- add_gate_timers: add timers for jobs that have reached a gate: one per key and future due time. Internal.
 --
--- Returns  the time of the first note; null: none of the jobs is at a gate.
-create or replace function {schema}.note_arrivals(p_ids bigint[]) returns timestamptz
+-- Returns  the time of the first timer; null: none of the jobs is at a gate.
+create or replace function {schema}.add_gate_timers(p_ids bigint[]) returns timestamptz
 language plpgsql {pinned_joins} as $fn$
 declare
     v_now timestamptz := clock_timestamp();
@@ -189,7 +187,7 @@ $fn$;
 -- Params   p_most: how many jobs of each key.
 -- Returns  the jobs, in order within each key. n: the key's position in p_keys. tid: the ctid in gated. most, period:
 --          the job's limit at this gate.
--- Locks    the jobs, with SKIP LOCKED. The caller leaves a note for skipped ones.
+-- Locks    the jobs, with SKIP LOCKED. The caller adds a timer for skipped ones.
 -- Index    gated_concurrency_waiting or gated_rate_waiting; gated_turn_next.
 create or replace function {schema}.in_line(p_gate integer, p_keys text[], p_most integer[], p_now timestamptz)
 returns table (n integer, job_id bigint, tid tid, most integer, period interval, cost integer)
@@ -243,8 +241,8 @@ begin
 end
 $fn$;
 
--- tell_let_in: send wake-ups for admitted jobs, unless they have been claimed meanwhile.
-create or replace function {schema}.tell_let_in(p_ids bigint[]) returns void
+-- announce_admitted: send wake-ups for admitted jobs, unless they have been claimed meanwhile.
+create or replace function {schema}.announce_admitted(p_ids bigint[]) returns void
 language plpgsql {pinned_scans} as $fn$
 begin
     if p_ids <> '{}' and exists (select from {schema}.waiting) then
@@ -287,9 +285,9 @@ begin
           from unnest(p_jobs) as g
         returning job_id)
     select array_agg(a.job_id) into v_ids from added a;
-    v_at := {schema}.note_arrivals(v_ids);
+    v_at := {schema}.add_gate_timers(v_ids);
     if v_at is not null then
-        perform {schema}.tell_gates(v_at);
+        perform {schema}.announce_timer(v_at);
     end if;
 end
 $fn$;
@@ -307,7 +305,7 @@ begin
 end
 $fn$;
 
--- freed: leave notes for keys that were just released, so that blocked jobs are checked. Internal.
+-- freed: add timers for keys that were just released, so that blocked jobs are checked. Internal.
 create or replace function {schema}.freed(p_orders text[], p_concurrencies text[]) returns void
 language plpgsql as $fn$
 begin
@@ -316,7 +314,7 @@ begin
              union all
             select distinct {concurrency_gate}, k.key from unnest(p_concurrencies) as k (key) where k.key is not null) as t (gate, key);
     if found then
-        perform {schema}.tell_gates(clock_timestamp());
+        perform {schema}.announce_timer(clock_timestamp());
     end if;
 end
 $fn$;
@@ -352,14 +350,14 @@ begin
          where g.job_id = any (p_ids)
         returning g.job_id, g.gate)
     select array_agg(e.job_id) filter (where e.gate is null) into v_free from entered e;
-    perform {schema}.note_arrivals(p_ids);
+    perform {schema}.add_gate_timers(p_ids);
     if v_free is not null then
         update {schema}.job j set run_at = v_now where j.id = any (v_free);
         perform {schema}.take_turns(array_agg(j.id)) from {schema}.job j
          where j.id = any (v_free) and num_nonnulls(j.fair_key) = 1 having count(*) > 0;
-        perform {schema}.tell_let_in(v_free);
+        perform {schema}.announce_admitted(v_free);
     end if;
-    perform {schema}.tell_gates(v_now);
+    perform {schema}.announce_timer(v_now);
 end
 $fn$;
 
@@ -386,7 +384,7 @@ begin
     if v_due < {schema}.parked_at() then  -- else it waits for a signal or child jobs, with no timeout
         {core.add_timer_at(greatest(clock_timestamp(), v_due),
                            v_gate, {schema}.gate_key(v_gate, p_id, null, v_gated.concurrency_key, v_gated.rate_key))};
-        perform {schema}.tell_gates(greatest(clock_timestamp(), v_due));
+        perform {schema}.announce_timer(greatest(clock_timestamp(), v_due));
     end if;
     if v_gate = {concurrency_gate} then
         perform {schema}.freed(null, array[v_gated.concurrency_key]);
@@ -411,7 +409,7 @@ begin
     if v_gated.gate in ({concurrency_gate}, {rate_gate}) then
         {core.add_timer_at(greatest(clock_timestamp(), p_at),
                            v_gated.gate, {schema}.gate_key(v_gated.gate, p_id, null, v_gated.concurrency_key, v_gated.rate_key))};
-        perform {schema}.tell_gates(greatest(clock_timestamp(), p_at));
+        perform {schema}.announce_timer(greatest(clock_timestamp(), p_at));
     end if;
     return v_gated.due_at;
 end

@@ -67,7 +67,7 @@ if v_places is not null then
     perform {schema}.await_place(v_places);
 end if;
 if v_has.turns and (v_places is null or '-infinity' = any (v_places)) then
-    -- add_job placed its due jobs in unique key order, so place them again by id. Later jobs already have notes.
+    -- add_job placed its due jobs in unique key order, so place them again by id. Later jobs already have timers.
     perform {schema}.take_turns(array_agg(v_answers[n.ord]))
        from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n
       where n.fair_key is not null and not n.gated and coalesce(v_places[n.ord], '-infinity') = '-infinity'
@@ -80,14 +80,14 @@ end if;
 -- offer_admitted(): let the claim take the admitted jobs while they are parked, or else unpark them.
 --
 -- Uses     the variables of work. Sets v_rows, v_of and v_last, or reads the clock again.
-if v_let_in <> '{}' then
+if v_admitted <> '{}' then
     if v_set is null then
-        v_parked := {schema}.claimable_parked(v_let_in, p_queues, p_priorities, p_mark_at, p_mark_id, p_foreign, v_floor, v_now);
+        v_parked := {schema}.claimable_parked(v_admitted, p_queues, p_priorities, p_mark_at, p_mark_id, p_foreign, v_floor, v_now);
         v_rows := v_parked.tids;
         v_of := v_parked.lanes;
     end if;
     if v_rows is null then
-        perform {schema}.unpark(v_let_in, null);
+        perform {schema}.unpark(v_admitted, null);
         v_now := clock_timestamp();
     else
         v_last := v_of[1];
@@ -98,12 +98,12 @@ end if;
 -- announce_admitted(): unpark the admitted jobs that the claim did not take, and wake other workers for them.
 --
 -- Uses     the variables of work.
-if v_let_in is not null and not v_let_in <@ coalesce(v_ids, '{}') then
-    v_let_in := array(select unnest(v_let_in) except select unnest(v_ids));
+if v_admitted is not null and not v_admitted <@ coalesce(v_ids, '{}') then
+    v_admitted := array(select unnest(v_admitted) except select unnest(v_ids));
     if v_rows is not null then
-        perform {schema}.unpark(v_let_in, null);
+        perform {schema}.unpark(v_admitted, null);
     end if;
-    perform {schema}.tell_let_in(v_let_in);
+    perform {schema}.announce_admitted(v_admitted);
 end if;
 
 
@@ -132,15 +132,15 @@ declare
 begin
     foreach v_gate in array array[{gates}] loop
         v_keys := array(
-            select distinct split_part(n.key, ':', 1) from unnest(v_gates, v_notes) as n (gate, key)
+            select distinct split_part(n.key, ':', 1) from unnest(v_gates, v_timer_keys) as n (gate, key)
              where n.gate = {parents_gate} and v_gate = {parents_gate}
             union
-            select n.key from unnest(v_gates, v_notes) as n (gate, key) where n.gate = v_gate and v_gate <> {parents_gate});
+            select n.key from unnest(v_gates, v_timer_keys) as n (gate, key) where n.gate = v_gate and v_gate <> {parents_gate});
         continue when v_keys = '{}';
         v_got := {schema}.lock_keys(v_gate, v_keys);
         if cardinality(v_got) < cardinality(v_keys) then
             {core.add_timer_at(v_now + interval '100 ms', v_gate, locked.key)}
-              from (select distinct n.key from unnest(v_gates, v_notes) as n (gate, key)
+              from (select distinct n.key from unnest(v_gates, v_timer_keys) as n (gate, key)
                      where n.gate = v_gate and (case when v_gate = {parents_gate} then split_part(n.key, ':', 1) else n.key end) <> all (v_got)) locked;
         end if;
         continue when v_got = '{}';
@@ -152,7 +152,7 @@ begin
                 foreach v_key in array v_got loop
                     v_in := v_in || {schema}.pass_child(v_key::bigint, (
                         select case when bool_and(n.key like '%:%') then array_agg(nullif(split_part(n.key, ':', 2), '')::bigint) end
-                          from unnest(v_gates, v_notes) as n (gate, key)
+                          from unnest(v_gates, v_timer_keys) as n (gate, key)
                          where n.gate = {parents_gate} and split_part(n.key, ':', 1) = v_key));
                 end loop;
         end case;
@@ -168,7 +168,7 @@ end;
 -- Uses     the variables of pass_notes.
 if {turn_gate} = any (v_gates) then
     perform {schema}.take_turns(array(
-        select distinct n.key::bigint from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {turn_gate}));
+        select distinct n.key::bigint from unnest(v_gates, v_timer_keys) as n (gate, key) where n.gate = {turn_gate}));
 end if;
 
 

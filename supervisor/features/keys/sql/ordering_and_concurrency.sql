@@ -3,12 +3,12 @@
 -- pass_order: admit the next job of each ordering_key that is not held.
 --
 -- Params   p_locked: the keys of p_keys that the caller has locked. It has just finished the holders of the other keys.
---          If no job is waiting for one of those, an enqueue may be uncommitted, so a note schedules another check.
+--          If no job is waiting for one of those, an enqueue may be uncommitted, so a timer schedules another check.
 -- Order    by id, among committed jobs. A key is held by a job that is admitted, is at a later gate, or is dead with
 --          on_dead = hold. A failed job's pending child jobs or failure handler hold it too
 --          (features/follow_ups/sql/reserved_keys.sql).
 -- Returns  the admitted ids, as advance does (so do the other pass_* functions). If the next job's row is locked, no
---          job may overtake it, and a note schedules another check.
+--          job may overtake it, and a timer schedules another check.
 -- Index    gated_order_held and gated_order_waiting. The other gates have similar indexes.
 create or replace function {schema}.pass_order(p_keys text[], p_locked text[]) returns bigint[]
 language plpgsql {pinned_joins} set enable_sort = off as $fn$
@@ -79,7 +79,7 @@ $fn$;
 -- A permit is the right to run one job of a key. It is held by every job that has passed this gate.
 -- Rounds   The oldest due job's limit decides how many to take. The next job may have a higher limit, so the loop
 --          repeats. With fair keys, only in_line knows which job is first, so at least one is always tried. If a key
---          has room but its jobs are locked or too many for one call, a note schedules another check.
+--          has room but its jobs are locked or too many for one call, a timer schedules another check.
 create or replace function {schema}.pass_concurrency(p_keys text[]) returns bigint[]
 language plpgsql {pinned_joins} set enable_sort = off as $fn$
 declare

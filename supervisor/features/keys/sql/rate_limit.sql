@@ -57,8 +57,8 @@ $fn$;
 --
 -- Rates    The first waiting job's limit and period apply to earlier starts too. All jobs in a group have the same
 --          ones.
--- Notes    one for each key that still has due jobs. Its time is derived from the key's starts or aligned to a tick, so
---          that several notes for one key coincide in one check.
+-- Timers   one for each key that still has due jobs. Its time is derived from the key's starts or aligned to a tick, so
+--          that several timers for one key coincide in one check.
 create or replace function {schema}.pass_rate(p_keys text[]) returns bigint[]
 language plpgsql {pinned_joins} set enable_sort = off as $fn$
 declare
@@ -203,7 +203,7 @@ begin
       from unnest(p_gates) as g where g.rate_spent <> coalesce(g.rate_cost, 1);
     {core.add_distinct_timers({rate_gate}, g.rate_key)} from unnest(p_gates) as g where g.rate_spent < coalesce(g.rate_cost, 1);
     if found then
-        perform {schema}.tell_gates(clock_timestamp());  -- the next job may start sooner
+        perform {schema}.announce_timer(clock_timestamp());  -- the next job may start sooner
     end if;
 end
 $fn$;

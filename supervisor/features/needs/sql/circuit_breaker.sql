@@ -2,14 +2,14 @@
 -- its jobs wait without using up attempts. The code calls a dependency a "need", and says that a run "lacks" it when it
 -- fails with Unavailable. Note that "closed" means blocked here, unlike in most circuit breakers.
 --
---   a run lacks it --settle--> the job is parked, with a note (046_timers.sql) --> pass_need sets the state:
+--   a run lacks it --settle--> the job is parked, with a timer (046_timers.sql) --> pass_need sets the state:
 --       watched   some jobs have failed. Others still run, and report their successes (need_seen)
 --       closed    several have failed, and none has succeeded since. Workers park ("hold") its other jobs without
 --                 running them. Every few seconds one job is admitted as a probe
 --       opening   a job has succeeded. Jobs are admitted in growing groups until none is waiting
 --
 -- What must hold   Changing the state requires the dependency's lock (lock_keys). need_works changes only ok_at.
---                  Every row of `need` has a note that triggers its next check, at or before noted_at.
+--                  Every row of `need` has a timer that triggers its next check, at or before noted_at.
 --                  Failures and successes are ordered by when their runs began, by the database's clock. A success that
 --                  began before an outage is therefore no evidence of recovery.
 -- Evidence         A workflow can succeed without calling the provider, because an earlier run made the call. Its
@@ -58,19 +58,19 @@ begin
     {core.add_timer({need_gate}, p_need)};
     -- If other jobs are already waiting, supervisors check the dependency often enough without a notification.
     if p_tried or not exists (select from {schema}.need_job w where w.need = p_need and w.waits and w.job_id <> p_id) then
-        perform {schema}.tell_gates(date_trunc('second', v_now));  -- the same for many jobs, so that one notification is sent
+        perform {schema}.announce_timer(date_trunc('second', v_now));  -- the same for many jobs, so that one notification is sent
     end if;
 end
 $fn$;
 
--- hold_jobs: a faster, set-based form of move_jobs for the event 'held'. Internal; called by settle.
+-- park_held_jobs: a faster, set-based form of move_jobs for the event 'held'. Internal; called by settle.
 --
 -- When a dependency closes, its whole backlog passes through here and delays the jobs behind it. Jobs with gates, a
 -- start deadline, a cancellation or an existing row in need_job are left to move_jobs.
 -- Params   as in settle.
 -- Returns  the jobs that were parked.
 -- Locks    all jobs of the call, in the same order as settle.
-create or replace function {schema}.hold_jobs(p_session bigint, p_ids bigint[], p_claims bigint[], p_events text[], p_needs text[])
+create or replace function {schema}.park_held_jobs(p_session bigint, p_ids bigint[], p_claims bigint[], p_events text[], p_needs text[])
 returns setof bigint
 language plpgsql as $fn$
 declare
@@ -97,7 +97,7 @@ begin
         select from unnest(p_events, p_needs) as m (event, need)
          where m.event = 'held' and not exists (
                select from {schema}.need_job w where w.need = m.need collate "C" and w.waits and w.job_id <> all (p_ids) offset 0)) then
-        perform {schema}.tell_gates(date_trunc('second', v_now));
+        perform {schema}.announce_timer(date_trunc('second', v_now));
     end if;
 end
 $fn$;
@@ -106,7 +106,7 @@ $fn$;
 --
 -- Headers  Each job gets a header with its admission time, which makes workers run it although the dependency is
 --          closed.
--- Returns  the jobs that were admitted. The caller sends the wake-ups (tell_let_in).
+-- Returns  the jobs that were admitted. The caller sends the wake-ups (announce_admitted).
 create or replace function {schema}.admit_needing(p_ids bigint[], p_need text, p_now timestamptz) returns bigint[]
 language plpgsql as $fn$
 declare
@@ -249,7 +249,7 @@ begin
             v_need.since := v_now;
             v_again := v_now;
         else
-            v_again := v_now + interval '1 minute';  -- the next waiting job leaves its own note
+            v_again := v_now + interval '1 minute';  -- the next waiting job adds its own timer
         end if;
     end if;
     if v_ids <> '{}' then
@@ -278,8 +278,8 @@ begin
 end
 $fn$;
 
--- recall_needs: schedule a check of each dependency whose note is late or missing, because the clock was set back or
--- the note was deleted. Internal; called by pass_gates.
+-- recall_needs: schedule a check of each dependency whose timer is late or missing, because the clock was set back or
+-- the timer was deleted. Internal; called by pass_gates.
 create or replace function {schema}.recall_needs() returns void
 language sql as $fn$
     {core.add_timer({need_gate}, n.name)} from {schema}.need n
@@ -310,7 +310,7 @@ begin
          where n.name = any (v_noted)
            and (n.state <> 'watched' or exists (select from {schema}.need_job w where w.need = n.name and w.waits));
         if found then
-            perform {schema}.tell_gates(v_now);
+            perform {schema}.announce_timer(v_now);
         end if;
     end if;
     return v_noted || array(select x from unnest(p_names) as x where not exists (select from {schema}.need n where n.name = x));
@@ -424,7 +424,7 @@ begin
        set state = 'closed', since = case when v_open then v_now else n.since end, closed_at = greatest(v_now, n.closed_at),
            held_until = excluded.held_until, closed_by = p_by, stage = 0, stage_at = v_now, noted_at = excluded.noted_at;
     {core.add_timer_at(v_now + p_for, {need_gate}, p_name)};
-    perform {schema}.tell_gates(v_now);
+    perform {schema}.announce_timer(v_now);
     return v_open;
 end
 $fn$;
@@ -449,7 +449,7 @@ begin
         return false;
     end if;
     {core.add_timer({need_gate}, p_name)};
-    perform {schema}.tell_gates(v_now);
+    perform {schema}.announce_timer(v_now);
     return true;
 end
 $fn$;

@@ -5,6 +5,10 @@
 delete from {schema}.need_job w where w.job_id = $id;
 
 
+-- forget_jobs(ids): as forget_job, for many jobs.
+delete from {schema}.need_job w where w.job_id = any ($ids);
+
+
 -- park_held(): park the jobs that a worker did not start because their dependency is unavailable, and return them.
 --
 -- Uses     the parameters of settle.
@@ -12,14 +16,10 @@ if 'held' = any (p_events) then
     declare
         v_held bigint[];
     begin
-        v_held := array(select {schema}.hold_jobs(p_session, p_ids, p_claims, p_events, p_reasons));
+        v_held := array(select {schema}.park_held_jobs(p_session, p_ids, p_claims, p_events, p_reasons));
         return query select unnest(v_held), 'queued', null::float8;
     end;
 end if;
-
-
--- forget_jobs(ids): these jobs no longer wait for a dependency.
-delete from {schema}.need_job w where w.job_id = any ($ids);
 
 
 -- stop_waiting(job): a rescheduled job no longer waits for a dependency. Otherwise it could be chosen as a probe.
@@ -37,7 +37,7 @@ if {need_gate} = any (v_gates) then
         v_got  text[];  -- those that are locked
         v_key  text;
     begin
-        v_keys := array(select distinct n.key from unnest(v_gates, v_notes) as n (gate, key) where n.gate = {need_gate});
+        v_keys := array(select distinct n.key from unnest(v_gates, v_timer_keys) as n (gate, key) where n.gate = {need_gate});
         v_got := {schema}.lock_keys({need_gate}, v_keys);
         {core.add_retry_timer({need_gate}, k)} from unnest(v_keys) as k where k <> all (v_got);
         foreach v_key in array v_got loop

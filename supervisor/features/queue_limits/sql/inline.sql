@@ -11,7 +11,7 @@ v_rated   text[];       -- the queues in this call that have a rate limit
 v_each    text[];       -- those with max_per_worker
 v_shared  text[];       -- those with max_running or a rate limit, whose claims are serialized
 v_limited text[];       -- by lane: its queue if that has a limit, otherwise null
-v_hands   integer;      -- how many more jobs of limited queues the worker can start
+v_can_start integer;    -- how many more jobs of limited queues the worker can start
 v_own     integer;      -- how many more jobs of v_queue this worker may hold; null: no such limit
 v_free    integer;      -- permits of v_queue that this call may give out; null: not read
 v_turn    bigint;       -- the latest row of `place`; null: the queue has no max_running
@@ -41,7 +41,7 @@ if p_limit > 0 then
           into v_queues, v_limited
           from unnest(p_queues) with ordinality as l (queue, ord);
         v_unread := array(select i from generate_subscripts(v_queues, 1) i where v_queues[i] is null);
-        v_hands := p_hands;
+        v_can_start := p_hands;
         v_blocked := false;
         v_left := false;
     end if;
@@ -52,7 +52,7 @@ end if;
 --
 -- The lanes are the next run of consecutive lanes that belong to one limited queue, or to queues without limits.
 -- Uses     the variables of work. Sets v_queue and v_last, and lowers v_room.
--- Locks    the queue's row, if it has a due job and max_running or a rate limit (hold_places).
+-- Locks    the queue's row, if it has a due job and max_running or a rate limit (lock_permits).
 if v_set is not null then
     v_queue := v_limited[v_first];
     v_last := v_first;
@@ -81,7 +81,7 @@ if v_queue is not null then
       limit 1;
     if not found then
         v_room := 0;
-    elsif v_hands <= 0 then
+    elsif v_can_start <= 0 then
         v_left := v_left or coalesce({schema}.free_places(v_queue), 1) > 0;
         if v_queue = any (v_rated) then
             v_again := least(v_again, {schema}.starts_again(v_queue, v_now));
@@ -103,12 +103,12 @@ if v_queue is not null then
             v_free := 2147483647;
             v_turn := null;
         else
-            select h.free, h.turn, h.ids, h.tokens into v_free, v_turn, v_held, v_theirs from {schema}.hold_places(v_queue) h;
+            select h.free, h.turn, h.ids, h.tokens into v_free, v_turn, v_held, v_theirs from {schema}.lock_permits(v_queue) h;
             if v_starts is not null and v_free > 0 then  -- read it again, now that no other claim can take any
                 v_free := least(v_free, (select p.free from {schema}.pace_of(v_queue, v_now) p));
             end if;
         end if;
-        v_room := least(v_room, v_hands, v_free, v_own);
+        v_room := least(v_room, v_can_start, v_free, v_own);
     end if;
 end if;
 
@@ -119,7 +119,7 @@ end if;
 if v_queue is not null and v_free is not null then
     if v_ids <> '{}' then
         if v_turn is not null then
-            perform {schema}.take_places(v_queue, v_turn, v_held || v_ids, v_theirs || v_tokens);
+            perform {schema}.store_permits(v_queue, v_turn, v_held || v_ids, v_theirs || v_tokens);
         end if;
         if v_starts is not null then
             perform {schema}.note_starts(v_queue, cardinality(v_ids), v_now);
@@ -133,11 +133,11 @@ if v_queue is not null and v_free is not null then
             end if;
             v_again := least(v_again, v_when);
             v_blocked := v_blocked or v_when is null;
-        elsif cardinality(v_ids) >= least(v_hands, v_own) then
+        elsif cardinality(v_ids) >= least(v_can_start, v_own) then
             v_left := true;
         end if;
     end if;
-    v_hands := v_hands - cardinality(v_ids);
+    v_can_start := v_can_start - cardinality(v_ids);
     if v_own is not null and v_ids <> '{}' then  -- the queue may have more lanes in this call
         for i in v_last + 1 .. cardinality(v_queues) loop
             if v_queues[i] = v_queue then

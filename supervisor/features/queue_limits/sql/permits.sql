@@ -35,7 +35,7 @@ end
 $fn$;
 
 -- free_places: how many jobs max_running and the rate limit allow to start now. null: the queue has neither limit. 0
--- also if it is paused or not counted yet. The result can be stale unless the caller has called hold_places.
+-- also if it is paused or not counted yet. The result can be stale unless the caller has called lock_permits.
 create or replace function {schema}.free_places(p_queue text) returns integer
 language plpgsql security definer set search_path = pg_catalog, pg_temp as $fn$
 declare
@@ -52,7 +52,7 @@ begin
 end
 $fn$;
 
--- hold_places: lock a limited queue against other claims until this transaction ends. Internal.
+-- lock_permits: lock a limited queue against other claims until this transaction ends. Internal.
 --
 -- Returns  free: how many permits the caller may hand out, ignoring the rate limit (see pace_of). It is 0 if another
 --          claim or a settings change has locked the queue, because waiting would delay acknowledgements too. turn,
@@ -60,7 +60,7 @@ $fn$;
 -- Locks    the queue's row, with SKIP LOCKED, and only if a first check finds a free permit, so claims on a full queue
 --          write nothing. The permits are then read in a new statement, because a snapshot from before the lock may
 --          miss what the previous lock holder wrote.
-create or replace function {schema}.hold_places(p_queue text)
+create or replace function {schema}.lock_permits(p_queue text)
 returns table (free integer, turn bigint, ids bigint[], tokens bigint[])
 language plpgsql as $fn$
 #variable_conflict use_column
@@ -84,8 +84,8 @@ begin
 end
 $fn$;
 
--- take_places: store which runs hold the permits now. Internal; the caller has called hold_places.
-create or replace function {schema}.take_places(p_queue text, p_turn bigint, p_ids bigint[], p_tokens bigint[]) returns void
+-- store_permits: store which runs hold the permits now. Internal; the caller has called lock_permits.
+create or replace function {schema}.store_permits(p_queue text, p_turn bigint, p_ids bigint[], p_tokens bigint[]) returns void
 language plpgsql
 set plan_cache_mode = force_generic_plan
 set enable_seqscan = off
@@ -142,7 +142,7 @@ begin
     if not found then
         return false;
     end if;
-    perform {schema}.take_places(p_queue, coalesce((select max(p.turn) from {schema}.place p where p.queue = p_queue), 0),
+    perform {schema}.store_permits(p_queue, coalesce((select max(p.turn) from {schema}.place p where p.queue = p_queue), 0),
                                  p_ids, p_tokens);
     perform {schema}.tell_queue(p_queue);
     return true;

@@ -6,9 +6,9 @@
 --          stored in at most about a hundred groups of up to n / 50 starts, each dated by its newest start. Under full
 --          load a queue thus reaches 98% of n, less the latency of one start per period. For n up to 50, each start is
 --          stored separately.
--- Order    A claim reads the clock and then locks the queue's row (hold_places) before it decides, so the last decision
---          in any period has counted all the other starts. Starts are kept one second longer than a period, so a claim
---          that is delayed by up to a second still counts correctly.
+-- Order    A claim reads the clock and then locks the queue's row (lock_permits) before it decides, so the last
+--          decision in any period has counted all the other starts. Starts are kept one second longer than a period, so
+--          a claim that is delayed by up to a second still counts correctly.
 -- Changes  When the rate changes, the stored starts count towards the new rate immediately. A next start time that is
 --          further ahead than the new rate allows is ignored (the old rate was slower, or the clock was set back), and
 --          so are starts more than 10 s in the future.

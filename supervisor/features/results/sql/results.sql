@@ -20,7 +20,7 @@ declare
     v_acked   bigint[];
     v_gated   bigint[];
     v_started timestamptz[];
-    v_let_in  bigint[];
+    v_admitted bigint[];
 begin
     if current_setting('transaction_isolation') <> 'read committed' then
         raise exception 'finish_with_results needs READ COMMITTED, not %', current_setting('transaction_isolation') using errcode = 'QS002';
@@ -48,7 +48,7 @@ begin
            set value = excluded.value, stored_at = excluded.stored_at, expires_at = excluded.expires_at)
     select coalesce(array_agg(g.id), '{}'), array_agg(g.id) filter (where g.gated), array_agg(g.started_at) filter (where g.gated)
       into v_acked, v_gated, v_started from gone g;
-    {seam.done(v_acked, v_gated, v_started, v_now, false, v_let_in)}
+    {seam.done(v_acked, v_gated, v_started, v_now, false, v_admitted)}
     if cardinality(v_acked) < cardinality(p_ids) then
         return query
         update {schema}.result r
