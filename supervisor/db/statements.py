@@ -16,6 +16,8 @@ Only these placeholders are replaced:
     {g.buried_columns}, ...          columns of a job (schema/job_columns.py)
     {more_record}, {x.more_names}... options of a job (schema/option_lists.py)
 
+Inline blocks, such as {seam.done(...)}, are pasted in earlier, when the files of functions are read.
+
 Schema names that need quotes are refused. The name is quoted anyway.
 
 Elsewhere: running migrations (schema/migrate.py); a typed function for each statement (queries/).

@@ -1,6 +1,7 @@
 """Named values that both SQL and Python use. The SQL has them as placeholders, such as {rate_gate}.
 
-Rows and indexes hold the values that are defined here, so changing one needs a migration.
+Rows and indexes hold the values that are defined here, so changing one needs a migration. Defaults and limits are
+only imported here, so that SQL and Python cannot disagree about them.
 """
 
 from typing import Final, NamedTuple
@@ -44,8 +45,8 @@ ENDED: Final = {"cancelled": 8, "dead": 9}
 """`gated.gate` of a job that is in the dead letters. It is null once a job may run."""
 
 OTHER_NOTES: Final = {"step": 5, "start": 6, "need": 7, "turn": 10}
-"""`gate_note.gate` of notes that are about no gate: a job waits in a step; it must have started or ended by now; a
-need must be checked; a job with a fair_key is due, and needs a place in its lane."""
+"""The types of timers (`gate_note.gate`) that are not gates: a workflow may resume; a job has a deadline; a dependency
+must be checked; a job with a fair_key is due, and needs a position in its lane."""
 
 STEP_TIMER_PREFIXES: Final = {"signal": "s:", "job": "j:", "cancel": "c:"}
 """How the key of a timer of the type "step" begins. Each prefix has two characters. It is followed by the name of a
