@@ -52,6 +52,13 @@ STEP_TIMER_PREFIXES: Final = {"signal": "s:", "job": "j:", "cancel": "c:"}
 """How the key of a timer of the type "step" begins. Each prefix has two characters. It is followed by the name of a
 signal that was sent, the id of a workflow that may resume, or the id of a child job to cancel."""
 
+READ_JOBS_VALUES: Final = (
+    "p_filter", "p_after", "p_upto", "p_window", "p_among", "p_now", "v_sign", "p_most", "p_gathered", "v_since",
+    "v_until", "v_done", "p_by", "p_few", "v_open", "v_queued", "v_dead", "p_from",
+)  # fmt: skip
+"""The variables that `read_jobs` passes to its dynamic statement, in which {p_filter} stands for $1, and so on.
+Add new ones at the end: `next_by_id` and the seam `filter_conditions` refer to some by position."""
+
 PRUNED: Final = (
     "dead", "done", "history_default", "results", "logs", "failures", "unique_keys", "rates", "signals", "messages",
     "streams", "tally", "run_stats", "need_sites", "awaited", "sessions", "celery",
@@ -130,6 +137,8 @@ PLACEHOLDERS: Final = {
     # is_waiting for a row of the view jobs.
     "row_is_waiting": "exists (select from {schema}.job x"
     " where x.id = jobs.id and x.lease is null and {is_waiting} offset 0)",
+    "read_jobs_values": ", ".join(READ_JOBS_VALUES),
+    **{name: f"${position}" for position, name in enumerate(READ_JOBS_VALUES, 1)},
     "jitter": f"({1 - JITTER:g} + {2 * JITTER:g} * random())",
     "keep_sql_limits": f"array{[one for one in compatibility.RELEASES if 'sql_limits' in compatibility.kept_by(one)]}",
     "keep_follow_ups": f"array{[one for one in compatibility.RELEASES if FOLLOW_UPS in compatibility.kept_by(one)]}",

@@ -30,40 +30,42 @@ begin
 end
 $fn$;
 
--- fits_filter: the SQL condition that row x matches the filter $1 at the time $6. $9 is ids_by_parent. Internal.
+-- fits_filter: the SQL condition that row x matches the filter, as a part of the statement of read_jobs. Internal.
 create or replace function {schema}.fits_filter() returns text
 language sql immutable as $fn$
     select $fits$
-        ($1 -> 'status' ? x.status
+        ({p_filter} -> 'status' ? x.status
          or x.status = 'queued' and (
-                $1 -> 'status' ? 'scheduled' and statement_timestamp() < coalesce(
+                {p_filter} -> 'status' ? 'scheduled' and statement_timestamp() < coalesce(
                     (select g.due_at from {schema}.gated g where x.gated and g.job_id = x.id and g.gate is not null), x.run_at)
                 -- A blocked job that is due later is both scheduled and waiting. A job that waits in a step is only
                 -- waiting, except for scripts of release 0.2.0 (control/as_0_2.py).
-                and (not {is_waiting} or $1 ? 'as_0_2' or (
+                and (not {is_waiting} or {p_filter} ? 'as_0_2' or (
                          select min(m.as_release) = {exact_release} and max(m.as_release) < '0.3' from {schema}.migration m) is true
                      or exists (
                          select from {schema}.gated g where g.job_id = x.id and g.gate is not null and not {in_step} offset 0))
-             or $1 -> 'status' ? 'waiting' and {is_waiting}))
-        and (not $1 ? 'at' or $1 -> 'status' ? 'queued' or x.status = 'queued'
-             or coalesce(x.finished_at, x.started_at, '-infinity') < to_timestamp(($1 ->> 'at')::bigint + 1))
-        and (not $1 ? 'queue' or x.queue = $1 ->> 'queue')
-        and (not $1 ? 'kind' or x.kind = $1 ->> 'kind')
-        and (not $1 ? 'key' or x.unique_key = $1 ->> 'key'
-             or x.id = (select h.job_id from {schema}.unique_hold h where h.unique_key = $1 ->> 'key') or x.gated and exists (
+             or {p_filter} -> 'status' ? 'waiting' and {is_waiting}))
+        and (not {p_filter} ? 'at' or {p_filter} -> 'status' ? 'queued' or x.status = 'queued'
+             or coalesce(x.finished_at, x.started_at, '-infinity') < to_timestamp(({p_filter} ->> 'at')::bigint + 1))
+        and (not {p_filter} ? 'queue' or x.queue = {p_filter} ->> 'queue')
+        and (not {p_filter} ? 'kind' or x.kind = {p_filter} ->> 'kind')
+        and (not {p_filter} ? 'key' or x.unique_key = {p_filter} ->> 'key'
+             or x.id = (select h.job_id from {schema}.unique_hold h where h.unique_key = {p_filter} ->> 'key') or x.gated and exists (
                  select from {schema}.gated g
-                  where g.job_id = x.id and $1 ->> 'key' in (g.ordering_key, g.concurrency_key, g.rate_key) offset 0))
-        and (not $1 ? 'tags' or x.tags @> array(select jsonb_array_elements_text($1 -> 'tags')))
+                  where g.job_id = x.id and {p_filter} ->> 'key' in (g.ordering_key, g.concurrency_key, g.rate_key) offset 0))
+        and (not {p_filter} ? 'tags' or x.tags @> array(select jsonb_array_elements_text({p_filter} -> 'tags')))
         {seam.filter_conditions()}
-        and (not $1 ? 'failure' or $1 ->> 'failure' = (select f.failure from {schema}.failed_job f where f.job_id = x.id))
-        and (not $1 ? 'older_than' or x.created_at < $6 - make_interval(secs => ($1 ->> 'older_than')::float8))
-        and (not $1 ? 'within'
-             or coalesce(x.finished_at, x.created_at) >= $6 - make_interval(secs => ($1 ->> 'within')::float8))
-        and (not $1 ? 'error_contains' or {schema}.has_text(x.last_error, $1 -> 'error_contains'))
-        and (not $1 ? 'payload_contains' or case
-             when x.payload ->> 'encrypted' like 'gAAAAA%' and x.payload ? 'key_id' then $1 -> 'payload_contains' ? 'encrypted'
-             else x.payload @> ($1 #>> '{payload_contains, json}')::jsonb
-                  or $1 -> 'payload_contains' ? 'texts' and {schema}.has_text(x.payload::text, $1 -> 'payload_contains') end)
+        and (not {p_filter} ? 'failure'
+             or {p_filter} ->> 'failure' = (select f.failure from {schema}.failed_job f where f.job_id = x.id))
+        and (not {p_filter} ? 'older_than' or x.created_at < {p_now} - make_interval(secs => ({p_filter} ->> 'older_than')::float8))
+        and (not {p_filter} ? 'within'
+             or coalesce(x.finished_at, x.created_at) >= {p_now} - make_interval(secs => ({p_filter} ->> 'within')::float8))
+        and (not {p_filter} ? 'error_contains' or {schema}.has_text(x.last_error, {p_filter} -> 'error_contains'))
+        and (not {p_filter} ? 'payload_contains' or case
+             when x.payload ->> 'encrypted' like 'gAAAAA%' and x.payload ? 'key_id' then {p_filter} -> 'payload_contains' ? 'encrypted'
+             else x.payload @> ({p_filter} #>> '{payload_contains, json}')::jsonb
+                  or {p_filter} -> 'payload_contains' ? 'texts'
+                     and {schema}.has_text(x.payload::text, {p_filter} -> 'payload_contains') end)
     $fits$
 $fn$;
 
@@ -82,8 +84,11 @@ create or replace function {schema}.read_jobs(
     out ids bigint[], out edge bigint, out looked bigint, out short boolean
 ) language plpgsql stable as $fn$
 declare
-    c_next   constant text := case when p_among is null then {schema}.next_by_id(p_after, 'id') else ' id = any ($5) ' end;
-    c_named  constant text := p_by || $$ collate "POSIX" = $1 ->> $13 and $$ || replace({schema}.next_by_id(p_after, 'id + 0'), '$4', '$14');
+    c_next   constant text := case when p_among is null then {schema}.next_by_id(p_after, 'id') else ' id = any ({p_among}) ' end;
+    c_named  constant text := p_by || $$ collate "POSIX" = {p_filter} ->> {p_by} and $$
+                              || replace({schema}.next_by_id(p_after, 'id + 0'), '{p_window}', '{p_few}');
+    v_sign   constant integer := case when p_after is null then -1 else 1 end;  -- the direction of reading
+    v_done   timestamptz[] := '{}';  -- when the done jobs of p_among finished
     v_open   timestamptz := '-infinity';  -- from when on the history is read by id
     v_since  timestamptz;
     v_until  timestamptz;
@@ -100,39 +105,44 @@ begin
             select s.since, s.until into v_since, v_until from {schema}.done_span(p_after, p_upto, p_window, greatest(v_open, p_from)) s;
         end if;
     end if;
+    if p_filter -> 'status' ? 'done' then
+        v_done := {schema}.done_at(p_among);
+    end if;
+    -- A variable's name in braces stands for its position in the using list (READ_JOBS_VALUES in constants.py).
     execute format($read$
         with seen as materialized (
             select x.id, x.source, %s as fits
               from ((select 1 as source, case when lease is null then 'queued' else 'running' end as status, gated,
                             null::timestamptz as finished_at, started_at, {history_columns} from {schema}.job
-                      where $1 -> 'status' ?| '{queued, scheduled, waiting, running}' and %s)
+                      where {p_filter} -> 'status' ?| '{queued, scheduled, waiting, running}' and %s)
                     union all
                     (select 2, status, true, finished_at, started_at, {history_columns} from {schema}.dead_letter
-                      where $1 -> 'status' ?| '{dead, cancelled}' and %s)
+                      where {p_filter} -> 'status' ?| '{dead, cancelled}' and %s)
                     union all
                     (select 3, 'done', false, finished_at, started_at, {history_columns} from {schema}.history
-                      where case when $5 is null then finished_at between $10 and $11 else $12 <> '{}' and finished_at = any ($12) end
+                      where case when {p_among} is null then finished_at between {v_since} and {v_until}
+                                 else {v_done} <> '{}' and finished_at = any ({v_done}) end
                         and %s)
                     union all
                     (select 4, 'done', false, finished_at, started_at, {history_columns}
-                       from {schema}.done_by($13, $1 ->> $13, $18, $15, $2, $3, $14) where $15 > $18)) x),
+                       from {schema}.done_by({p_by}, {p_filter} ->> {p_by}, {p_from}, {v_open}, {p_after}, {p_upto}, {p_few})
+                      where {v_open} > {p_from})) x),
         read as (  -- up to this id, all tables are read
-            select coalesce($5[$4], $7 * min(t.last)) as edge,
-                   $5[$4] is not null or min(t.last) = min(t.last) filter (where t.n = $14) as short
-              from (select max($7 * id) as last, count(*) as n from seen where $5 is null group by source having count(*) in ($4, $14)
+            select coalesce({p_among}[{p_window}], {v_sign} * min(t.last)) as edge,
+                   {p_among}[{p_window}] is not null or min(t.last) = min(t.last) filter (where t.n = {p_few}) as short
+              from (select max({v_sign} * id) as last, count(*) as n from seen
+                     where {p_among} is null group by source having count(*) in ({p_window}, {p_few})
                     union all
-                    select $7 * $16[$14], $14) t)  -- a feature's row may name a job that has ended
-        select array(select id from seen where fits and $7 * id <= $7 * coalesce(read.edge, id) order by $7 * id limit $8),
+                    select {v_sign} * {v_queued}[{p_few}], {p_few}) t)  -- a feature's row may name a job that has ended
+        select array(select id from seen where fits and {v_sign} * id <= {v_sign} * coalesce(read.edge, id)
+                      order by {v_sign} * id limit {p_most}),
                read.edge, (select count(*) from seen), read.short
           from read
         $read$, {schema}.fits_filter(),
-        case when v_queued is not null then ' id = any ($16) ' when p_by = 'kind' then c_named else c_next end,
-        case when v_dead is not null then ' id = any ($17) ' else coalesce(c_named, c_next) end, c_next)
+        case when v_queued is not null then ' id = any ({v_queued}) ' when p_by = 'kind' then c_named else c_next end,
+        case when v_dead is not null then ' id = any ({v_dead}) ' else coalesce(c_named, c_next) end, c_next)
     into ids, edge, looked, short
-    using p_filter, p_after, p_upto, p_window, p_among,                                                    -- $1 to $5
-          p_now, case when p_after is null then -1 else 1 end, p_most, p_gathered, v_since,                -- $6 to $10
-          v_until, case when p_filter -> 'status' ? 'done' then {schema}.done_at(p_among) else '{}' end,   -- $11, $12
-          p_by, p_few, v_open, v_queued, v_dead, p_from;                                                   -- $13 to $18
+    using {read_jobs_values};
 end
 $fn$;
 
