@@ -9,17 +9,17 @@ from supervisor import errors
 from supervisor.attached import supervisor_service
 from supervisor.client.enqueueing import Enqueued, EnqueuedBatch, NewJob, enqueue, enqueue_batch, enqueue_many
 from supervisor.client.event_response import EventResponse, event_response
-from supervisor.client.forecasts import Forecast, forecast
 from supervisor.client.inbox import inbox
 from supervisor.client.messages import hand_on_messages, send, send_or_start
 from supervisor.client.nodes import CitusNode, node_of
 from supervisor.client.publish import NewEvent, Published, publish, publish_many
-from supervisor.client.results import Results, result_of
 from supervisor.client.signals import remove_signal, signal, signal_many
 from supervisor.client.streams import server_sent_events, stream_of
 from supervisor.control.correction import correct_job
 from supervisor.control.jobs import answer_step, cancel_jobs, delete_jobs, release_order, reschedule_jobs, retry_jobs
 from supervisor.control.reading import JobInfo, JobList, get_job, list_jobs
+from supervisor.features.forecast.api import Forecast, forecast
+from supervisor.features.results.api import Results, result_of
 from supervisor.features.stacks.api import JobStack, job_stack
 from supervisor.handler import Handler, Job, handler
 from supervisor.model.backoff import Backoff

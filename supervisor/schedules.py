@@ -1,9 +1,9 @@
 """Add, list, change, pause and remove schedules at run time, without restarting a supervisor.
 
-This is the public import path. The implementation is in control/schedules.py.
+This is the public import path. The implementation is in features/cron/api.py.
 """
 
-from supervisor.control.schedules import (
+from supervisor.features.cron.api import (
     Added,
     Schedule,
     ScheduledOptions,

@@ -101,8 +101,8 @@ def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: 
     from supervisor.cli import output
     from supervisor.control.describe import describe
     from supervisor.control.handler_steps import steps_of
-    from supervisor.db.queries import forecast as forecast_sql
     from supervisor.db.queries import gates as gates_sql
+    from supervisor.features.forecast import queries as forecast_sql
     from supervisor.features.needs import queries as needs_sql
 
     with db.connect() as conn:
@@ -218,7 +218,7 @@ def _show(
 
     from supervisor.cli import output
     from supervisor.control.story import status_word
-    from supervisor.model.forecast import words
+    from supervisor.features.forecast.estimate import words
     from supervisor.runtime.tracebacks import shorten_traceback, with_whole_errors
 
     grid = Table.grid(padding=(0, 2))

@@ -18,7 +18,7 @@ from supervisor.cli.options import DryRun, Json
 if TYPE_CHECKING:
     from datetime import datetime
 
-    from supervisor.db.queries.queues import QueueSettings
+    from supervisor.features.queue_limits.queries import QueueSettings
     from supervisor.model.connections import SyncConn
 
 QueueArgument = Annotated[str, typer.Argument(metavar="QUEUE", help="The queue's name.", show_default=False)]
@@ -46,7 +46,7 @@ def list_(db: DatabaseOptions, as_json: Json = False) -> None:
     from dataclasses import asdict
 
     from supervisor.cli import output
-    from supervisor.db.queries import queues as queues_sql
+    from supervisor.features.queue_limits import queries as queues_sql
 
     with db.connect() as conn:
         stored = {one.name: one for one in queues_sql.settings(conn, db.schema)}
@@ -92,7 +92,7 @@ def pause(
 
     Running jobs are not interrupted, and you can still enqueue jobs.
     """
-    from supervisor.control.queues import check_settings, pause_queue
+    from supervisor.features.queue_limits.api import check_settings, pause_queue
 
     who = by if by is not None else user_name()
     check_settings(queue, by=who)
@@ -105,7 +105,7 @@ def pause(
 @with_database_options
 def resume(db: DatabaseOptions, queue: QueueArgument, dry_run: DryRun = False, as_json: Json = False) -> None:
     """Resume a paused queue."""
-    from supervisor.control.queues import check_settings, resume_queue
+    from supervisor.features.queue_limits.api import check_settings, resume_queue
 
     check_settings(queue)
     _send(
@@ -143,7 +143,7 @@ def set_(
     """
     from supervisor.cli import output
     from supervisor.cli.error_report import wrong_use
-    from supervisor.control.queues import check_settings, read_rate, set_queue
+    from supervisor.features.queue_limits.api import check_settings, read_rate, set_queue
 
     if max_running is None and max_per_worker is None and rate is None:
         raise wrong_use("nothing to set:", "give --max-running, --max-per-worker or --rate")
@@ -183,7 +183,7 @@ def unset(
     """Remove a queue's limits. A paused queue stays paused."""
     from typing import cast
 
-    from supervisor.control.queues import What, check_settings, unset_queue
+    from supervisor.features.queue_limits.api import What, check_settings, unset_queue
 
     check_settings(queue, what=what)
     named = "limit" if what is None else what
@@ -207,7 +207,7 @@ def _send(
 
     from supervisor.cli import output
     from supervisor.cli.error_report import say
-    from supervisor.db.queries import queues as queues_sql
+    from supervisor.features.queue_limits import queries as queues_sql
 
     with db.connect(dry_run=dry_run) as conn:
         changed = bool(command(conn, db.schema))
@@ -225,7 +225,7 @@ def _send(
 def _count(conn: SyncConn, schema: str, queue: str) -> None:
     """Count the running jobs for a new max_running. A supervisor may count at the same time, or finish the count."""
     from supervisor.cli.error_report import say
-    from supervisor.db.queries import queues as queues_sql
+    from supervisor.features.queue_limits import queries as queues_sql
 
     until = time.monotonic() + _COUNT_S
     for one in queues_sql.settings(conn, schema):

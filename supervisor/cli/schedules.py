@@ -14,8 +14,8 @@ import typer
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.cli.error_report import say, wrong_use
 from supervisor.cli.options import DryRun, Json
+from supervisor.features.cron.pitfalls import warn_of_schedule
 from supervisor.model.cron import read_timing
-from supervisor.model.cron_pitfalls import warn_of_schedule
 from supervisor.runtime.advice import redirected
 from supervisor.runtime.formatting import length
 
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from datetime import datetime
 
-    from supervisor.db.queries.schedules import Schedule
+    from supervisor.features.cron.queries import Schedule
     from supervisor.model.connections import SyncConn
 
 ScheduleArgument = Annotated[
@@ -64,7 +64,7 @@ def list_(
 ) -> None:
     """List schedules, with their current settings and next runs."""
     from supervisor.cli import output
-    from supervisor.db.queries import schedules as schedules_sql
+    from supervisor.features.cron import queries as schedules_sql
 
     with db.connect() as conn:
         found = schedules_sql.listed(conn, db.schema, prefix=prefix)
@@ -122,7 +122,7 @@ def add(
 
     Use this for schedules that are not declared in code, such as one for each customer.
     """
-    from supervisor.control.schedules import add_schedule, next_ticks, read_missed
+    from supervisor.features.cron.api import add_schedule, next_ticks, read_missed
     from supervisor.model.payload import check_json
 
     if cron is None and every is None:
@@ -150,7 +150,7 @@ def remove(db: DatabaseOptions, name: ScheduleArgument, dry_run: DryRun = False,
     A schedule that is declared by a handler cannot be removed. Pause it instead.
     """
     from supervisor.cli import output
-    from supervisor.control.schedules import check_command, remove_schedule
+    from supervisor.features.cron.api import check_command, remove_schedule
 
     check_command(name)
     with db.connect(dry_run=dry_run) as conn:
@@ -174,7 +174,7 @@ def pause(
 
     Scheduled times that pass during the pause do not count as missed runs.
     """
-    from supervisor.control.schedules import check_command, pause_schedule
+    from supervisor.features.cron.api import check_command, pause_schedule
 
     who = user_name(by)
     check_command(name, by=who)
@@ -187,7 +187,7 @@ def pause(
 @with_database_options
 def resume(db: DatabaseOptions, name: ScheduleArgument, dry_run: DryRun = False, as_json: Json = False) -> None:
     """Resume a paused schedule, starting at its next scheduled time."""
-    from supervisor.control.schedules import check_command, resume_schedule
+    from supervisor.features.cron.api import check_command, resume_schedule
 
     check_command(name)
     _send(
@@ -206,7 +206,7 @@ def run(
 ) -> None:
     """Enqueue a schedule's job now, even if the schedule is paused. The scheduled times do not change."""
     from supervisor.cli import output
-    from supervisor.control.schedules import check_command, run_schedule
+    from supervisor.features.cron.api import check_command, run_schedule
 
     who = user_name(by)
     check_command(name, by=who)
@@ -247,7 +247,7 @@ def set_(
 
     The override survives deploys. Remove it with `supervisor schedules unset`.
     """
-    from supervisor.control.schedules import check_command, read_missed, set_schedule
+    from supervisor.features.cron.api import check_command, read_missed, set_schedule
 
     if all(one is None for one in (cron, every, jitter, tz, missed)):
         raise wrong_use("nothing to set:", "give --cron, --tz or --missed, or --every or --jitter")
@@ -272,7 +272,7 @@ def unset(db: DatabaseOptions, name: ScheduleArgument, dry_run: DryRun = False, 
 
     A paused schedule stays paused.
     """
-    from supervisor.control.schedules import check_command, unset_schedule
+    from supervisor.features.cron.api import check_command, unset_schedule
 
     check_command(name)
     _send(
@@ -293,7 +293,7 @@ def _send(
 ) -> None:
     """Send *command*, and print the next runs. *ticks* stand for them if this role may not read the entry."""
     from supervisor.cli import output
-    from supervisor.control.schedules import next_runs
+    from supervisor.features.cron.api import next_runs
 
     with db.connect(dry_run=dry_run) as conn:
         with warnings.catch_warnings(record=True, action="always", category=RuntimeWarning) as caught:
@@ -319,8 +319,8 @@ def _send(
 
 def _read(conn: SyncConn, schema: str, name: str) -> Schedule | None:
     """The entry *name*. None if it has been removed meanwhile, or for a producer, who may add entries but read none."""
-    from supervisor.db.queries import schedules as schedules_sql
     from supervisor.db.queries.operator import StatementRefused, refusals
+    from supervisor.features.cron import queries as schedules_sql
 
     try:
         with refusals(schema), conn.transaction():
@@ -332,7 +332,7 @@ def _read(conn: SyncConn, schema: str, name: str) -> Schedule | None:
 
 
 def _document(one: Schedule, runs: int) -> dict[str, Any]:
-    from supervisor.control.schedules import missed_word, next_runs
+    from supervisor.features.cron.api import missed_word, next_runs
 
     made = {key: value for key, value in one._asdict().items() if key != "now"}
     words = {"missed": missed_word(one.missed), "defined_missed": missed_word(one.defined_missed)}
@@ -340,7 +340,7 @@ def _document(one: Schedule, runs: int) -> dict[str, Any]:
 
 
 def _next(one: Schedule, runs: int) -> str | None:
-    from supervisor.control.schedules import next_runs
+    from supervisor.features.cron.api import next_runs
 
     return "\n".join(map(_time, next_runs(one, runs))) or None
 
@@ -365,7 +365,7 @@ def _state(one: Schedule) -> str:
 
 
 def _missed(missed: int) -> str:
-    from supervisor.control.schedules import missed_word
+    from supervisor.features.cron.api import missed_word
 
     return missed_word(missed)
 

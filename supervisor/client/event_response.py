@@ -18,9 +18,9 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from supervisor.client import streams
-from supervisor.client.results import seconds_of
 from supervisor.db.queries.streams import checksum
 from supervisor.errors import InvalidJob
+from supervisor.features.results.api import seconds_of
 from supervisor.model.job_options import Enqueued
 from supervisor.model.streams import MAIN, StreamEnd, StreamEvent
 

@@ -22,12 +22,12 @@ from itertools import repeat, takewhile
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, overload
 
 from supervisor import adapters
-from supervisor.client.results import PoolWait, Results, id_of, seconds_of
 from supervisor.db.queries import streams as streams_sql
-from supervisor.db.queries.results import is_pool
 from supervisor.db.queries.streams import StreamReader
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, JobUnknown, StreamGone
+from supervisor.features.results.api import PoolWait, Results, id_of, seconds_of
+from supervisor.features.results.queries import is_pool
 from supervisor.model.job_options import Enqueued, check_int
 from supervisor.model.payload import check_key
 from supervisor.model.steps import MAX_STEP_NAME_BYTES

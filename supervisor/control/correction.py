@@ -18,10 +18,10 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from supervisor import adapters
 from supervisor.adapters.operation import Block
 from supervisor.control.jobs import ids_of
-from supervisor.control.schedules import MAX_BY_BYTES
 from supervisor.db.queries.correction import command
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, PayloadInvalid
+from supervisor.features.cron.api import MAX_BY_BYTES
 from supervisor.model.batch import BatchSignature
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.finders import find

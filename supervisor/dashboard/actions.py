@@ -17,8 +17,6 @@ from starlette.datastructures import QueryParams
 
 from supervisor.control import job_commands, jobs, signals
 from supervisor.control.commands import JobCommand
-from supervisor.control.queues import pause_queue, read_rate, resume_queue, set_queue, unset_queue
-from supervisor.control.schedules import pause_schedule, resume_schedule, run_schedule
 from supervisor.dashboard import parameters
 from supervisor.dashboard.correction import correct
 from supervisor.dashboard.error_pages import RequestRefused
@@ -27,7 +25,9 @@ from supervisor.dashboard.trials import Trials
 from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.db.queries.failures import check_failure
 from supervisor.errors import InvalidJob, InvalidQueue, InvalidSchedule, MessageRefused
+from supervisor.features.cron.api import pause_schedule, resume_schedule, run_schedule
 from supervisor.features.needs.api import close_need, open_need
+from supervisor.features.queue_limits.api import pause_queue, read_rate, resume_queue, set_queue, unset_queue
 from supervisor.model.payload import parse_json
 from supervisor.outbox.queries import operator as outbox_sql
 from supervisor.runtime.durations import SECONDS

@@ -38,7 +38,8 @@ DEFAULT_SCHEMA: Final = "supervisor"
 
 _STATEMENT_FOLDERS: Final = (
     *("db/queries", "durable/queries", "outbox/queries", "celery"),
-    *("features/job_logs", "features/needs", "features/stacks"),
+    *("features/cron", "features/forecast", "features/job_logs", "features/needs", "features/queue_limits"),
+    "features/stacks",
 )
 """The folders below supervisor/ whose SQL files have named statements."""
 

@@ -35,8 +35,6 @@ from django.views.decorators.csrf import csrf_protect
 
 from supervisor import adapters
 from supervisor.control import paging
-from supervisor.control import queues as queue_commands
-from supervisor.control import schedules as schedule_commands
 from supervisor.control.commands import JobCommand
 from supervisor.control.describe import describe
 from supervisor.control.job_commands import COMMANDS
@@ -49,6 +47,8 @@ from supervisor.db.statements import queue_schema, render
 from supervisor.django.database import queue_alias, queue_connection
 from supervisor.django.models import Job, Queue, Schedule
 from supervisor.errors import InvalidJob, SupervisorError
+from supervisor.features.cron import api as schedule_commands
+from supervisor.features.queue_limits import api as queue_commands
 from supervisor.runtime.encryption import key_of
 from supervisor.runtime.formatting import clean, first_line, length, rate
 from supervisor.runtime.tracebacks import shorten_traceback

@@ -1,7 +1,7 @@
 """The schedules that handlers declare, and how their times are written.
 
-Elsewhere: when they are due (timetable.py); intervals and jitter (intervals.py); who fires them
-(parent/maintenance/cron.py).
+Elsewhere: when they are due (features/cron/timetable.py); intervals and jitter (features/cron/intervals.py); who fires
+them (features/cron/parent.py).
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from datetime import timedelta
 from typing import Any, Final, Literal, NamedTuple
 
 from supervisor.errors import InvalidSchedule
-from supervisor.model.cron_pitfalls import year_field
-from supervisor.model.intervals import check_jitter, interval_text
-from supervisor.model.timetable import FORM, SKIP_AFTER_S, Due, Timetable, check_zone, misleading_step
+from supervisor.features.cron.intervals import check_jitter, interval_text
+from supervisor.features.cron.pitfalls import year_field
+from supervisor.features.cron.timetable import FORM, SKIP_AFTER_S, Due, Timetable, check_zone, misleading_step
 
 __all__ = [
     "MAX_MISSED",

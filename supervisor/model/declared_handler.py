@@ -20,16 +20,16 @@ from typing import (
 )
 
 from supervisor.errors import InvalidHandler, InvalidJob, InvalidSchedule, InvalidStep
+from supervisor.features.cron.intervals import check_jitter
+from supervisor.features.cron.pitfalls import warn_of_schedule
 from supervisor.features.needs.model import Needs
 from supervisor.model.annotations import inspected
 from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.batch import headers_of_batch, signature_of
 from supervisor.model.bound_handler import BoundHandler
 from supervisor.model.cron import Cron, CronEntry, check_missed
-from supervisor.model.cron_pitfalls import warn_of_schedule
 from supervisor.model.ended import Ended
 from supervisor.model.hooks import StartHook
-from supervisor.model.intervals import check_jitter
 from supervisor.model.job import Job
 from supervisor.model.job_options import check_int, check_seconds
 from supervisor.model.keys import Arguments, arguments_of, filled, named_in, warn_if_named, with_braces

@@ -26,7 +26,7 @@ _waiter: Callable[..., Any] | None = None
 
 
 def install_waiter(waiter: Callable[..., Any]) -> None:
-    """Give the answers of enqueues their `.result`. Called once by client/results.py, the layer above."""
+    """Give the answers of enqueues their `.result`. Called once by features/results/api.py, the layer above."""
     global _waiter
     _waiter = waiter
 

@@ -8,8 +8,8 @@ Always true: a value that passes is stored and read back equal. An error names t
 an annotation, the type of the value itself decides how it is written, as in pydantic for `Any`, and it is read back as
 plain JSON.
 
-Elsewhere: the option (handler.py); when a result is stored (worker/result_writer.py); reading it (client/results.py);
-the steps of a job (durable/).
+Elsewhere: the option (handler.py); when a result is stored (worker/result_writer.py); reading it
+(features/results/api.py); the steps of a job (durable/).
 """
 
 from __future__ import annotations

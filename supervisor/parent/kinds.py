@@ -12,7 +12,7 @@ Always true: a kind is foreign only while another service declares it. A kind th
 none, so some worker claims its jobs and reports them. Workers claim nothing until the database was asked which kinds
 are foreign.
 
-Elsewhere: which declaration counts (db/schema/functions/025_kinds.sql); cron entries (parent/maintenance/cron.py);
+Elsewhere: which declaration counts (db/schema/functions/025_kinds.sql); cron entries (features/cron/parent.py);
 claims (worker/claim_order.py).
 """
 

@@ -98,7 +98,7 @@ def _load(package: ModuleType) -> None:
 
 def _import(module: str) -> ModuleType:
     try:
-        import_module("supervisor.client.results")  # the client gives handlers `.enqueue`, and its answers `.result`
+        import_module("supervisor.features.results.api")  # it gives the answers of enqueues their `.result`
         return import_module(module)
     except AttributeError as error:  # `from supervisor import Job` would report only that the name is missing
         raise ImportError(f"pg-supervisor cannot be imported: {error}") from error

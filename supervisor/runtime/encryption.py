@@ -13,7 +13,7 @@ afterwards.
 Always true: no error quotes a key or a text. `key_id` is a part of a digest of the key, and says nothing about it.
 
 Elsewhere: the setting (settings/fields.py); payloads (model/new_job.py, model/signature.py); results (worker/run.py,
-db/queries/results.py); steps (durable/queries/steps.py); a change of the key (db/queries/encryption_keys.py).
+features/results/queries.py); steps (durable/queries/steps.py); a change of the key (db/queries/encryption_keys.py).
 """
 
 from __future__ import annotations

@@ -13,9 +13,9 @@ import psycopg
 import pytest
 from psycopg import errors
 
-from supervisor.db.queries import schedules as schedules_sql
-from supervisor.db.queries.schedules import Fired, NextDue, Open
 from supervisor.errors import InvalidSchedule
+from supervisor.features.cron import queries as schedules_sql
+from supervisor.features.cron.queries import Fired, NextDue, Open
 from supervisor.model.cron import CronEntry, Due, Timetable
 from tests.db.shared import shares_db
 from tests.support.database import Database

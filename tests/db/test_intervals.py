@@ -10,8 +10,8 @@ import pytest
 
 from supervisor import Cron, handler
 from supervisor.errors import InvalidSchedule
-from supervisor.model.timetable import Due, misleading_step
-from supervisor.parent.maintenance.cron import _parts
+from supervisor.features.cron.parent import _parts
+from supervisor.features.cron.timetable import Due, misleading_step
 from supervisor.runtime.advice import redirected
 from supervisor.schedules import add_schedule, next_ticks, schedules, set_schedule, unset_schedule
 from tests.db.shared import shares_db

@@ -9,8 +9,8 @@ import psycopg
 import pytest
 
 from supervisor import enqueue, signal
-from supervisor.control.schedules import MAX_PAYLOAD_BYTES as MAX_SCHEDULE_BYTES
 from supervisor.errors import InvalidJob
+from supervisor.features.cron.api import MAX_PAYLOAD_BYTES as MAX_SCHEDULE_BYTES
 from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_PAYLOAD_BYTES, check_name
 from supervisor.model.steps import MAX_STEP_BYTES
 from supervisor.runtime import encryption

@@ -21,8 +21,8 @@ import pytest
 
 from supervisor import Job, Unavailable, cancel_jobs, delete_jobs, handler, reschedule_jobs, retry_jobs, signal
 from supervisor.db.arrays import numbers, quoted
-from supervisor.db.queries.queues import Counting
 from supervisor.db.statements import statement
+from supervisor.features.queue_limits.queries import Counting
 from supervisor.model.claims import Lane, Mark
 from supervisor.testing import drain
 from tests.support import proc

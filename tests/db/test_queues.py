@@ -12,8 +12,8 @@ import psycopg
 import pytest
 
 from supervisor.db.arrays import numbers, quoted
-from supervisor.db.queries import queues as queues_sql
 from supervisor.db.statements import statement
+from supervisor.features.queue_limits import queries as queues_sql
 from supervisor.model.claims import SUSPECTS, Lane, Mark
 from tests.db.shared import own_db, shares_db
 from tests.db.test_plans import as_large_as, buffers

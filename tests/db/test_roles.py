@@ -13,13 +13,14 @@ from psycopg import errors
 from supervisor import get_job
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.client.enqueueing import enqueue, enqueue_many
-from supervisor.db.queries import forecast, tasks
+from supervisor.db.queries import tasks
 from supervisor.db.queries.last_statement import send_last_sync
 from supervisor.db.schema import roles as rights
 from supervisor.db.schema.migrate import migrate
 from supervisor.db.schema.rights import LOOKUPS
 from supervisor.db.schema.roles import FUNCTIONS, PURPOSES, SEQUENCES, TABLES, RolesRefused, names
 from supervisor.errors import InvalidJob, UniqueConflict
+from supervisor.features.forecast import queries as forecast
 from supervisor.model.new_job import NewJob
 from tests.db.shared import shares_db
 from tests.db.test_lent_connections import claimed, ending

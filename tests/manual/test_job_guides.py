@@ -10,8 +10,8 @@ import pytest
 
 from manual.pages import DOCS
 from supervisor import Backoff
+from supervisor.features.cron.timetable import Timetable
 from supervisor.model.cron import check_missed
-from supervisor.model.timetable import Timetable
 from supervisor.testing import drain, run
 from tests.support.database import Database
 from tests.support.pages import examples

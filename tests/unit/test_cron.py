@@ -13,8 +13,8 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from supervisor import Cron, handler
-from supervisor.control.schedules import check_command, missed_word, read_missed
 from supervisor.errors import InvalidHandler, InvalidSchedule
+from supervisor.features.cron.api import check_command, missed_word, read_missed
 from supervisor.model.cron import MAX_MISSED, SKIP_AFTER_S, Due, Timetable, check_missed
 from tests.support.sizes import FULL
 

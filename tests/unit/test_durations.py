@@ -2,8 +2,8 @@
 
 import pytest
 
-from supervisor.control.queues import read_rate
 from supervisor.errors import InvalidQueue
+from supervisor.features.queue_limits.api import read_rate
 from supervisor.runtime.durations import seconds
 from supervisor.runtime.formatting import length
 from supervisor.settings.quoting import amount

@@ -4,7 +4,7 @@ import heapq
 import random
 from collections import deque
 
-from supervisor.model.forecast import ForecastFacts, Load, forecast
+from supervisor.features.forecast.estimate import ForecastFacts, Load, forecast
 
 HOUR = 3600.0
 WINDOW = 900.0

@@ -7,8 +7,8 @@ from typing import Any, cast
 import pytest
 
 from supervisor.db.connections.link import Link
-from supervisor.db.queries.queues import QueueSettings
-from supervisor.parent.dispatch.queue_settings import KnownQueues
+from supervisor.features.queue_limits.parent import KnownQueues
+from supervisor.features.queue_limits.queries import QueueSettings
 
 AT = datetime(2030, 1, 1, tzinfo=UTC)
 

@@ -9,13 +9,13 @@ from prometheus_client.samples import Sample
 
 from supervisor.db.queries.database_health import HolderKind, SnapshotHolder, TableHealth
 from supervisor.db.queries.depths import Depth, Depths
-from supervisor.db.queries.forecast import Recent
 from supervisor.db.queries.gates import Gate, Gates
-from supervisor.db.queries.queues import QueueSettings
+from supervisor.features.forecast.estimate import Load
+from supervisor.features.forecast.queries import Recent
+from supervisor.features.queue_limits.queries import QueueSettings
 from supervisor.metrics import BatchedCounter, BatchedHistogram, Gauges, register_labels
 from supervisor.metrics.gauges import FACTS
 from supervisor.model.claims import Settlement
-from supervisor.model.forecast import Load
 from supervisor.model.outcome import Outcome
 from supervisor.parent.reporting.database_metrics import of_gates, of_queues, of_settings, of_tables, of_wanted
 from supervisor.parent.workers.crash_policy import uncounted

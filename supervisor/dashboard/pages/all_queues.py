@@ -5,7 +5,6 @@ Always true: it is one transaction, which locks the queues in the order of their
 
 from collections.abc import Mapping
 
-from supervisor.control.queues import pause_queue, resume_queue
 from supervisor.dashboard import parameters
 from supervisor.dashboard.actions import Done
 from supervisor.dashboard.error_pages import RequestRefused
@@ -13,6 +12,7 @@ from supervisor.dashboard.pages.queues import known, matching
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.connections.dashboard_pool import Conn
+from supervisor.features.queue_limits.api import pause_queue, resume_queue
 from supervisor.runtime.log import get_logger
 
 log = get_logger("dashboard")

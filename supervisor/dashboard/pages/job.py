@@ -22,15 +22,15 @@ from supervisor.dashboard.shared_answers import PATIENCE_S, SharedAnswers
 from supervisor.dashboard.time_bars import bars
 from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.db.queries import dashboard as dashboard_sql
-from supervisor.db.queries import forecast as forecast_sql
 from supervisor.db.queries import gates as gates_sql
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.schema.constants import TIMER_STEP
 from supervisor.errors import SupervisorError
+from supervisor.features.forecast import queries as forecast_sql
+from supervisor.features.forecast.estimate import words
 from supervisor.features.job_logs import queries as logs_sql
 from supervisor.features.stacks import queries as stacks_sql
 from supervisor.features.stacks.api import LOOK_EVERY_S, JobStack, described
-from supervisor.model.forecast import words
 from supervisor.runtime.encryption import key_of
 from supervisor.runtime.tracebacks import shorten_traceback
 

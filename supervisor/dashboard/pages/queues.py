@@ -18,14 +18,14 @@ from supervisor.db.queries import backlog as backlog_sql
 from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.db.queries import figures
 from supervisor.db.queries import gates as gates_sql
-from supervisor.db.queries import queues as queues_sql
 from supervisor.db.queries import status as status_sql
 from supervisor.db.queries.backlog import BacklogSample
 from supervisor.db.queries.dashboard import MinuteCount
-from supervisor.db.queries.queues import QueueSettings
 from supervisor.db.queries.run_stats import MINUTE_S
 from supervisor.db.queries.status import QueueDepth
 from supervisor.features.needs import queries as needs_sql
+from supervisor.features.queue_limits import queries as queues_sql
+from supervisor.features.queue_limits.queries import QueueSettings
 from supervisor.runtime.formatting import rate
 
 MINUTES: Final = 60

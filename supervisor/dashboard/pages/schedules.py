@@ -5,11 +5,11 @@ Always true: the next runs are computed by the same code, and from the same row,
 
 from typing import Any, Final
 
-from supervisor.control.schedules import missed_word, next_runs
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
-from supervisor.db.queries import schedules as schedules_sql
-from supervisor.db.queries.schedules import Schedule
+from supervisor.features.cron import queries as schedules_sql
+from supervisor.features.cron.api import missed_word, next_runs
+from supervisor.features.cron.queries import Schedule
 
 MOST_SHOWN: Final = 200
 RUNS: Final = 3

@@ -26,13 +26,13 @@ from supervisor.db.connections.listener import leads_elsewhere, listen, self_tes
 from supervisor.db.queries import citus as citus_sql
 from supervisor.db.queries import database_health as health_sql
 from supervisor.db.queries import stuck as stuck_sql
-from supervisor.db.queries.schedules import Schedule, read_schedules
 from supervisor.db.queries.status import ParentRow
 from supervisor.db.schema import expected_release, naming
 from supervisor.db.schema.migrate import Installed
 from supervisor.db.schema.rights import TABLES
 from supervisor.db.statements import channel, statement
 from supervisor.errors import DatabaseUnavailable
+from supervisor.features.cron.queries import Schedule, read_schedules
 from supervisor.outbox.queries.debezium import DebeziumState
 from supervisor.outbox.queries.operator import MOST_PER_PART, OutboxState
 from supervisor.runtime import direct_hosts

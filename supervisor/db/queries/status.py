@@ -17,9 +17,9 @@ from psycopg.rows import class_row
 
 from supervisor.db.fetch import rows_sync
 from supervisor.db.queries import figures
-from supervisor.db.queries import queues as queues_sql
 from supervisor.db.queries.depths import MOST_COUNTED, MOST_COUNTED_IN_ALL, PLANS, Depth, depths_sync
 from supervisor.db.statements import statement
+from supervisor.features.queue_limits import queries as queues_sql
 
 
 @dataclass(slots=True)

@@ -27,10 +27,10 @@ from supervisor.adapters.operation import AwaitNotification, while_listening
 from supervisor.db.arrays import numbers
 from supervisor.db.connections.link import answered
 from supervisor.db.fetch import rows
-from supervisor.db.queries.results import PATIENCE_S, Listening
 from supervisor.db.sending import array, ask
 from supervisor.db.statements import channel
 from supervisor.errors import CannotWait, InvalidJob, JobUnknown, StreamGone, SupervisorError
+from supervisor.features.results.queries import PATIENCE_S, Listening
 from supervisor.model.streams import KEPT_HOURS, Chunk, PartKept, StreamEnd, StreamEvent, TakenBack
 from supervisor.runtime.encryption import open_, seal
 

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, counted, note, ok, problem, warning
 from supervisor.errors import InvalidSchedule
-from supervisor.model.cron_pitfalls import pitfalls
-from supervisor.model.timetable import Timetable, misleading_step
+from supervisor.features.cron.pitfalls import pitfalls
+from supervisor.features.cron.timetable import Timetable, misleading_step
 from supervisor.runtime.formatting import count, length
 
 _MOST_NAMES = 5

@@ -15,7 +15,8 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from supervisor.db.queries import parent as parent_sql
-from supervisor.db.queries.queues import QueueSettings
+from supervisor.features.queue_limits.parent import KnownQueues
+from supervisor.features.queue_limits.queries import QueueSettings
 from supervisor.metrics import metrics
 from supervisor.model.claims import Lane, Mark
 from supervisor.parent.background_tasks import BackgroundTasks
@@ -27,7 +28,6 @@ from supervisor.parent.dispatch.listening import ListenStatus
 from supervisor.parent.dispatch.notifications import Notifications
 from supervisor.parent.dispatch.own_marks import OwnMarks
 from supervisor.parent.dispatch.poller import Poller
-from supervisor.parent.dispatch.queue_settings import KnownQueues
 from supervisor.parent.dispatch.waker import Waker
 from supervisor.parent.health import Degraded
 from supervisor.parent.workers.worker_process import WorkerProcess

@@ -21,13 +21,13 @@ from typing import Any
 
 from pydantic_core import from_json
 
+from supervisor.features.queue_limits.parent import KnownQueues
 from supervisor.metrics import metrics
 from supervisor.model.claims import Lane
 from supervisor.parent.dispatch.cancellations import Cancellations
 from supervisor.parent.dispatch.heartbeat import Heartbeat
 from supervisor.parent.dispatch.lanes import KnownLanes
 from supervisor.parent.dispatch.poller import Poller
-from supervisor.parent.dispatch.queue_settings import KnownQueues
 from supervisor.parent.dispatch.waker import Waker
 from supervisor.parent.idle_backoff import IdleBackoff
 from supervisor.parent.kinds import Kinds

@@ -15,11 +15,11 @@ import time
 from functools import partial
 from typing import Final
 
+from supervisor.features.cron.parent import CronRunner
 from supervisor.parent.background_tasks import BackgroundTasks
 from supervisor.parent.common import Common
 from supervisor.parent.dispatch.dispatch import Dispatch
 from supervisor.parent.maintenance import history_indexes
-from supervisor.parent.maintenance.cron import CronRunner
 from supervisor.parent.maintenance.reindex import Reindexer
 from supervisor.parent.maintenance.retention import Retention
 from supervisor.parent.maintenance.sweeper import Sweeper

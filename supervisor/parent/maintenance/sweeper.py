@@ -42,11 +42,11 @@ from typing import Final
 from supervisor.db.connections.link import in_transaction
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
-from supervisor.db.queries import queues as queues_sql
-from supervisor.db.queries.queues import QueueSettings
 from supervisor.db.queries.worker import Connection
 from supervisor.db.schema.constants import PARKED_AT
 from supervisor.errors import DatabaseUnavailable
+from supervisor.features.queue_limits import queries as queues_sql
+from supervisor.features.queue_limits.queries import QueueSettings
 from supervisor.metrics import OTHER, bounded_label, metrics
 from supervisor.model.claims import Lane, Mark, epoch_us, mark_at
 from supervisor.runtime.log import get_logger

@@ -15,11 +15,11 @@ from typing import Final
 from supervisor.db.queries.database_health import HolderKind, SnapshotHolder, TableHealth
 from supervisor.db.queries.depths import Depths
 from supervisor.db.queries.failures import Failure
-from supervisor.db.queries.forecast import Recent
 from supervisor.db.queries.gates import Gates
-from supervisor.db.queries.queues import QueueSettings
-from supervisor.db.queries.schedules import Counts
 from supervisor.db.queries.stuck import StuckJob
+from supervisor.features.cron.queries import Counts
+from supervisor.features.forecast.queries import Recent
+from supervisor.features.queue_limits.queries import QueueSettings
 from supervisor.metrics import OTHER, bounded_label, known_labels, learned_label
 from supervisor.metrics.gauges import Values
 

@@ -26,12 +26,12 @@ from typing import Final, TypeVar
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import backlog as backlog_sql
 from supervisor.db.queries import database_health as health_sql
-from supervisor.db.queries import forecast as forecast_sql
-from supervisor.db.queries import queues as queues_sql
-from supervisor.db.queries import schedules as schedules_sql
 from supervisor.db.queries import stuck as stuck_sql
 from supervisor.db.queries.depths import Depths
 from supervisor.db.queries.figures import DEPTHS, FAILURES, GATES, OUTBOX, SharedFigure
+from supervisor.features.cron import queries as schedules_sql
+from supervisor.features.forecast import queries as forecast_sql
+from supervisor.features.queue_limits import queries as queues_sql
 from supervisor.metrics import Gauges
 from supervisor.metrics.gauges import Values
 from supervisor.outbox.outbox_metrics import of_outbox

@@ -1,10 +1,10 @@
 -- Validating the timing of a schedule: cron expressions, intervals, time zones and jitter.
 --
--- Elsewhere        the same rules in Python (model/timetable.py, model/intervals.py); schedules (schedules.sql).
+-- Elsewhere        the same rules in Python (features/cron/timetable.py, features/cron/intervals.py); schedules (schedules.sql).
 
 -- cron_problem: an error text for an invalid cron expression, otherwise null. Internal.
 --
--- It follows supervisor/model/timetable.py, but only that module detects days that never fall on the given weekdays.
+-- It follows supervisor/features/cron/timetable.py, but only that module detects days that never fall on the given weekdays.
 create or replace function {schema}.cron_problem(p_cron text) returns text
 language plpgsql immutable as $fn$
 declare

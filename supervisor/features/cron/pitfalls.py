@@ -8,7 +8,7 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from supervisor.model.intervals import interval_of
+from supervisor.features.cron.intervals import interval_of
 from supervisor.runtime.advice import warn
 
 _STEPPED: Final = (("second", 60), ("minute", 60), ("hour", 24))

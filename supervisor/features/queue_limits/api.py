@@ -14,7 +14,7 @@ workers know of it within a second.
 
 Always true: bad input is refused before any statement is sent, so the caller's transaction can go on.
 
-Elsewhere: what the settings mean (docs/queues.md); the statements (db/queries/queues.py).
+Elsewhere: what the settings mean (docs/queues.md); the statements (features/queue_limits/queries.py).
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeAlias
 
 from supervisor import adapters
-from supervisor.db.queries import queues as queues_sql
-from supervisor.db.queries.queues import QueueSettings
 from supervisor.db.sending import ask
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, InvalidQueue
+from supervisor.features.queue_limits import queries as queues_sql
+from supervisor.features.queue_limits.queries import QueueSettings
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.job_options import check_int
 from supervisor.model.payload import check_name, check_text

@@ -6,7 +6,7 @@
     five fields   minute hour day-of-month month day-of-week
     six fields    a second before them
     also          names (MON, JAN), ranges, lists, */15, L and LW (last day, last weekday), 1#2, 5L
-    in crontabs   @daily and similar words, CRON_TZ=Europe/Paris before the fields, ? for * (cron.py)
+    in crontabs   @daily and similar words, CRON_TZ=Europe/Paris before the fields, ? for * (model/cron.py)
 
 An entry for only some hours (`30 2 * * *`) follows the local clock: each of its times comes once a day. In spring, some
 local times do not exist. Such a tick comes at the clock change itself (02:30 in Paris: at 03:00), and several of them
@@ -20,8 +20,8 @@ An interval ("every 90m") has its ticks at its multiples since 1970 in UTC. No r
 Always true: ticks are whole seconds in UTC. They do not depend on where a search starts: for any moment between two
 ticks, `after` returns the later one. A search is bounded, however long ago the last one was.
 
-Elsewhere: parsing (cronsim); zones (zoneinfo, tzdata); entries of handlers (cron.py); who fires them
-(parent/maintenance/cron.py).
+Elsewhere: parsing (cronsim); zones (zoneinfo, tzdata); entries of handlers (model/cron.py); who fires them
+(features/cron/parent.py).
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from zoneinfo import ZoneInfo
 from cronsim import CronSim, CronSimError
 
 from supervisor.errors import InvalidSchedule
-from supervisor.model.intervals import interval_of
+from supervisor.features.cron.intervals import interval_of
 
 MAX_EXPRESSION_BYTES: Final = 200
 SKIP_AFTER_S: Final = 60.0

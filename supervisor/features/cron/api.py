@@ -19,8 +19,8 @@ second.
 Always true: `check_command` finds every mistake in the arguments of a command before anything is sent. The
 next runs that are shown are the ones that supervisors will fire: both are computed from the same row by the same code.
 
-Elsewhere: the page for users (docs/cron.md); ticks (model/timetable.py); the statements (db/queries/schedules.py,
-functions/085_cron.sql).
+Elsewhere: the page for users (docs/cron.md); ticks (features/cron/timetable.py); the statements
+(features/cron/queries.py, functions/085_cron.sql).
 """
 
 from __future__ import annotations
@@ -33,20 +33,20 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeVar, Unpack
 
 from supervisor import adapters
 from supervisor.db.queries import enqueue as enqueue_sql
-from supervisor.db.queries import schedules as schedules_sql
-from supervisor.db.queries.schedules import Schedule
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob, InvalidSchedule
+from supervisor.features.cron import queries as schedules_sql
+from supervisor.features.cron.intervals import check_jitter, interval_of
+from supervisor.features.cron.pitfalls import warn_of_schedule, year_field
+from supervisor.features.cron.queries import Schedule
+from supervisor.features.cron.timetable import Timetable, check_zone, misleading_step
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.cron import check_missed, read_timing
-from supervisor.model.cron_pitfalls import warn_of_schedule, year_field
 from supervisor.model.handler import Handler
-from supervisor.model.intervals import check_jitter, interval_of
 from supervisor.model.keys import filled_for_schedule
 from supervisor.model.new_job import NewJob, job_options
 from supervisor.model.options import ScheduledOptions
 from supervisor.model.payload import EMPTY, check_text
-from supervisor.model.timetable import Timetable, check_zone, misleading_step
 from supervisor.runtime import encryption
 from supervisor.runtime.advice import warn
 

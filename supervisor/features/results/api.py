@@ -15,7 +15,7 @@ so give the server's direct address. A proxy that keeps sessions has to be named
 
 Always true: the answer says how the job itself ended. If the caller stops waiting, the job is not affected.
 
-Elsewhere: storing results (worker/result_writer.py); listening (db/queries/results.py); the page for users
+Elsewhere: storing results (worker/result_writer.py); listening (features/results/queries.py); the page for users
 (docs/results.md).
 """
 
@@ -31,10 +31,10 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self, TypeAlias, overload
 
 from supervisor import adapters
-from supervisor.db.queries import results as results_sql
 from supervisor.db.queries.streams import StreamHub, StreamReader
 from supervisor.db.statements import queue_schema
 from supervisor.errors import CannotWait, InvalidJob
+from supervisor.features.results import queries as results_sql
 from supervisor.model.job_options import Enqueued, install_waiter
 from supervisor.runtime.platform import loops
 

@@ -16,7 +16,8 @@ once this supervisor has stored the options of its handlers.
 There may be thousands of entries. A look reads only those that are due or new, and many of them share a statement. If
 that fails, each is sent by itself, so that one bad entry holds up no other.
 
-Elsewhere: ticks (supervisor/model/timetable.py); what the statements promise (db/schema/functions/085_cron.sql).
+Elsewhere: ticks (supervisor/features/cron/timetable.py); what the statements promise
+(db/schema/functions/085_cron.sql).
 """
 
 import asyncio
@@ -28,13 +29,13 @@ from typing import Any, Final
 
 from supervisor.db.connections.link import DatabaseError, first_line
 from supervisor.db.connections.shared_links import Caller
-from supervisor.db.queries import schedules as schedules_sql
-from supervisor.db.queries.schedules import MOST_OPEN, REFUSED, Fired, NextDue, Open, Unfilled
 from supervisor.errors import CannotDecrypt, InvalidJob, InvalidSchedule
+from supervisor.features.cron import queries as schedules_sql
+from supervisor.features.cron.queries import MOST_OPEN, REFUSED, Fired, NextDue, Open, Unfilled
+from supervisor.features.cron.timetable import Due, Timetable
 from supervisor.metrics import bounded_label, metrics
 from supervisor.model.cron import MAX_MISSED, CronEntry
 from supervisor.model.keys import filled_for_schedule
-from supervisor.model.timetable import Due, Timetable
 from supervisor.parent.idle_backoff import IdleBackoff
 from supervisor.parent.periodic import Periodic
 from supervisor.runtime import encryption

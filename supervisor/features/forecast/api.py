@@ -5,7 +5,7 @@
 
 The function accepts any connection that `enqueue` takes. With a sync connection it returns the answer at once.
 
-Elsewhere: the estimate (model/forecast.py); what it is made of (db/queries/forecast.py).
+Elsewhere: the estimate (features/forecast/estimate.py); what it is made of (features/forecast/queries.py).
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from collections.abc import Coroutine
 from typing import Any
 
 from supervisor import adapters
-from supervisor.db.queries import forecast as forecast_sql
 from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob
+from supervisor.features.forecast import queries as forecast_sql
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.forecast import Forecast
 from supervisor.model.job_options import Enqueued

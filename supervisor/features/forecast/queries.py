@@ -2,7 +2,7 @@
 
 Always true: nothing is written for a forecast, and claims do nothing for it. What each statement reads has a limit.
 
-Elsewhere: the estimate (model/forecast.py); the function for programs (client/forecasts.py).
+Elsewhere: the estimate (features/forecast/estimate.py); the function for programs (features/forecast/api.py).
 """
 
 from __future__ import annotations
@@ -11,10 +11,11 @@ import json
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from supervisor.adapters.psycopg import PsycopgAdapter, PsycopgAsyncAdapter
-from supervisor.db.queries import queues as queues_sql
 from supervisor.db.queries.lookups import look_up
 from supervisor.db.sending import ask
-from supervisor.model.forecast import Forecast, ForecastFacts, Load, forecast
+from supervisor.features.forecast.estimate import ForecastFacts, Load, forecast
+from supervisor.features.queue_limits import queries as queues_sql
+from supervisor.model.forecast import Forecast
 
 if TYPE_CHECKING:
     from psycopg import AsyncConnection

@@ -9,7 +9,7 @@ sent after each notification, and also every 5 to 7.5 s, in case a notification 
 listens, and a query is sent at least once a second. Afterwards the caller's connection is as before: not in a
 transaction, not listening, and with its own autocommit setting. If that cannot be achieved, it is closed.
 
-Elsewhere: the public functions (supervisor/client/results.py).
+Elsewhere: the public functions (supervisor/features/results/api.py).
 """
 
 from __future__ import annotations
@@ -161,7 +161,7 @@ class _Pace:
 
 
 def result(listener: Adapter, schema: str, job_id: int, timeout: float | None) -> Operation[Any]:
-    """Wait for the result of *job_id* on *listener*. See `result_of` in supervisor/client/results.py."""
+    """Wait for the result of *job_id* on *listener*. See `result_of` in supervisor/features/results/api.py."""
     if listener.deaf is not None:
         raise CannotWait(listener.deaf)
     waited, waiter, pace = AwaitedJob(job_id), new_waiter(schema), _Pace(timeout)
@@ -299,7 +299,7 @@ class Hub(Listening):
         self._over: set[int] = set()  # jobs for which no caller waits any more
 
     async def wait(self, job_id: int, timeout: float | None) -> Any:
-        """Wait for the result of *job_id*. See `Results.of` in supervisor/client/results.py."""
+        """Wait for the result of *job_id*. See `Results.of` in supervisor/features/results/api.py."""
         self._check_open()
         ended: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         waited = self._known[ended] = AwaitedJob(job_id)

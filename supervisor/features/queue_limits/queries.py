@@ -3,7 +3,7 @@
     set_queue --> not counted: nothing is claimed --> await_claims, running_of ..., count_queue --> claims go on
 
 Elsewhere: what the settings mean (functions/045_queue.sql); changing them (supervisor/queues.py); when the jobs are
-counted (parent/dispatch/queue_settings.py, cli/queues.py).
+counted (features/queue_limits/parent.py, cli/queues.py).
 """
 
 from __future__ import annotations

@@ -7,7 +7,8 @@
 Always true: each claim obeys the settings by itself (db/schema/functions/045_queue.sql), so nothing here can exceed a
 limit. If a notification is lost, the next tick brings the change.
 
-Elsewhere: notifications (notifications.py); waking workers (waker.py); the statements (db/queries/queues.py).
+Elsewhere: notifications (notifications.py); waking workers (waker.py); the statements
+(features/queue_limits/queries.py).
 """
 
 import time
@@ -17,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from supervisor.db.connections.link import DatabaseError
 from supervisor.db.connections.shared_links import Caller
-from supervisor.db.queries.queues import Counting, QueueSettings
+from supervisor.features.queue_limits.queries import Counting, QueueSettings
 from supervisor.runtime.log import get_logger
 
 log = get_logger("parent")

@@ -1,7 +1,7 @@
 -- schedules: list cron entries, for people to see.
 --
 -- Params   prefix: only entries whose names begin with this; null: all. most: the most entries; null: all.
--- Returns  the columns of Schedule (db/queries/schedules.py). The last one is the database's clock. Points in time are
+-- Returns  the columns of Schedule (features/cron/queries.py). The last one is the database's clock. Points in time are
 --          returned as texts; `moment` in db/sending.py explains why.
 select s.name, s.kind, coalesce(s.set_cron, s.cron), coalesce(s.set_tz, s.tz), coalesce(s.set_missed, s.missed),
        s.queue, s.cron, s.tz, s.missed, to_json(s.set_at) #>> '{}', s.set_by, to_json(s.paused_at) #>> '{}', s.paused_by,
