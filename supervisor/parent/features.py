@@ -5,8 +5,12 @@ The core's groups offer callbacks, and know nothing of who subscribes to them. T
 Elsewhere: the same for a worker (worker/features.py).
 """
 
+from supervisor.db.queries.depths import Depths
+from supervisor.features.cron import parent as cron
+from supervisor.features.forecast import parent as forecast
 from supervisor.features.needs import parent as needs
-from supervisor.features.stacks.parent import StackRequests
+from supervisor.features.queue_limits import parent as queue_limits
+from supervisor.features.stacks import parent as stacks
 from supervisor.metrics.gauges import Values
 from supervisor.parent.background_tasks import BackgroundTasks
 from supervisor.parent.common import Common
@@ -23,11 +27,29 @@ class ParentFeatures:
         self._common = common
         self._background = BackgroundTasks()
 
+        self._queues = queue_limits.KnownQueues(
+            links,
+            common.schema,
+            on_paused=dispatch.release_queue,
+            on_opened=dispatch.wake_for_queue,
+            on_limited=maintenance.tick_soon,
+        )
+        dispatch.notifications.is_paused = self._queues.paused
+        dispatch.notifications.on_settings.add(self._queues.heard)
+        maintenance.after_sweep.append(self._queues.tick)
+
+        self._cron = cron.CronRunner(
+            links, settings, periodic=periodic, idle=common.idle, kinds_stored=common.kinds.stored
+        )
+        fleet.on_ready.add(lambda _, message: self._cron.declare(message.kinds, message.entries))
+
         need_states = needs.NeedBroadcast(fleet.living)
         maintenance.timers.on_checked.add(lambda passed: need_states.update(passed.needs or {}))
         dispatch.before_first_claim.add(need_states.send_to_new)
 
-        self._stacks = StackRequests(links, settings, periodic=periodic, workers=fleet.living, health=common.health)
+        self._stacks = stacks.StackRequests(
+            links, settings, periodic=periodic, workers=fleet.living, health=common.health
+        )
         fleet.on_started.add(self._stacks.worker_started)
         fleet.on_gone.add(self._stacks.worker_gone)
         dispatch.notifications.on_stack.add(self._stacks.heard)
@@ -35,11 +57,23 @@ class ParentFeatures:
 
     def start(self) -> None:
         """Start the background tasks."""
+        self._background.start("cron", self._cron.run)
         self._background.start("stacks", self._stacks.run)
 
-    async def gauges(self) -> Values:
+    async def gauges(self, depths: Depths) -> Values:
         """Read the features' gauges for /metrics. Raises what Link.call does."""
-        return await needs.gauges(self._common.links, self._common.schema)
+        links, settings = self._common.links, self._common.settings
+        queues = await self._queues.read()
+        return {
+            **queue_limits.of_settings(queues, depths),
+            **await cron.gauges(links, settings.schema_),
+            **await needs.gauges(links, settings.schema_),
+            **await forecast.gauges(links, settings, queues, depths),
+        }
+
+    def draining(self) -> None:
+        """Called when the supervisor begins to drain."""
+        self._cron.forget()
 
     async def stop(self) -> None:
         """Stop the background tasks."""

@@ -208,6 +208,7 @@ class Parent:
     def _drain_asked(self) -> None:
         self._reporting.say_state(ServiceState.DRAINING)  # at once, so that no more requests are sent here
         self._common.kinds.forget()
+        self._features.draining()
         self._maintenance.draining()
         self._changed.set()
         if not self._begun:

@@ -23,7 +23,6 @@ class Heard:
         self.notifications = Notifications(
             kinds=cast("Any", SimpleNamespace(foreign=("theirs",), ask=self._note("kinds"))),
             lanes=cast("Any", SimpleNamespace(announce=self._note("lanes"), of_queue=lambda queue: [Lane(queue, 3)])),
-            queues=cast("Any", SimpleNamespace(heard=self._note("settings"), paused=lambda queue: queue == "paused")),
             waker=cast("Any", SimpleNamespace(job=self._note("job"))),
             poller=cast("Any", SimpleNamespace(look_now=self._note("poll"))),
             suspects=cast("Any", SimpleNamespace(due=self._note("suspects"))),
@@ -33,7 +32,9 @@ class Heard:
             idle=cast("Any", SimpleNamespace(work=quiet)),
             heartbeat=cast("Any", SimpleNamespace(beat_now=self._note("slots"))),
         )
+        self.notifications.is_paused = lambda queue: queue == "paused"
         self.notifications.on_gates.add(self._note("gates"))
+        self.notifications.on_settings.add(self._note("settings"))
         self.notifications.on_look.add(self._note("look"))
 
     def _note(self, receiver: str) -> Any:

@@ -11,13 +11,15 @@ from supervisor.db.queries.database_health import HolderKind, SnapshotHolder, Ta
 from supervisor.db.queries.depths import Depth, Depths
 from supervisor.db.queries.gates import Gate, Gates
 from supervisor.features.forecast.estimate import Load
+from supervisor.features.forecast.parent import of_wanted
 from supervisor.features.forecast.queries import Recent
+from supervisor.features.queue_limits.parent import of_settings
 from supervisor.features.queue_limits.queries import QueueSettings
 from supervisor.metrics import BatchedCounter, BatchedHistogram, Gauges, register_labels
 from supervisor.metrics.gauges import FACTS
 from supervisor.model.claims import Settlement
 from supervisor.model.outcome import Outcome
-from supervisor.parent.reporting.database_metrics import of_gates, of_queues, of_settings, of_tables, of_wanted
+from supervisor.parent.reporting.database_metrics import of_gates, of_queues, of_tables
 from supervisor.parent.workers.crash_policy import uncounted
 from supervisor.parent.workers.exit_reasons import death_word
 from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardEntry

@@ -34,6 +34,7 @@ from supervisor.features.cron import queries as schedules_sql
 from supervisor.features.cron.queries import MOST_OPEN, REFUSED, Fired, NextDue, Open, Unfilled
 from supervisor.features.cron.timetable import Due, Timetable
 from supervisor.metrics import bounded_label, metrics
+from supervisor.metrics.gauges import Values
 from supervisor.model.cron import MAX_MISSED, CronEntry
 from supervisor.model.keys import filled_for_schedule
 from supervisor.parent.idle_backoff import IdleBackoff
@@ -51,6 +52,7 @@ _TELL_AGAIN_S: Final = 600.0
 _FILL_S: Final = 30.0
 _TOGETHER: Final = 100  # so many entries share a statement
 _MOST_TICKS: Final = MAX_MISSED  # and so many jobs, if the entries make up for missed ticks
+_LATE_S: Final = 60.0  # a schedule is late if it should have fired more than this long ago
 _CORRECT_IT: Final = "correct it with `supervisor schedules set`, or install the time zone's data"
 
 log = get_logger("cron")
@@ -291,3 +293,13 @@ def _due(entry: Open) -> Due | str:
 @lru_cache(1000)
 def _timetable(cron: str, zone: str) -> Timetable:
     return Timetable(cron, zone)
+
+
+async def gauges(link: Caller, schema: str) -> Values:
+    """Read the gauges of the schedules."""
+    counts = await link.call(lambda conn: schedules_sql.counts(conn, schema, late_s=_LATE_S))
+    return {
+        "schedules": {(state,): getattr(counts, state) for state in ("open", "paused", "broken", "retired")},
+        "schedule_overdue_seconds": {(): counts.overdue_s},
+        "schedules_late": {(): counts.late},
+    }

@@ -7,18 +7,20 @@
 Always true: each claim obeys the settings by itself (db/schema/functions/045_queue.sql), so nothing here can exceed a
 limit. If a notification is lost, the next tick brings the change.
 
-Elsewhere: notifications (notifications.py); waking workers (waker.py); the statements
-(features/queue_limits/queries.py).
+Elsewhere: what its callbacks do (parent/dispatch/dispatch.py).
 """
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, Final, NamedTuple
 
 from supervisor.db.connections.link import DatabaseError
 from supervisor.db.connections.shared_links import Caller
-from supervisor.features.queue_limits.queries import Counting, QueueSettings
+from supervisor.db.queries.depths import Depths
+from supervisor.features.queue_limits.queries import Counting, QueueSettings, settings_async
+from supervisor.metrics import OTHER, bounded_label, known_labels
+from supervisor.metrics.gauges import Values
 from supervisor.runtime.log import get_logger
 
 log = get_logger("parent")
@@ -84,6 +86,18 @@ class KnownQueues:
         self._take(queue, fresh)
         if not fresh.counted:
             self._on_limited()
+
+    async def read(self) -> list[QueueSettings]:
+        """Read the settings of all queues from the database."""
+        return await self._link.call(partial(settings_async, schema=self._schema))
+
+    async def tick(self, count: bool) -> None:
+        """Read the table, in case a notification was lost. If *count* is true, count the jobs for any new limit."""
+        asked_at = time.monotonic()
+        stored = await self.read()
+        self.refresh(stored, asked_at)
+        if count:
+            await self.count(stored)
 
     def refresh(self, stored: Iterable[QueueSettings], asked_at: float) -> None:
         """Take over the table, which was read at some time after *asked_at* (monotonic seconds).
@@ -173,3 +187,41 @@ def _more(before: _Known, fresh: _Known) -> bool:
     if not fresh.counted or before.max_running is None:
         return fresh.counted and not before.counted
     return not before.counted or fresh.max_running is None or fresh.max_running > before.max_running
+
+
+def of_settings(settings: Iterable[QueueSettings], depths: Depths) -> Values:
+    """Return the gauges of the queues' settings, and of the jobs that these hold back. "other" is paused if one of its
+    queues is."""
+    paused: dict[tuple[str, ...], float] = {(queue,): 0.0 for queue in known_labels("queue")}
+    since = dict(paused)
+    limits: dict[tuple[str, ...], float] = {}
+    rates: dict[tuple[str, ...], float] = {}
+    held: dict[tuple[str, ...], float] = {}
+    due = {depth.queue: depth.due for depth in depths.queues}
+    for one in settings:
+        queue = bounded_label("queue", one.name)
+        paused[queue,] = max(paused.get((queue,), 0.0), float(one.paused))
+        since[queue,] = max(since.get((queue,), 0.0), one.paused_s or 0.0)
+        if one.max_running is not None and queue != OTHER:
+            limits[queue,] = one.max_running
+        if one.rate_limit is not None and one.rate_period_s and queue != OTHER:
+            rates[queue,] = one.rate_limit / one.rate_period_s
+        for reason, holds in _held(one):
+            held[queue, reason] = held.get((queue, reason), 0.0) + (due.get(one.name, 0) if holds else 0)
+    return {
+        "queue_paused": paused,
+        "queue_paused_seconds": since,
+        "queue_running_limit": limits,
+        "queue_rate_limit": rates,
+        "queue_held_jobs": held,
+    }
+
+
+def _held(queue: QueueSettings) -> Iterator[tuple[str, bool]]:
+    """Yield each setting of a queue, and whether it lets no job start now."""
+    if queue.paused:
+        yield "paused", True
+    if queue.max_running is not None:
+        yield "max_running", not queue.counted or (queue.running or 0) >= queue.max_running
+    if queue.rate_limit is not None:
+        yield "rate", queue.rate_free == 0

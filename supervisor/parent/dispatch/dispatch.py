@@ -3,7 +3,6 @@
     listening --> notifications --> waker --> an idle worker                      a job was added
     poller, due times, a worker that claimed all it could take --> waker          without a notification
     lanes, own_marks        where workers start to read
-    queue_settings          paused queues and limits
     cancellations           running jobs that an operator has cancelled
     heartbeat, throttle     whether this service wants notifications
 
@@ -11,12 +10,10 @@ Elsewhere: the workers (parent/workers); how lost jobs are found again (parent/m
 """
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from typing import Final
 
 from supervisor.db.queries import parent as parent_sql
-from supervisor.features.queue_limits.parent import KnownQueues
-from supervisor.features.queue_limits.queries import QueueSettings
 from supervisor.metrics import metrics
 from supervisor.model.claims import Lane, Mark
 from supervisor.parent.background_tasks import BackgroundTasks
@@ -49,8 +46,6 @@ class Dispatch:
         self._workers = workers
         self._background = BackgroundTasks()
         self._gates_seen_at = 0.0
-        self.on_limited: Callbacks[[]] = Callbacks()
-        """Called when a queue has a new limit: the next tick must count the jobs that run."""
         self.before_first_claim: Callbacks[[WorkerProcess]] = Callbacks()
         """Called with a worker that became ready, before it is told to claim jobs."""
         self.on_listening_lost: Callbacks[[]] = Callbacks()
@@ -58,13 +53,6 @@ class Dispatch:
         self.waker = Waker(workers=self._claimants, clock=common.clock)
         self.lanes = KnownLanes(workers=workers.fleet.living, kinds=common.kinds)
         self._own_marks = OwnMarks(links, common.schema, kinds=common.kinds)
-        self._queues = KnownQueues(
-            links,
-            common.schema,
-            on_paused=self._queue_paused,
-            on_opened=lambda queue: self.waker.wake(Wake(queue), "settings"),
-            on_limited=self.on_limited,
-        )
         self.poller = Poller(
             links,
             settings,
@@ -99,7 +87,6 @@ class Dispatch:
         self.notifications = Notifications(
             kinds=common.kinds,
             lanes=self.lanes,
-            queues=self._queues,
             waker=self.waker,
             poller=self.poller,
             suspects=workers.suspects,
@@ -149,13 +136,8 @@ class Dispatch:
 
     # ---- what the tables say
 
-    async def learn(
-        self, lanes: Mapping[Lane, Mark], queues: Sequence[QueueSettings], asked_at: float, *, count: bool
-    ) -> bool:
-        """Take over the tables `lane` and `queue`, which a tick has read after *asked_at* (monotonic seconds).
-
-        Args:
-            count: Whether this service must count the jobs that ran before a limit was set.
+    async def learn(self, lanes: Mapping[Lane, Mark]) -> bool:
+        """Take over the table `lane`, which a tick has read.
 
         Returns:
             Whether the table has lanes that no notification had named.
@@ -164,9 +146,6 @@ class Dispatch:
             What Link.call does.
         """
         common = self._common
-        self._queues.refresh(queues, asked_at)
-        if count:
-            await self._queues.count(queues)
         if self.lanes.announced:
             await common.links.call(
                 lambda conn: parent_sql.add_lanes(conn, common.schema, sorted(self.lanes.announced))
@@ -205,6 +184,15 @@ class Dispatch:
         if self._throttle.paused or not self._common.health.listening:
             self.waker.wake(Wake(), "poll")
 
+    def release_queue(self, queue: str) -> None:
+        """Have the workers release their unstarted jobs of *queue*."""
+        for worker in self._workers.fleet.living():
+            worker.tell(HandBack(queue))
+
+    def wake_for_queue(self, queue: str) -> None:
+        """Wake a worker for *queue*, which may run more jobs than before."""
+        self.waker.wake(Wake(queue), "settings")
+
     # ---- messages from workers
 
     def _worker_ready(self, worker: WorkerProcess, message: Ready) -> None:
@@ -233,10 +221,6 @@ class Dispatch:
         self._throttle.looked(True)
         self._common.idle.work()
         self.waker.more(worker)
-
-    def _queue_paused(self, queue: str) -> None:
-        for worker in self._workers.fleet.living():
-            worker.tell(HandBack(queue))
 
     # ---- whether notifications arrive
 

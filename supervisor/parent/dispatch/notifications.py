@@ -2,7 +2,7 @@
 
     the LISTEN connection --> heard --job-------> waker: one worker looks for it
                                     --cancel----> cancellations
-                                    --settings--> queue_settings
+                                    --settings--> parent/features.py
                                     --kinds-----> parent/kinds.py, which asks for the kinds of other services
                                     --gate------> parent/maintenance/timers.py
                                     --look------> parent/reporting/running_jobs.py
@@ -17,11 +17,11 @@ had arrived has waited for none, so it does not count there.
 Elsewhere: the connection (db/connections/listener.py); who sends them (db/schema/functions/020_wake.sql).
 """
 
+from collections.abc import Callable
 from typing import Any
 
 from pydantic_core import from_json
 
-from supervisor.features.queue_limits.parent import KnownQueues
 from supervisor.metrics import metrics
 from supervisor.model.claims import Lane
 from supervisor.parent.dispatch.cancellations import Cancellations
@@ -48,7 +48,6 @@ class Notifications:
         *,
         kinds: Kinds,
         lanes: KnownLanes,
-        queues: KnownQueues,
         waker: Waker,
         poller: Poller,
         suspects: SuspectTurns,
@@ -60,7 +59,6 @@ class Notifications:
     ) -> None:
         self._kinds = kinds
         self._lanes = lanes
-        self._queues = queues
         self._waker = waker
         self._poller = poller
         self._suspects = suspects
@@ -71,10 +69,14 @@ class Notifications:
         self._idle = idle
         self._heartbeat = heartbeat
         self._repeats = LogThrottle()
+        self.is_paused: Callable[[str], bool] = lambda _: False
+        """Tells whether a queue is paused. Its new jobs then wake no worker."""
         self.on_gates: Callbacks[[float]] = Callbacks()
         """Called when jobs at gates must be checked, with the time of the note about them (epoch seconds)."""
         self.on_look: Callbacks[[float]] = Callbacks()
         """Called when a person watches what workers run, with the seconds for which this is valid."""
+        self.on_settings: Callbacks[[str, dict[str, Any]]] = Callbacks()
+        """Called with a queue and its new settings."""
         self.on_stack: Callbacks[[int]] = Callbacks()
         """Called with the id of a job when somebody asks where it is."""
 
@@ -102,7 +104,7 @@ class Notifications:
         elif "stack" in message:
             self.on_stack(int(message["stack"]))
         elif "schedules" in message:
-            pass  # every notification already wakes CronRunner from its idle wait
+            pass  # every notification already wakes the schedules' task from its idle wait
         elif "kinds" in message:
             self._kinds.ask()
         elif "slots" in message:
@@ -114,7 +116,7 @@ class Notifications:
         elif "gate" in message:
             self.on_gates(float(message["at"]))
         elif "settings" in message:
-            self._queues.heard(str(message["queue"]), dict(message["settings"]))
+            self.on_settings(str(message["queue"]), dict(message["settings"]))
         else:
             priorities = [int(priority) for priority in message["priorities"] or ()]
             self._job(str(message["queue"]), priorities, float(message["at"]), message.get("kind"), message.get("job"))
@@ -129,5 +131,5 @@ class Notifications:
         if not lanes:
             self._poller.look_now()  # more priorities than fit in a notification
             lanes = self._lanes.of_queue(queue)
-        if not self._queues.paused(queue):
+        if not self.is_paused(queue):
             self._waker.job(queue, lanes, at, None if job is None else int(job))

@@ -1,1 +1,1 @@
-"""Keeps the queue's tables right: sweeps, gates, cron, vacuums, rebuilt indexes."""
+"""Keeps the queue's tables right: sweeps, timers, retention, vacuums, rebuilt indexes."""

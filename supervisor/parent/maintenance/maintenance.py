@@ -4,18 +4,16 @@
     retention   rows whose time is over
     history_indexes     indexes for each day of the history, once it is over
     timers      blocked jobs that may run now, and jobs whose deadline has passed
-    cron        jobs of schedules
     vacuum, reindex     tables and indexes that have grown
 
 Elsewhere: the group dispatch uses what a tick has read too (parent/dispatch/dispatch.py, learn).
 """
 
 import asyncio
-import time
+from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
-from supervisor.features.cron.parent import CronRunner
 from supervisor.parent.background_tasks import BackgroundTasks
 from supervisor.parent.common import Common
 from supervisor.parent.dispatch.dispatch import Dispatch
@@ -42,6 +40,8 @@ class Maintenance:
         self._background = BackgroundTasks()
         self._soon = asyncio.Event()
         self._next_tick_s = 0.0
+        self.after_sweep: list[Callable[[bool], Awaitable[None]]] = []
+        """Awaited in each tick, with whether this supervisor had the lock for sweeping. An error ends the tick."""
         self._sweeper = Sweeper(
             links,
             settings,
@@ -53,7 +53,6 @@ class Maintenance:
         )
         self._retention = Retention(links, settings, periodic=periodic)
         self.timers = TimerRunner(links, settings, periodic=periodic, clock=common.clock, idle=idle)
-        self._cron = CronRunner(links, settings, periodic=periodic, idle=idle, kinds_stored=common.kinds.stored)
         self._vacuum = Vacuum(
             links,
             lambda: common.new_link("pg-supervisor vacuum", statement_timeout_s=TIMEOUT_S),
@@ -66,9 +65,7 @@ class Maintenance:
         self._reindexer = Reindexer(links, settings, common.database_url, periodic=periodic, idle=idle)
         dispatch.notifications.on_gates.add(self.timers.heard)
         self.timers.on_admitted.add(dispatch.jobs_admitted)
-        dispatch.on_limited.add(self._soon.set)
         common.kinds.on_foreign.add(self._soon.set)
-        workers.fleet.on_ready.add(lambda _, message: self._cron.declare(message.kinds, message.entries))
         workers.fleet.on_recovered.add(self._recovered)
 
     def start(self) -> None:
@@ -79,13 +76,15 @@ class Maintenance:
         start("gates", self.timers.run)
         start("retention", self._retention.run)
         start("indexes", self._index_days)
-        start("cron", self._cron.run)
         start("vacuum", self._vacuum.run)
         start("rebuild", self._reindexer.run)
 
+    def tick_soon(self) -> None:
+        """Begin the next tick now, without waiting for its interval."""
+        self._soon.set()
+
     def draining(self) -> None:
-        """Note that the service drains: start nothing that takes long, and declare no schedules."""
-        self._cron.forget()
+        """Note that the service drains: start nothing that takes long."""
         self._reindexer.stop()
 
     async def stop(self) -> None:
@@ -99,11 +98,13 @@ class Maintenance:
 
     async def _tick(self) -> None:
         common, workers = self._common, self._workers
-        asked_at, self._next_tick_s = time.monotonic(), 0.0
+        self._next_tick_s = 0.0
         report = await self._sweeper.tick()
         common.lifeline.forget(report.gone)
         workers.lost_claims.note_marks(report.lanes)
-        new_lanes = await self._dispatch.learn(report.lanes, report.queues, asked_at, count=report.tended)
+        for follow in self.after_sweep:
+            await follow(report.tended)
+        new_lanes = await self._dispatch.learn(report.lanes)
         if report.suspects_due:
             workers.suspects.due()
         self._next_tick_s = report.next_in_s

@@ -45,8 +45,6 @@ from supervisor.db.queries import parent as parent_sql
 from supervisor.db.queries.worker import Connection
 from supervisor.db.schema.constants import PARKED_AT
 from supervisor.errors import DatabaseUnavailable
-from supervisor.features.queue_limits import queries as queues_sql
-from supervisor.features.queue_limits.queries import QueueSettings
 from supervisor.metrics import OTHER, bounded_label, metrics
 from supervisor.model.claims import Lane, Mark, epoch_us, mark_at
 from supervisor.runtime.log import get_logger
@@ -85,7 +83,6 @@ class TickReport:
     """How many jobs of lost workers are not charged and run alone next."""
     suspects_due: bool = False
     lanes: dict[Lane, Mark] = field(default_factory=dict)
-    queues: list[QueueSettings] = field(default_factory=list)
     rested: bool = False
     """Whether the service was at rest, so that `lapse_s` was read."""
     lapse_s: float | None = None
@@ -169,7 +166,7 @@ class Sweeper:
 
     async def _tend(self, conn: Connection, looked_at: datetime | None) -> TickReport:
         schema, now = self._schema, time.monotonic()
-        report = TickReport(queues=await queues_sql.settings_async(conn, schema))
+        report = TickReport()
         if self._resting():
             report.rested = True
             report.lapse_s = await parent_sql.next_lapse(conn, schema, parent=self._parent)

@@ -7,8 +7,7 @@ Elsewhere: the figures (db/queries/database_health.py); the gauges and what they
 outbox (outbox/outbox_metrics.py).
 """
 
-import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from datetime import datetime
 from typing import Final
 
@@ -17,16 +16,11 @@ from supervisor.db.queries.depths import Depths
 from supervisor.db.queries.failures import Failure
 from supervisor.db.queries.gates import Gates
 from supervisor.db.queries.stuck import StuckJob
-from supervisor.features.cron.queries import Counts
-from supervisor.features.forecast.queries import Recent
-from supervisor.features.queue_limits.queries import QueueSettings
 from supervisor.metrics import OTHER, bounded_label, known_labels, learned_label
 from supervisor.metrics.gauges import Values
 
 _STATUSES: Final = ("due", "scheduled", "waiting", "running", "dead")
 _OWNERS: Final = ("supervisor", "session", "standby", "prepared")
-LATE_S: Final = 60.0
-"""An entry of cron is late if it should have fired more than this ago."""
 _NEW_S: Final = 3600.0
 _MOST_INDEXES: Final = 50  # ten are ours, and users may add some
 
@@ -59,86 +53,6 @@ def of_queues(depths: Depths) -> Values:
         "queue_jobs_limit": {(): depths.limit},
         "queue_lanes": {(): depths.lanes},
     }
-
-
-def of_schedules(counts: Counts) -> Values:
-    """Return the gauges of cron entries."""
-    return {
-        "schedules": {(state,): getattr(counts, state) for state in ("open", "paused", "broken", "retired")},
-        "schedule_overdue_seconds": {(): counts.overdue_s},
-        "schedules_late": {(): counts.late},
-    }
-
-
-def of_settings(settings: Iterable[QueueSettings], depths: Depths) -> Values:
-    """Return the gauges of the queues' settings, and of the jobs that these hold back. "other" is paused if one of its
-    queues is."""
-    paused: dict[tuple[str, ...], float] = {(queue,): 0.0 for queue in known_labels("queue")}
-    since = dict(paused)
-    limits: dict[tuple[str, ...], float] = {}
-    rates: dict[tuple[str, ...], float] = {}
-    held: dict[tuple[str, ...], float] = {}
-    due = {depth.queue: depth.due for depth in depths.queues}
-    for one in settings:
-        queue = bounded_label("queue", one.name)
-        paused[queue,] = max(paused.get((queue,), 0.0), float(one.paused))
-        since[queue,] = max(since.get((queue,), 0.0), one.paused_s or 0.0)
-        if one.max_running is not None and queue != OTHER:
-            limits[queue,] = one.max_running
-        if one.rate_limit is not None and one.rate_period_s and queue != OTHER:
-            rates[queue,] = one.rate_limit / one.rate_period_s
-        for reason, holds in _held(one):
-            held[queue, reason] = held.get((queue, reason), 0.0) + (due.get(one.name, 0) if holds else 0)
-    return {
-        "queue_paused": paused,
-        "queue_paused_seconds": since,
-        "queue_running_limit": limits,
-        "queue_rate_limit": rates,
-        "queue_held_jobs": held,
-    }
-
-
-def _held(queue: QueueSettings) -> Iterator[tuple[str, bool]]:
-    """Yield each setting of a queue, and whether it lets no job start now."""
-    if queue.paused:
-        yield "paused", True
-    if queue.max_running is not None:
-        yield "max_running", not queue.counted or (queue.running or 0) >= queue.max_running
-    if queue.rate_limit is not None:
-        yield "rate", queue.rate_free == 0
-
-
-def of_wanted(recent: Recent, settings: Iterable[QueueSettings], depths: Depths, slots: int, target_s: float) -> Values:
-    """Return how many workers each queue needs, so that its jobs start within the target.
-
-    They must do what is due in half of that time, so that more of them come before the target is missed. They must also
-    do as much as the workers have done lately, and keep the jobs that run now. Beyond that, no more are wanted than a
-    queue's `max_running` or its rate can use.
-
-    Args:
-        slots: How many jobs a worker runs at a time.
-    """
-    limits = {one.name: one for one in settings}
-    paused = {name for name, one in limits.items() if one.paused}
-    runs: dict[str, tuple[int, float]] = {}
-    for one in recent.load:
-        count, took_s = runs.get(one.queue, (0, 0.0))
-        runs[one.queue] = count + one.runs, took_s + one.took_s
-    due = {depth.queue: depth.due for depth in depths.queues}
-    running = {depth.queue: depth.running or 0 for depth in depths.queues}
-    wanted: dict[tuple[str, ...], float] = {(queue,): 0.0 for queue in known_labels("queue")}
-    for name in {*runs, *due} - paused:
-        count, took_s = runs.get(name, (0, 0.0))
-        waiting = due.get(name, 0)
-        busy = max(took_s / max(recent.seen_s, 1.0), 2 * waiting * took_s / count / target_s if count else 0.0)
-        if (limit := limits.get(name)) is not None:
-            busy = min(busy, limit.max_running or math.inf)
-            if limit.rate_limit and limit.rate_period_s and count:
-                busy = min(busy, limit.rate_limit / limit.rate_period_s * took_s / count)
-        busy = max(busy, running.get(name, 0))
-        queue = bounded_label("queue", name)
-        wanted[queue,] = wanted.get((queue,), 0.0) + max(math.ceil(busy / slots), min(waiting, 1))
-    return {"workers_wanted": wanted}
 
 
 def of_gates(gates: Gates | None) -> Values:

@@ -29,24 +29,17 @@ from supervisor.db.queries import database_health as health_sql
 from supervisor.db.queries import stuck as stuck_sql
 from supervisor.db.queries.depths import Depths
 from supervisor.db.queries.figures import DEPTHS, FAILURES, GATES, OUTBOX, SharedFigure
-from supervisor.features.cron import queries as schedules_sql
-from supervisor.features.forecast import queries as forecast_sql
-from supervisor.features.queue_limits import queries as queues_sql
 from supervisor.metrics import Gauges
 from supervisor.metrics.gauges import Values
 from supervisor.outbox.outbox_metrics import of_outbox
 from supervisor.parent.idle_backoff import IdleBackoff
 from supervisor.parent.periodic import Periodic
 from supervisor.parent.reporting.database_metrics import (
-    LATE_S,
     of_failures,
     of_gates,
     of_queues,
-    of_schedules,
-    of_settings,
     of_stuck,
     of_tables,
-    of_wanted,
 )
 from supervisor.parent.reporting.throughput import Throughput
 from supervisor.runtime.log import LogThrottle, get_logger
@@ -79,14 +72,12 @@ class MetricsRefresh:
         tally: Throughput,
         listed: bool,
         idle: IdleBackoff,
-        feature_gauges: Callable[[], Awaitable[Values]] | None = None,
+        feature_gauges: Callable[[Depths], Awaitable[Values]] | None = None,
         now: Callable[[], float] = time.monotonic,
     ) -> None:
         self._link = link
         self._schema = settings.schema_
         self._every = settings.watch_every_s
-        self._target_age_s = settings.target_age_s
-        self._slots = settings.concurrency
         self._periodic = periodic
         self._facts = facts
         self._tally = tally
@@ -155,15 +146,10 @@ class MetricsRefresh:
 
     async def _queues(self) -> None:
         found, age_s = await self._depths()
-        settings = await self._link.call(lambda conn: queues_sql.settings_async(conn, self._schema))
         outbox, _ = await self._figure(OUTBOX, self._every)
-        entries = await self._link.call(lambda conn: schedules_sql.counts(conn, self._schema, late_s=LATE_S))
-        values = {**of_queues(found), **of_settings(settings, found), **of_outbox(outbox), **of_schedules(entries)}
+        values = {**of_queues(found), **of_outbox(outbox)}
         if self._feature_gauges is not None:
-            values |= await self._feature_gauges()
-        if self._target_age_s is not None:
-            recent = await self._link.call(lambda conn: forecast_sql.recent_async(conn, self._schema))
-            values |= of_wanted(recent, settings, found, self._slots, self._target_age_s)
+            values |= await self._feature_gauges(found)
         self._put("queues", values, self._every, age_s)
 
     async def _tables(self) -> None:

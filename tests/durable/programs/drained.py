@@ -150,9 +150,15 @@ class _DrainingRuns(MortalRuns):
     """Its attribute `drains` says whether the worker has been told to stop."""
 
     def shared_services(self, job):
+        return self._draining(job, super().shared_services)
+
+    def offers(self, job):  # its name in release 0.2.0
+        return self._draining(job, super().offers)
+
+    def _draining(self, job, make_services):
         if "versioned" in job.kind:
             registry()[job.kind].version = job.token
-        shared = super().shared_services(job)
+        shared = make_services(job)
         if job.id == self.job_id:
             shared.steps.draining = self.drains
         return shared

@@ -1,0 +1,53 @@
+"""The gauge `workers_wanted`, by which an autoscaler can size a deployment."""
+
+import math
+from collections.abc import Iterable
+
+from supervisor.db.connections.shared_links import Caller
+from supervisor.db.queries.depths import Depths
+from supervisor.features.forecast.queries import Recent, recent_async
+from supervisor.features.queue_limits.queries import QueueSettings
+from supervisor.metrics import bounded_label, known_labels
+from supervisor.metrics.gauges import Values
+from supervisor.settings import Settings
+
+
+async def gauges(link: Caller, settings: Settings, queues: Iterable[QueueSettings], depths: Depths) -> Values:
+    """Read the gauge, if SUPERVISOR_TARGET_AGE_S is set."""
+    if settings.target_age_s is None:
+        return {}
+    recent = await link.call(lambda conn: recent_async(conn, settings.schema_))
+    return of_wanted(recent, queues, depths, settings.concurrency, settings.target_age_s)
+
+
+def of_wanted(recent: Recent, settings: Iterable[QueueSettings], depths: Depths, slots: int, target_s: float) -> Values:
+    """Return how many workers each queue needs, so that its jobs start within the target.
+
+    They must do what is due in half of that time, so that more of them come before the target is missed. They must also
+    do as much as the workers have done lately, and keep the jobs that run now. Beyond that, no more are wanted than a
+    queue's `max_running` or its rate can use.
+
+    Args:
+        slots: How many jobs a worker runs at a time.
+    """
+    limits = {one.name: one for one in settings}
+    paused = {name for name, one in limits.items() if one.paused}
+    runs: dict[str, tuple[int, float]] = {}
+    for one in recent.load:
+        count, took_s = runs.get(one.queue, (0, 0.0))
+        runs[one.queue] = count + one.runs, took_s + one.took_s
+    due = {depth.queue: depth.due for depth in depths.queues}
+    running = {depth.queue: depth.running or 0 for depth in depths.queues}
+    wanted: dict[tuple[str, ...], float] = {(queue,): 0.0 for queue in known_labels("queue")}
+    for name in {*runs, *due} - paused:
+        count, took_s = runs.get(name, (0, 0.0))
+        waiting = due.get(name, 0)
+        busy = max(took_s / max(recent.seen_s, 1.0), 2 * waiting * took_s / count / target_s if count else 0.0)
+        if (limit := limits.get(name)) is not None:
+            busy = min(busy, limit.max_running or math.inf)
+            if limit.rate_limit and limit.rate_period_s and count:
+                busy = min(busy, limit.rate_limit / limit.rate_period_s * took_s / count)
+        busy = max(busy, running.get(name, 0))
+        queue = bounded_label("queue", name)
+        wanted[queue,] = wanted.get((queue,), 0.0) + max(math.ceil(busy / slots), min(waiting, 1))
+    return {"workers_wanted": wanted}
