@@ -8,8 +8,7 @@ import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.cli.error_report import say
-from supervisor.cli.options import DryRun, JobId, Json
-from supervisor.cli.schedules import By, user_name
+from supervisor.cli.options import By, DryRun, JobId, Json, user_name
 
 
 @with_database_options

@@ -40,7 +40,6 @@ def failures(
         return
     columns = ("failure", "dead", "retried", "last hour", "last", "first", "kind", "error")
     table = output.table("", columns, right=("dead", "retried", "last hour"), fold=("error",))
-    table.title = None
     for one in found:
         table.add_row(
             one.id,

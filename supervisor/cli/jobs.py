@@ -59,7 +59,6 @@ def list_(
         return
     columns = ("id", "status", "queue", "kind", "prio", "attempts", "crashes", "when", "error")
     table = output.table("", columns, right=("id", "prio", "attempts", "crashes"), fold=("error",))
-    table.title = None
     for row in rows:
         when = row.finished_at or (row.started_at if row.status == "running" else row.run_at)
         word = "due " if row.status == "queued" else "started " if row.status == "running" else ""

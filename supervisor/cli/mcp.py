@@ -29,7 +29,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple
 
 import typer
 
-from supervisor.cli.options import DatabaseUrl, Schema
+from supervisor.cli.options import DatabaseUrl, Schema, user_name
 from supervisor.runtime.platform.windows import is_windows
 
 if TYPE_CHECKING:
@@ -280,8 +280,6 @@ def _program() -> list[str]:
 
 def _assistant() -> str:
     """The name that is stored with the assistant's commands, for operators."""
-    from supervisor.cli.queues import user_name
-
     user = user_name()
     return "an assistant" if user is None else f"an assistant of {user}"
 

@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
-from supervisor.cli.options import DryRun, Json
+from supervisor.cli.options import DryRun, Json, user_name
 
 NeedArgument = Annotated[
     str, typer.Argument(metavar="NAME", help="The dependency, as named in needs=.", show_default=False)
@@ -30,7 +30,6 @@ def list_(db: DatabaseOptions, as_json: Json = False) -> None:
         out.print("no dependency is unavailable", style="dim")
         return
     table = output.table("", ("needs", "state", "since", "jobs wait", "why"), right=("jobs wait",), fold=("why",))
-    table.title = None
     for one in found:
         closed = f"closed by {one.closed_by}" if one.closed_by else one.error
         table.add_row(
@@ -62,7 +61,6 @@ def close(
 ) -> None:
     """Mark a dependency as unavailable, so that the jobs that use it wait. Running jobs are not interrupted."""
     from supervisor.cli import output
-    from supervisor.cli.queues import user_name
     from supervisor.cli.selection import read_length
     from supervisor.features.needs.api import MAX_CLOSED_S, close_need
 

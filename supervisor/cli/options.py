@@ -46,3 +46,19 @@ JobId = Annotated[int, typer.Argument(metavar="ID", help="The job id.", show_def
 Decrypt = Annotated[
     bool, typer.Option("--decrypt", help="Decrypt encrypted values with the keys in SUPERVISOR_PAYLOAD_KEYS.")
 ]
+By = Annotated[
+    str | None,
+    typer.Option(metavar="NAME", help="Name to record as the author (default: your user name).", show_default=False),
+]
+
+
+def user_name(given: str | None = None) -> str | None:
+    """The author of a command: the name *given* with --by, or else the user's name if the system knows it."""
+    import getpass
+
+    if given is not None:
+        return given
+    try:
+        return getpass.getuser()[:100]
+    except (OSError, KeyError):
+        return None

@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 Topic = Annotated[str | None, typer.Option("--topic", help="Only events of this topic.", show_default=False)]
 Ids = Annotated[list[int] | None, typer.Argument(metavar="[ID]...", help="Ids of parked events.", show_default=False)]
+All = Annotated[bool, typer.Option("--all", help="Select all parked events, or all in --topic.")]
 _BATCH = 500
 
 
@@ -112,7 +113,7 @@ def list_(
 def replay(
     db: DatabaseOptions,
     ids: Ids = None,
-    every: Annotated[bool, typer.Option("--all", help="Select all parked events, or all in --topic.")] = False,
+    every: All = False,
     topic: Topic = None,
     yes: Yes = False,
     dry_run: DryRun = False,
@@ -130,7 +131,7 @@ def replay(
 def drop(
     db: DatabaseOptions,
     ids: Ids = None,
-    every: Annotated[bool, typer.Option("--all", help="Select all parked events, or all in --topic.")] = False,
+    every: All = False,
     topic: Topic = None,
     yes: Yes = False,
     dry_run: DryRun = False,

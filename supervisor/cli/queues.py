@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
-from supervisor.cli.options import DryRun, Json
+from supervisor.cli.options import By, DryRun, Json, user_name
 
 if TYPE_CHECKING:
     from datetime import datetime
@@ -61,7 +61,6 @@ def list_(db: DatabaseOptions, as_json: Json = False) -> None:
         return
     right = ("max running", "running", "per worker", "rate limit")
     table = output.table("", ("queue", "state", *right), right=right)
-    table.title = None
     for line in lines:
         since = f"paused {output.ago(line.paused_at)}" + (f" by {line.paused_by}" if line.paused_by else "")
         table.add_row(
@@ -79,12 +78,7 @@ def list_(db: DatabaseOptions, as_json: Json = False) -> None:
 def pause(
     db: DatabaseOptions,
     queue: QueueArgument,
-    by: Annotated[
-        str | None,
-        typer.Option(
-            metavar="NAME", help="Name to record as the author (default: your user name).", show_default=False
-        ),
-    ] = None,
+    by: By = None,
     dry_run: DryRun = False,
     as_json: Json = False,
 ) -> None:
@@ -94,7 +88,7 @@ def pause(
     """
     from supervisor.features.queue_limits.api import check_settings, pause_queue
 
-    who = by if by is not None else user_name()
+    who = user_name(by)
     check_settings(queue, by=who)
     _send(
         db, queue, dry_run, as_json,
@@ -251,13 +245,3 @@ def _shown(name: str, settings: QueueSettings | None) -> Shown:
         settings.rate_period_s,
         settings.max_per_worker,
     )
-
-
-def user_name() -> str | None:
-    """The name of the user who types the command, if the system knows it."""
-    import getpass
-
-    try:
-        return getpass.getuser()[:100]
-    except (OSError, KeyError):
-        return None

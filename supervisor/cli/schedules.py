@@ -13,7 +13,7 @@ import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.cli.error_report import say, wrong_use
-from supervisor.cli.options import DryRun, Json
+from supervisor.cli.options import By, DryRun, Json, user_name
 from supervisor.features.cron.pitfalls import warn_of_schedule
 from supervisor.model.cron import read_timing
 from supervisor.runtime.advice import redirected
@@ -28,10 +28,6 @@ if TYPE_CHECKING:
 
 ScheduleArgument = Annotated[
     str, typer.Argument(metavar="NAME", help="The schedule's name: KIND, or KIND:NAME.", show_default=False)
-]
-By = Annotated[
-    str | None,
-    typer.Option(metavar="NAME", help="Name to record as the author (default: your user name).", show_default=False),
 ]
 Expression = Annotated[
     str | None,
@@ -77,7 +73,6 @@ def list_(
         return
     columns = ("name", "cron", "time zone", "missed", "state", "next", "last", "fired", "skipped")
     table = output.table("", columns, right=("fired", "skipped"), fold=("next",))
-    table.title = None
     for one in found:
         table.add_row(
             output.cell(one.name, "bold"),
@@ -368,15 +363,3 @@ def _missed(missed: int) -> str:
     from supervisor.features.cron.api import missed_word
 
     return missed_word(missed)
-
-
-def user_name(given: str | None) -> str | None:
-    """Who gives a command: the *given* name, or that of this user."""
-    import getpass
-
-    if given is not None:
-        return given
-    try:
-        return getpass.getuser()[:100]
-    except (OSError, KeyError):
-        return None

@@ -52,7 +52,6 @@ def _show(out: Console, story: Story, status: str) -> None:
     title = Text.assemble((f"job {story.id}", "bold"), "  ", output.status_cell(status), "  ", clean(story.kind))
     out.print(title)
     table = output.table("", ("at", "after", "what happened"), right=("after",), fold=("what happened",))
-    table.title = None
     for step in story.steps:
         at = "-" if step.at is None else step.at.astimezone().isoformat(" ", "milliseconds")[:23]
         after = "" if step.after_s is None else f"+{length(step.after_s)}"
