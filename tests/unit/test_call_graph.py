@@ -1,0 +1,33 @@
+"""The grants of SQL functions follow from their entry points and their calls."""
+
+from supervisor.db.schema import call_graph, function_files
+from supervisor.db.schema.rights import FUNCTIONS
+
+TRIGGERS = {"job_enqueued", "outbox_added", "set_part"}
+NOT_FOR_THE_FOUR_ROLES = {"debezium_beat", "use_debezium", "use_relay"}
+CALLED_BY_EARLIER_DEFINERS = {"forget_steps", "give_turn", "prune_sites"}
+
+
+def function(name: str, body: str, options: str = "") -> tuple[str, str]:
+    return name, f"create or replace function {{schema}}.{name}() returns void {options} as $fn$ {body} $fn$;"
+
+
+def test_a_role_needs_what_its_entry_points_call_on_its_behalf() -> None:
+    functions = call_graph.parse(
+        [
+            function("entry", "select {schema}.helper(); -- {schema}.unused()\n insert into {schema}.job(id)"),
+            function("helper", "select {schema}.entry(), {schema}.definer()"),
+            function("definer", "select {schema}.private()", "security definer"),
+            function("private", ""),
+            function("unused", ""),
+        ]
+    )
+    assert call_graph.needed_by(["entry"], functions) == {"entry", "helper", "definer"}
+
+
+def test_no_entry_point_is_forgotten() -> None:
+    """A function that no other function calls must be listed in the rights.toml of its folder, or above."""
+    functions = call_graph.parse(function_files.in_order())
+    called = {name for one in functions for name in one.calls - {one.name}}
+    unreachable = {name for name, roles in FUNCTIONS.items() if not roles} - called
+    assert unreachable == TRIGGERS | NOT_FOR_THE_FOUR_ROLES | CALLED_BY_EARLIER_DEFINERS
