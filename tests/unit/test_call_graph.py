@@ -5,7 +5,6 @@ from supervisor.db.schema.rights import FUNCTIONS
 
 TRIGGERS = {"job_enqueued", "outbox_added", "set_part"}
 NOT_FOR_THE_FOUR_ROLES = {"debezium_beat", "use_debezium", "use_relay"}
-CALLED_BY_EARLIER_DEFINERS = {"forget_steps", "give_turn", "prune_sites"}
 
 
 def function(name: str, body: str, options: str = "") -> tuple[str, str]:
@@ -29,5 +28,5 @@ def test_no_entry_point_is_forgotten() -> None:
     """A function that no other function calls must be listed in the rights.toml of its folder, or above."""
     functions = call_graph.parse(function_files.in_order())
     called = {name for one in functions for name in one.calls - {one.name}}
-    unreachable = {name for name, roles in FUNCTIONS.items() if not roles} - called
-    assert unreachable == TRIGGERS | NOT_FOR_THE_FOUR_ROLES | CALLED_BY_EARLIER_DEFINERS
+    current = {one.name for one in functions if "previous" not in one.file}  # the others have callers in old releases
+    assert {name for name in current - called if not FUNCTIONS[name]} == TRIGGERS | NOT_FOR_THE_FOUR_ROLES
