@@ -1,4 +1,4 @@
--- celery_put: store a value. This and the next ten call functions/130_celery.sql.
+-- celery_put: store a value. This and the next ten call celery/sql/task_state.sql.
 select {schema}.celery_put(%(key)s, %(value)s::json, %(final)s, %(keep_s)s::float8)
 
 
@@ -42,7 +42,7 @@ select true from {schema}.celery_fill(%(id)s::bigint, %(payload)s::jsonb)
 select {schema}.celery_expected_release()
 
 
--- celery_nodes: the supervisors that have Celery tasks. This and the next four call functions/131_celery_inspect.sql.
+-- celery_nodes: the supervisors that have Celery tasks. This and the next four call celery/sql/inspect.sql.
 select to_json(n)::text from {schema}.celery_nodes() n
 
 

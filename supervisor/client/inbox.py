@@ -11,7 +11,7 @@ Always true: if several blocks for one event and consumer commit, exactly one of
 another one for the same event is open. This module commits and rolls back only the block's own savepoint. On an
 autocommit connection the caller has no transaction, so the block is a transaction of its own.
 
-Elsewhere: the statement (outbox/queries/inbox.py); pruning (functions/120_inbox.sql); events as jobs
+Elsewhere: the statement (outbox/queries/inbox.py); pruning (outbox/sql/inbox.sql); events as jobs
 (outbox/consumer.py).
 """
 

@@ -8,7 +8,7 @@ The event becomes a row of the outbox. After the transaction has committed, a re
 sends each event at least once, and the events of one key in order. The functions accept connections of psycopg, Django,
 SQLAlchemy and asyncpg (adapters/). With an async connection the caller awaits the answer.
 
-If Debezium is the relay, the database writes the event to its log instead (db/schema/functions/105_debezium.sql).
+If Debezium is the relay, the database writes the event to its log instead (outbox/sql/debezium.sql).
 
 Always true: after InvalidEvent the caller's transaction is as it was. This module never commits, rolls back or closes
 anything of the caller's. A bulk is stored whole or not at all.

@@ -7,7 +7,7 @@ In the handler, `await job.wait_for(f"approval:{order_id}")` returns the value.
 Always true: the signal counts when the caller's transaction commits, and not otherwise. The first one of a name counts,
 and it also counts for jobs that begin to wait later.
 
-Elsewhere: the same for SQL (db/schema/functions/057_steps.sql); waiting (durable/); the page for users
+Elsewhere: the same for SQL (durable/sql/signals_and_waking.sql); waiting (durable/); the page for users
 (docs/durable.md).
 """
 

@@ -5,7 +5,7 @@
 Always true: a refused correction changes nothing, and the caller's transaction goes on. A payload stays under the key
 that has encrypted it. The database sees only those of its values that the handler's keys and tags name.
 
-Elsewhere: what the database checks and changes (db/schema/functions/083_correct.sql).
+Elsewhere: what the database checks and changes (db/schema/functions/083_edit_job.sql).
 """
 
 from __future__ import annotations

@@ -2,7 +2,7 @@
 
 The preview reads only the database. It cannot know that the handler's code has renamed a step, which changes its key.
 
-Elsewhere: how a run chooses keys (durable/journal/keys.py); the retry (db/schema/functions/057_steps_repair.sql).
+Elsewhere: how a run chooses keys (durable/journal/keys.py); the retry (durable/sql/repair.sql).
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@
 The database writes the payload of the follow-up. It cannot decrypt, so it copies encrypted values as they are, and they
 are opened here.
 
-Elsewhere: adding the follow-up (db/schema/functions/062_follow_ups.sql); undoing a step (durable/calls/undo.py).
+Elsewhere: adding the follow-up (features/follow_ups/sql/when_dead.sql); undoing a step (durable/calls/undo.py).
 """
 
 from __future__ import annotations

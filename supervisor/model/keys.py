@@ -93,7 +93,7 @@ def _by_column(key: str, payloads: Columns, arguments: Arguments) -> list[str] |
 
 
 def filled_for_schedule(declared: Mapping[str, Any], own: Container[str], payload: str) -> dict[str, Any]:
-    """Return the handler's keys for an encrypted schedule, and what they are made from (keys_to_fill in 085_cron.sql).
+    """Return the handler's keys for an encrypted schedule, and what they are made from (`keys_to_fill` in SQL).
 
     Args:
         own: The keys that the schedule sets itself.

@@ -2,7 +2,7 @@
 
 Always true: the stored form refuses no value that the handler's own `enqueue` would have written.
 
-Elsewhere: the check in SQL (check_arguments in functions/083_correct.sql).
+Elsewhere: the check in SQL (check_arguments in functions/083_edit_job.sql).
 """
 
 from types import NoneType, UnionType

@@ -6,7 +6,7 @@ Debezium's event router makes headers of fields. A column is a field even where 
 breaks readers of CloudEvents. So the event is one JSON text with only the headers that it has, and the router runs
 twice: first to unpack the text, then to route the event. Heartbeats pass unchanged.
 
-Elsewhere: the message (db/schema/functions/105_debezium.sql); role and publication (outbox/queries/debezium.py).
+Elsewhere: the message (outbox/sql/debezium.sql); role and publication (outbox/queries/debezium.py).
 """
 
 import json

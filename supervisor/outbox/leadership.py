@@ -11,7 +11,7 @@ Always true: this relay stops leading a part before its lease ends in the databa
 time before the renewal was sent. If a former leader still writes, its token no longer matches, and the write changes
 nothing.
 
-Elsewhere: the statements (db/schema/functions/110_relay.sql); what a leading relay does (relay.py).
+Elsewhere: the statements (outbox/sql/relay.sql); what a leading relay does (relay.py).
 """
 
 from __future__ import annotations

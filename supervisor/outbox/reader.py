@@ -4,7 +4,7 @@
       '-- keeps the snapshot: the next look also asks for rows of the transactions that were open in it
 
 A look reads each part from above the highest id that was read before. Rows with lower ids can still appear, because
-their transactions were open. The look finds those by transaction. db/schema/functions/110_relay.sql explains why this
+their transactions were open. The look finds those by transaction. outbox/sql/relay.sql explains why this
 misses no row and reads no dead rows. There are two additions:
 
     sweep    About once a minute, each part is read from its beginning, one part after the other. This uses at most

@@ -1,6 +1,6 @@
 """Deletes old rows of the outbox and the inbox: sent, parked and received events.
 
-Always true: one process does this at a time (db/schema/functions/120_inbox.sql). The others try again a minute later.
+Always true: one process does this at a time (outbox/sql/inbox.sql). The others try again a minute later.
 
 Elsewhere: retention of jobs (parent/maintenance/retention.py).
 """

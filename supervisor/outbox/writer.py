@@ -8,7 +8,7 @@ Always true: an answer is stored only while the lead lasts under which the event
 meanwhile, the answer is dropped, even if this relay leads the part again. The new leader sends the event again. While
 one batch is written, the next one collects.
 
-Elsewhere: sending (sender.py); the statements (db/schema/functions/110_relay.sql).
+Elsewhere: sending (sender.py); the statements (outbox/sql/relay.sql).
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ over. Each further pause in the same flood is longer, up to MOST_PAUSE_S. So a l
 notifications a second on average.
 
 Elsewhere: how enqueueing learns that it need not notify (parent/dispatch/heartbeat.py, functions/020_wake.sql), and
-publishing (outbox/relay.py, functions/100_publish.sql); which worker is woken (parent/dispatch/waker.py).
+publishing (outbox/relay.py, outbox/sql/publish.sql); which worker is woken (parent/dispatch/waker.py).
 """
 
 import asyncio

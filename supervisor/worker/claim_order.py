@@ -7,7 +7,7 @@ recent jobs, and those that an old snapshot anywhere in the server keeps from be
     250 ms before the claim (the look-back)  if it read the lane to its end
     the lowest row that it saw unclaimed     otherwise
 
-In a backlog, the next claim skips what other workers have claimed since (functions/053_fronts.sql).
+In a backlog, the next claim skips what other workers have claimed since (functions/053_shared_cursor.sql).
 
 A job can still appear below a mark. The worker finds it nevertheless:
 

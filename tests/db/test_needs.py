@@ -1,4 +1,4 @@
-"""Jobs that lack something outside of the database: who waits, who probes, who is charged (049_needs.sql)."""
+"""Jobs that lack something outside of the database: who waits, who probes, who is charged (features/needs/sql)."""
 
 import asyncio
 from datetime import timedelta

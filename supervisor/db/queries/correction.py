@@ -1,6 +1,6 @@
 """The statements that correct a stored job, as operations for any connection.
 
-Elsewhere: what they do (functions/083_correct.sql); their order (control/correction.py).
+Elsewhere: what they do (functions/083_edit_job.sql); their order (control/correction.py).
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
--- job_to_correct: lock a job that can be corrected, and read it. See functions/083_correct.sql.
+-- job_to_correct: lock a job that can be corrected, and read it. See functions/083_edit_job.sql.
 --
 -- Returns  its kind, its payload, and the arguments that its handler's keys and tags name.
 select j.kind, j.payload::text, coalesce(j.declared -> 'arguments', '{}')::text from {schema}.job_to_correct(%(id)s::bigint) j
 
 
--- correct_job: a command of an operator. See functions/083_correct.sql.
+-- correct_job: a command of an operator. See functions/083_edit_job.sql.
 --
 -- Params   remove: a JSON array.
 select * from {schema}.correct_job(

@@ -7,7 +7,7 @@ Always true: every count stops at a limit. While an old snapshot is open, dead r
 may have to read many of them. So counting ends after a time limit. Then the result is unknown, which does not mean that
 nothing waits.
 
-Elsewhere: which job may pass (functions/046_gate.sql); the doctor's questions (doctor.py).
+Elsewhere: which job may pass (features/keys/sql/gates.sql); the doctor's questions (doctor.py).
 """
 
 from typing import Any, Final, NamedTuple

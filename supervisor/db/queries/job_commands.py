@@ -1,7 +1,7 @@
 """The statements of commands for jobs, as operations for any connection. Each takes the ids of one batch.
 
-Elsewhere: what a command does to a job (functions/080_operate.sql); finding jobs by a filter (finding.py); the only
-caller (control/).
+Elsewhere: what a command does to a job (functions/080_job_commands.sql); finding jobs by a filter (finding.py); the
+only caller (control/).
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ select count(*) filter (where x.queued is null and not x.buried or x.queued = 'w
               exists (select from {schema}.dead_letter d where d.id = i.id offset 0) as buried) x
 
 
--- retry_job_from: retry jobs one after the other, and let them begin again at a step. See functions/057_steps.sql.
+-- retry_job_from: retry jobs one after the other, and let them begin again at a step. See durable/sql/repair.sql.
 --
 -- Params   ids. step: null: at their start.
 select b.id from unnest(%(ids)s::bigint[]) as i (id)
@@ -60,13 +60,13 @@ select k.name || case when k.number > 1 then '#' || k.number else '' end, k.item
  order by k.place
 
 
--- answer_step: say what became of a step, and retry its job. See functions/057_steps_repair.sql.
+-- answer_step: say what became of a step, and retry its job. See durable/sql/repair.sql.
 --
 -- Params   id, step. value: JSON text of what the step returned; null: run it again.
 select {schema}.answer_step(%(id)s::bigint, %(step)s, %(value)s::json, %(value)s::text is null)
 
 
--- reschedule_job: change when queued jobs are due. See functions/080_operate.sql.
+-- reschedule_job: change when queued jobs are due. See functions/080_job_commands.sql.
 --
 -- Params   ids. at: a point in time, or delay_s: seconds from now. Without either, the jobs are due now.
 -- Returns  id, the new time, and what the job waited for before this statement: need, sleep (also a step's pause),

@@ -3,7 +3,8 @@
 select others, is_new, md5(%(kinds)s::jsonb::text) from {schema}.declare_kinds(%(kinds)s::jsonb, %(ttl_s)s)
 
 
--- catch_up_follow_ups: add the follow-ups of the jobs that have ended in the last seconds. See functions/062_follow_ups.sql.
+-- catch_up_follow_ups: add the follow-ups of the jobs that have ended in the last seconds. See
+-- features/follow_ups/sql/when_dead.sql.
 select {schema}.catch_up_follow_ups(%(kinds)s::text[], now() - make_interval(secs => %(seconds)s::float8))
 
 

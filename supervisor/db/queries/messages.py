@@ -1,6 +1,6 @@
 """Sends messages to jobs, and reads those that wait.
 
-Elsewhere: the SQL functions (schema/functions/057_steps_sending.sql); receiving them (durable/queries/steps.py).
+Elsewhere: the SQL functions (durable/sql/messages_send.sql); receiving them (durable/queries/steps.py).
 """
 
 from __future__ import annotations

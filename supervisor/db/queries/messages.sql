@@ -1,4 +1,4 @@
--- try_send: send a message to a job. See functions/057_steps_sending.sql.
+-- try_send: send a message to a job. See durable/sql/messages_send.sql.
 --
 -- Params   id, topic. value: JSON text.
 -- Returns  null, or why the job takes no message.
@@ -22,11 +22,11 @@ select m.topic, to_json(m.sent_at) #>> '{}', left(m.value::text, coalesce(%(char
  order by m.id
 
 
--- try_send_or_start: send a message to the job with a unique key, or add it. See functions/057_steps_sending.sql.
+-- try_send_or_start: send a message to the job with a unique key, or add it. See durable/sql/messages_send.sql.
 select id, created, refusal from {schema}.try_send_or_start(%(job)s::text::jsonb, %(topic)s::text, %(value)s::text::json)
 
 
--- hand_on_messages: move what an ended job has not received to another one. See functions/057_steps_sending.sql.
+-- hand_on_messages: move what an ended job has not received to another one. See durable/sql/messages_send.sql.
 select moved, refusal from {schema}.hand_on_messages(%(ended)s::bigint, %(to)s::bigint)
 
 

@@ -136,19 +136,19 @@ select extract(epoch from min(s.expires_at) - clock_timestamp())::float8
  where s.closed_at is null and s.parent is distinct from %(parent)s
 
 
--- cancels_of: find out which of these runs were cancelled. See functions/080_operate.sql.
+-- cancels_of: find out which of these runs were cancelled. See functions/080_job_commands.sql.
 select c.id, c.claims, c.kill_in_s, (select j.finish_by from {schema}.job j where j.id = c.id) <= clock_timestamp()
   from {schema}.cancels_of(%(ids)s::bigint[], %(claims)s::bigint[]) c
 
 
--- pass_gates: let jobs pass their gates if they no longer have to wait. See functions/046_notes.sql.
+-- pass_gates: let jobs pass their gates if they no longer have to wait. See functions/046_timers.sql.
 --
 -- Params   since: read notes from this time on, in epoch seconds. most: the most notes to handle.
 select looked, let_in, next_s, read_ms, expired, needs, overdue, nullif(current_setting('pg_supervisor.unreceived', true), '')::jsonb
   from {schema}.pass_gates(to_timestamp(%(since)s::float8), %(most)s)
 
 
--- set_note_aside: set aside what a check of the gates does first. See functions/046_notes.sql.
+-- set_note_aside: set aside what a check of the gates does first. See functions/046_timers.sql.
 --
 -- Params   since: as for pass_gates.
 select gate, key from {schema}.set_note_aside(to_timestamp(%(since)s::float8))

@@ -1,8 +1,9 @@
--- finish_job: acknowledge one job in the transaction of its handler, or fail. See functions/055_results.sql.
+-- finish_job: acknowledge one job in the transaction of its handler, or fail. See
+-- functions/055_finish_in_transaction.sql.
 select {schema}.finish_job(%(session)s, %(id)s, %(claims)s, %(took)s, %(keep)s)
 
 
--- finish_with_results: acknowledge jobs and store their results. See functions/055_results.sql.
+-- finish_with_results: acknowledge jobs and store their results. See features/results/sql/results.sql.
 --
 -- Params   session. ids, claims, took, results, for_s: arrays of one length. keep.
 -- Returns  the ids that were acknowledged. An id is missing if the job's lease was lost.
@@ -10,5 +11,6 @@ select * from {schema}.finish_with_results(%(session)s, %(ids)s::bigint[], %(cla
                                            %(results)s::text[], %(for_s)s::float8[])
 
 
--- bury_finished: make a job dead that its handler's transaction has ended before a step. See functions/055_results.sql.
+-- bury_finished: make a job dead that its handler's transaction has ended before a step. See
+-- functions/055_finish_in_transaction.sql.
 select {schema}.bury_finished(%(job)s::jsonb || jsonb_build_object('payload', %(payload)s::jsonb, 'headers', %(headers)s::jsonb), %(keep)s)

@@ -6,7 +6,7 @@
 Always true: a reader's place is its offset, so it may lose notifications and connections. It also asks without a
 notification, soon after an event and once a second at last. Afterwards the caller's connection is as before.
 
-Elsewhere: the SQL functions (schema/functions/057_steps_streams.sql); the public functions (client/streams.py).
+Elsewhere: the SQL functions (durable/sql/streams.sql); the public functions (client/streams.py).
 """
 
 from __future__ import annotations

@@ -13,8 +13,9 @@ The SQL has the lists as placeholders. `{g.buried_columns}` is the same list wit
     {added_columns}    the columns of ADDED, each with a comma before it; they are the last columns of the view
     {new_columns}      the columns that a producer sets; new_job() in functions/031_enqueue_many.sql reads them
 
-Elsewhere: lists of options (option_lists.py); the functions that move rows (functions/050_work.sql, 055_results.sql,
-060_settle.sql, 080_operate.sql); the view (functions/015_jobs.sql).
+Elsewhere: lists of options (option_lists.py); the functions that move rows (functions/050_work.sql,
+055_finish_in_transaction.sql, 060_settle.sql, 080_job_commands.sql; features/results/sql/results.sql); the view
+(functions/015_jobs.sql).
 """
 
 from collections.abc import Mapping

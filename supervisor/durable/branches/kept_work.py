@@ -4,7 +4,7 @@ The work may depend on that step: for example, child jobs may have filled a fold
 the work may be wrong too. A workflow therefore stops before any step runs, and a second retry confirms that the work
 should be kept. Other handlers only log a warning.
 
-Elsewhere: the steps that a retry repeats anyway (db/schema/functions/062_follow_ups_undo.sql, journal/outdated.py).
+Elsewhere: the steps that a retry repeats anyway (features/follow_ups/sql/compensation.sql, journal/outdated.py).
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ reported after a message in the same batch, because the handler may cancel the o
 timeout is reported only after the handler has received everything that arrived before it, even for waits that start
 late.
 
-Elsewhere: when the job releases its worker (progress.py); the SQL (db/schema/functions/057_steps.sql).
+Elsewhere: when the job releases its worker (progress.py); the SQL (durable/sql/journal.sql).
 """
 
 from __future__ import annotations

@@ -7,7 +7,7 @@
 Always true: changes are stored in order. A finished attempt can write nothing more, so a thread that it left running
 cannot mix its chunks into those of the next attempt.
 
-Elsewhere: parts that are still open when their run ends (db/schema/functions/057_steps_streams.sql); reading streams
+Elsewhere: parts that are still open when their run ends (durable/sql/streams.sql); reading streams
 (client/streams.py).
 """
 

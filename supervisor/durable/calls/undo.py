@@ -4,7 +4,7 @@
 
 Always true: the original job does not run in between. If it is retried, it waits until its failure handler is done.
 
-Elsewhere: what a retry repeats (db/schema/functions/062_follow_ups_undo.sql).
+Elsewhere: what a retry repeats (features/follow_ups/sql/compensation.sql).
 """
 
 from __future__ import annotations

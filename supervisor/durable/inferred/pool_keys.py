@@ -2,7 +2,7 @@
 
 Always true: a repeated item, identified by its arguments, keeps its key, and no other item gets that key.
 
-Elsewhere: all other keys (journal/keys.py); the header (`undone_uses` in db/schema/functions/062_follow_ups_undo.sql).
+Elsewhere: all other keys (journal/keys.py); the header (`undone_uses` in features/follow_ups/sql/compensation.sql).
 """
 
 from __future__ import annotations

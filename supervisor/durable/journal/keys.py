@@ -8,7 +8,7 @@
 Always true: no two steps of a job share a key, unless one repeats the other. The choice depends only on stored data, so
 a call that was lost before its step was recorded gets the same key again.
 
-Elsewhere: what happens to keys after a compensation (db/schema/functions/062_follow_ups_undo.sql).
+Elsewhere: what happens to keys after a compensation (features/follow_ups/sql/compensation.sql).
 """
 
 from __future__ import annotations

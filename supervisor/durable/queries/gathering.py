@@ -1,6 +1,6 @@
 """The statements of `job.gather`, with one operation for each. A member is a job that is gathered.
 
-Elsewhere: the SQL functions (schema/functions/057_steps_gathering.sql); the caller (durable/calls/gather.py).
+Elsewhere: the SQL functions (durable/sql/child_jobs.sql); the caller (durable/calls/gather.py).
 """
 
 from collections.abc import Sequence

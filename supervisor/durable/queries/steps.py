@@ -1,6 +1,6 @@
 """The statements of a durable job's journal, with one typed function for each: store steps, read them, wait in them.
 
-Elsewhere: the SQL functions (schema/functions/057_steps.sql); what a run does with its steps (durable/).
+Elsewhere: the SQL functions (durable/sql/journal.sql); what a run does with its steps (durable/).
 """
 
 import json

@@ -1,4 +1,4 @@
--- store_steps: store what running jobs have begun, ended or seen. See functions/057_steps.sql.
+-- store_steps: store what running jobs have begun, ended or seen. See durable/sql/journal.sql.
 --
 -- Params   session. The others are arrays with one entry for each step.
 -- Returns  the positions in the arrays (from 1) that were stored. If one is missing, the run has lost its job.
@@ -9,14 +9,14 @@ select * from {schema}.store_steps(
     %(identities)s::text[], %(items)s::text[])
 
 
--- journal_of: the steps that jobs have begun, for each job in their order. See functions/057_steps.sql.
+-- journal_of: the steps that jobs have begun, for each job in their order. See durable/sql/journal.sql.
 --
 -- Params   ids: ascending.
 select id, name, number, place, kind, state, value, failures, origin, seen, again, took_s, left_s, ends, ago_s, last_error, identity
   from {schema}.read_journals(%(ids)s::bigint[])
 
 
--- await_steps: say in which steps running jobs wait, and learn which waits are over. See functions/057_steps.sql.
+-- await_steps: say in which steps running jobs wait, and learn which waits are over. See durable/sql/journal.sql.
 --
 -- Returns  no row for a run that has lost its job. Otherwise an empty row, and then one for each wait, in their order.
 select id, ends, value, ago_s, left_s from {schema}.await_steps(

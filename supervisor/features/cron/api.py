@@ -20,7 +20,7 @@ Always true: `check_command` finds every mistake in the arguments of a command b
 next runs that are shown are the ones that supervisors will fire: both are computed from the same row by the same code.
 
 Elsewhere: the page for users (docs/cron.md); ticks (features/cron/timetable.py); the statements
-(features/cron/queries.py, functions/085_cron.sql).
+(features/cron/queries.py, features/cron/sql/schedules.sql).
 """
 
 from __future__ import annotations

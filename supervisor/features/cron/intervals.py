@@ -1,6 +1,6 @@
 """The lengths of time of a schedule: its interval, which is stored as a text such as "every 90m", and its jitter.
 
-Elsewhere: the same rules in SQL (timing_of in functions/084_timing.sql); ticks (timetable.py).
+Elsewhere: the same rules in SQL (timing_of in features/cron/sql/timing.sql); ticks (timetable.py).
 """
 
 import re

@@ -17,7 +17,7 @@ There may be thousands of entries. A look reads only those that are due or new, 
 that fails, each is sent by itself, so that one bad entry holds up no other.
 
 Elsewhere: ticks (supervisor/features/cron/timetable.py); what the statements promise
-(db/schema/functions/085_cron.sql).
+(features/cron/sql/schedules.sql).
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """Recognizes schedules that are valid, but probably do not fire when their author expects.
 
 Elsewhere: steps beyond their field (`misleading_step` in timetable.py); the warning about intervals in SQL
-(functions/085_cron.sql).
+(features/cron/sql/schedules.sql).
 """
 
 import re

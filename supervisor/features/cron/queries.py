@@ -5,8 +5,8 @@
 
 Always true: one statement does everything for a firing. If it is sent twice, the second one has no effect.
 
-Elsewhere: what the statements do (functions/085_cron.sql); when entries are due (supervisor/model/cron.py); the part of
-the service that fires them (features/cron/parent.py).
+Elsewhere: what the statements do (features/cron/sql/schedules.sql); when entries are due (supervisor/model/cron.py);
+the part of the service that fires them (features/cron/parent.py).
 """
 
 from __future__ import annotations

@@ -60,7 +60,7 @@ select count(*) filter (where s.retired_at is null and s.paused_at is null and s
 
 
 -- fire_schedules: add the jobs for due ticks of entries and set their next ticks, once in the whole cluster. See
--- functions/085_cron.sql.
+-- features/cron/sql/schedules.sql.
 --
 -- Params   due: a JSON array of objects with name, revision, at, ticks, skipped, following.
 -- Returns  the name of each entry that was fired, with the columns of fire_ticks.
@@ -71,7 +71,7 @@ select d.name, f.job, f.late_s, f.held
 
 
 -- unfilled_schedules: list encrypted entries whose keys are not filled as their handler declares them now. See
--- keys_to_fill in functions/085_cron.sql.
+-- keys_to_fill in features/cron/sql/schedules.sql.
 --
 -- Params   name: only this entry; null: all. after: only entries with a later name.
 select s.name, s.revision, s.payload::text, k.declared
@@ -99,7 +99,7 @@ update {schema}.schedule s
 returning s.name
 
 
--- plan_schedules: store when entries are due next, or why that cannot be computed. See functions/085_cron.sql.
+-- plan_schedules: store when entries are due next, or why that cannot be computed. See features/cron/sql/schedules.sql.
 --
 -- Params   plans: a JSON array of objects with name, revision, next_at, problem.
 -- Returns  how many of them were new.

@@ -3,7 +3,7 @@
 Today a failure handler is treated as a compensation. It holds the keys of the failed job, and the child jobs are
 cancelled for it. In release 0.3.0 it was an ordinary job. Workers tell the database which rules each kind has.
 
-Elsewhere: the same question in SQL (`keeps_follow_ups` in db/schema/functions/062_follow_ups.sql).
+Elsewhere: the same question in SQL (`keeps_follow_ups` in features/follow_ups/sql/lookups.sql).
 """
 
 from __future__ import annotations

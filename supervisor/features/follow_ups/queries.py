@@ -1,6 +1,6 @@
 """Follow-ups of jobs that have ended badly (when_dead).
 
-Elsewhere: what the statements do (functions/062_follow_ups.sql).
+Elsewhere: what the statements do (features/follow_ups/sql/when_dead.sql).
 """
 
 from __future__ import annotations

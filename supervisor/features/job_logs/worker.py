@@ -6,7 +6,7 @@ Always true: no job waits for this or fails because of it. It has a connection o
 log. A job that logs nothing never gets here. While the database takes no logs, a limited number of bytes waits. The
 oldest logs beyond that are dropped, and the service's log says how many.
 
-Elsewhere: which lines are kept (features/job_logs/model.py); the statement (functions/056_logs.sql).
+Elsewhere: which lines are kept (features/job_logs/model.py); the statement (features/job_logs/sql/store_logs.sql).
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ change is part of the caller's transaction.
 Always true: bad input is refused before any statement is sent. A closed need never holds jobs for ever: after its time
 jobs probe.
 
-Elsewhere: the page for users (docs/outages.md); how a need closes by itself (db/schema/functions/049_needs.sql).
+Elsewhere: the page for users (docs/outages.md); how a need closes by itself (features/needs/sql/circuit_breaker.sql).
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ SMTP 421). Its causes (`raise ... from error`) count too. All other errors are t
 
 Always true: finding the names of a job raises nothing; a job whose payload cannot be read needs nothing.
 
-Elsewhere: the exception Unavailable (outcome.py); what follows from it (db/schema/functions/049_needs.sql).
+Elsewhere: the exception Unavailable (outcome.py); what follows from it (features/needs/sql/circuit_breaker.sql).
 """
 
 from __future__ import annotations

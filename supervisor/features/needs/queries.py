@@ -1,6 +1,6 @@
 """Statements about needs: what workers report, and what people read and command.
 
-Elsewhere: the functions (db/schema/functions/049_needs.sql); the public module (supervisor/needs.py).
+Elsewhere: the functions (features/needs/sql/circuit_breaker.sql); the public module (supervisor/needs.py).
 """
 
 from __future__ import annotations
@@ -60,7 +60,7 @@ class Need(NamedTuple):
 
 
 class Evidence(NamedTuple):
-    """What a run has shown about a need. `need_seen` in 049_needs.sql explains the fields."""
+    """What a run has shown about a need. `need_seen` in features/needs/sql/circuit_breaker.sql explains the fields."""
 
     need: str
     what: Literal["lacked", "run", "all steps", "site", "waits"]

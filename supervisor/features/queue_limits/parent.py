@@ -4,8 +4,8 @@
     each tick ----refresh--+-->     resumed, limit raised or removed -> one worker looks for jobs
                                     limited for the first time -------> count the running jobs; claims wait for that
 
-Always true: each claim obeys the settings by itself (db/schema/functions/045_queue.sql), so nothing here can exceed a
-limit. If a notification is lost, the next tick brings the change.
+Always true: each claim obeys the settings by itself (features/queue_limits/sql/settings.sql), so nothing here can
+exceed a limit. If a notification is lost, the next tick brings the change.
 
 Elsewhere: what its callbacks do (parent/dispatch/dispatch.py).
 """

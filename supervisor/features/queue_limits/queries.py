@@ -2,8 +2,8 @@
 
     set_queue --> not counted: nothing is claimed --> await_claims, running_of ..., count_queue --> claims go on
 
-Elsewhere: what the settings mean (functions/045_queue.sql); changing them (supervisor/queues.py); when the jobs are
-counted (features/queue_limits/parent.py, cli/queues.py).
+Elsewhere: what the settings mean (features/queue_limits/sql/settings.sql); changing them (supervisor/queues.py); when
+the jobs are counted (features/queue_limits/parent.py, cli/queues.py).
 """
 
 from __future__ import annotations

@@ -21,13 +21,13 @@ select q.name, to_json(q.paused_at) #>> '{}', q.paused_by, q.max_running, to_jso
 select distinct l.queue from {schema}.lane l order by l.queue
 
 
--- running_of: find the running jobs in the next part of a queue's rows. See functions/045_queue.sql.
+-- running_of: find the running jobs in the next part of a queue's rows. See features/queue_limits/sql/permits.sql.
 select ids, tokens, priority, at, id from {schema}.running_of(%(queue)s, %(priority)s, %(at)s, %(id)s, %(most)s)
 
 
--- await_claims: wait until every claim that is under way has ended. See functions/045_queue.sql.
+-- await_claims: wait until every claim that is under way has ended. See features/queue_limits/sql/permits.sql.
 select {schema}.await_claims()
 
 
--- count_queue: store which jobs already ran when a queue got its limit. See functions/045_queue.sql.
+-- count_queue: store which jobs already ran when a queue got its limit. See features/queue_limits/sql/permits.sql.
 select {schema}.count_queue(%(queue)s, %(limited_at)s, %(ids)s::bigint[], %(tokens)s::bigint[])

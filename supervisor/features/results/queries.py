@@ -4,9 +4,9 @@
     Hub      the same for many jobs at once; jobs that are added while a query runs go into the next query
 
 Always true: a waiter first listens, then registers, then reads the state of the job. If the job is about to end at that
-moment, it is queried again within milliseconds. functions/055_results.sql explains why no end can be missed. A query is
-sent after each notification, and also every 5 to 7.5 s, in case a notification was lost. Behind a pooler nothing
-listens, and a query is sent at least once a second. Afterwards the caller's connection is as before: not in a
+moment, it is queried again within milliseconds. features/results/sql/results.sql explains why no end can be missed. A
+query is sent after each notification, and also every 5 to 7.5 s, in case a notification was lost. Behind a pooler
+nothing listens, and a query is sent at least once a second. Afterwards the caller's connection is as before: not in a
 transaction, not listening, and with its own autocommit setting. If that cannot be achieved, it is closed.
 
 Elsewhere: the public functions (supervisor/features/results/api.py).

@@ -1,6 +1,6 @@
 """The statements about where running jobs are: questions and answers.
 
-Elsewhere: the table (schema/functions/056_stacks.sql).
+Elsewhere: the table (features/stacks/sql/stack_requests.sql).
 """
 
 from __future__ import annotations

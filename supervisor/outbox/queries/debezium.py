@@ -2,7 +2,7 @@
 
 Always true: a switch may be interrupted and repeated at any point. No event is lost or overtaken by that.
 
-Elsewhere: how events reach the log (functions/105_debezium.sql); the connector's configuration (outbox/debezium.py).
+Elsewhere: how events reach the log (outbox/sql/debezium.sql); the connector's configuration (outbox/debezium.py).
 """
 
 from collections.abc import Iterator

@@ -4,7 +4,7 @@
     many   select ... publish_many(jsonb)       one statement per part of a bulk
 
 Elsewhere: checks (supervisor/model/new_event.py); the caller of this module (supervisor/client/publish.py); sending
-(supervisor/adapters); the SQL functions (functions/100_publish.sql).
+(supervisor/adapters); the SQL functions (outbox/sql/publish.sql).
 """
 
 from __future__ import annotations

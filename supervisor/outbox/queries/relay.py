@@ -1,6 +1,6 @@
 """The statements of a relay, with one typed function for each: leading parts, reading, confirming and refusing events.
 
-Elsewhere: the SQL functions (functions/110_relay.sql, 120_inbox.sql); when and how often each is sent (outbox/).
+Elsewhere: the SQL functions (outbox/sql/relay.sql, outbox/sql/inbox.sql); when and how often each is sent (outbox/).
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ and the jobs that ran beside it are queued again, uncharged. If the job or its h
 worker is killed. A job that has missed its deadline is stopped in the same way. But its worker is not killed while
 another job of the same batch may go on: the call was not asked to stop then.
 
-Elsewhere: the command itself (functions/080_operate.sql); how a handler is stopped (worker/run.py); the recovery
+Elsewhere: the command itself (functions/080_job_commands.sql); how a handler is stopped (worker/run.py); the recovery
 (parent/workers/crash_policy.py).
 """
 

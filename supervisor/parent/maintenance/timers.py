@@ -17,7 +17,7 @@ note may stay unread for up to a minute if its transaction was open for seconds 
 
 If no notification tells this supervisor of the jobs that a look has admitted, the look itself wakes a worker.
 
-Elsewhere: which jobs may run (db/schema/functions/046_gate.sql); which expire (048_start_by.sql).
+Elsewhere: which jobs may run (features/keys/sql/gates.sql); which expire (features/deadlines/sql/start_within.sql).
 """
 
 import asyncio
