@@ -1,6 +1,7 @@
 """Replaces the strings in a release's tests that quote a message whose wording has changed.
 
-rewordings.json lists them: the source of each old string and of its new form, by function or constant of a test file.
+rewordings.json lists them: the source of each old string and of its new form, by the name of a function or constant.
+It names no files, because tests move between releases.
 When a commit has reworded messages and adapted today's tests, this command adds the same edits to that list:
 
     python -m tests.released.rewordings BEFORE AFTER
@@ -22,20 +23,19 @@ LIST = Path(__file__).with_name("rewordings.json")
 
 
 def listed() -> dict[str, dict[str, str]]:
-    """The new source of each old string, by the id of the function or constant that contains it."""
+    """The new source of each old string, by the name of the function or constant that contains it."""
     return json.loads(LIST.read_text())
 
 
-def reworded(path: str, source: str, table: dict[str, dict[str, str]]) -> str:
-    """*source* of the test file *path*, with the strings that *table* replaces. The line numbers stay."""
-    if not any(key.startswith(f"{path}::") for key in table):
-        return source
+def reworded(source: str, table: dict[str, dict[str, str]]) -> str:
+    """The *source* of a test file, with the strings that *table* replaces. The line numbers stay."""
     lines = source.encode().splitlines(keepends=True)
     found = [
         (node, new)
         for name, definition in _definitions(source)
+        if name in table
         for node in _strings(definition)
-        if (new := table.get(f"{path}::{name}", {}).get(ast.unparse(node)))
+        if (new := table[name].get(ast.unparse(node)))
     ]
     for node, new in sorted(found, key=lambda one: (one[0].lineno, one[0].col_offset), reverse=True):
         first, last = node.lineno - 1, node.end_lineno - 1
@@ -82,9 +82,9 @@ def main(before: str, after: str) -> None:
         new = dict(_definitions(_git("show", f"{after}:{path}")))
         for name, old in _definitions(source):
             if name in new and (pairs := changes(old, new[name])):
-                known = table.get(f"{path}::{name}", {})
-                table[f"{path}::{name}"] = pairs | {one: pairs.get(other, other) for one, other in known.items()}
-        for name, edited in _definitions(reworded(path, source, table)):
+                known = table.get(name, {})
+                table[name] = pairs | {one: pairs.get(other, other) for one, other in known.items()}
+        for name, edited in _definitions(reworded(source, table)):
             if name in new and ast.dump(edited) != ast.dump(new[name]):
                 print(f"{path}::{name} has changed in other ways too")
     LIST.write_text(json.dumps(table, indent=1, sort_keys=True, ensure_ascii=False) + "\n")

@@ -45,13 +45,12 @@ def unpack(release: str, commit: str, root: Path, old_package: Path) -> None:
     edits = {"tests/support/database.py": (_MIGRATE, f"{_PREPARE}; {_MIGRATE}")} | of_release(release, EDITS)
     new_wording = rewordings.listed()
     for file in (root / "tests").rglob("*.py"):
-        path = str(file.relative_to(root))
-        text, pairs = file.read_text(), edits.get(path, ())
+        text, pairs = file.read_text(), edits.get(str(file.relative_to(root)), ())
         for old, new in zip(pairs[::2], pairs[1::2], strict=True):
             before, after = text.split(old)
             text = before + new + after
         text = _DROPS_SETTINGS.sub(r'if \2 == "SUPERVISOR_AS_RELEASE" or \1', text)
-        file.write_text(follow_moves(rewordings.reworded(path, text, new_wording)))
+        file.write_text(follow_moves(rewordings.reworded(text, new_wording)))
 
 
 def follow_moves(source: str) -> str:

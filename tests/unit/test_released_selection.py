@@ -101,9 +101,9 @@ def test_a_case_that_passes_only_when_repeated_is_named(tmp_path):
 def test_a_reworded_message_is_replaced_only_in_the_function_that_was_adapted():
     old = 'def test_a(n):\n    assert "é" + ("one "\n        "two") == f"job {n} ends"\ndef test_b(): "é" + "one two"\n'
     new = 'def test_a(n):\n    assert "é" + "three" == f"job {n} has finished"\n'
-    table = {"tests/test_x.py::test_a": rewordings.changes(ast.parse(old).body[0], ast.parse(new).body[0])}
+    table = {"test_a": rewordings.changes(ast.parse(old).body[0], ast.parse(new).body[0])}
 
-    edited = rewordings.reworded("tests/test_x.py", old, table)
+    edited = rewordings.reworded(old, table)
 
     assert ast.unparse(ast.parse(edited)) == ast.unparse(ast.parse(new + 'def test_b(): "é" + "one two"'))
     assert edited.count("\n") == old.count("\n")

@@ -2,7 +2,7 @@
 
 They are about lanes, sweeps, the parent's own row, gates, vacuums and counts.
 
-Elsewhere: sessions and settling (worker.py); when and how often each is sent (parent/maintenance, parent/reporting).
+Elsewhere: sessions (sessions.py); when and how often each is sent (parent/maintenance, parent/reporting).
 """
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
