@@ -73,7 +73,7 @@ def test_a_name_is_given_once_and_another_is_refused(db: Database) -> None:
     migrate(db.conninfo, database_name="eu")
     first = add(db)
     assert [migrate(db.conninfo, database_name=name).named for name in ("eu", None)] == [None, None]
-    with pytest.raises(SettingsInvalid, match="the address of us is named eu"):
+    with pytest.raises(SettingsInvalid, match="the database at the URL of us is named eu"):
         migrate(db.conninfo, database_name="us")
     assert add(db) == first + 1
 
