@@ -518,7 +518,9 @@ class Fields(BaseSettings):
         "auto",
     )
     log_level: Literal["debug", "info", "warning", "error"] = _setting(
-        "Minimum log level: `debug`, `info`, `warning` or `error`.", "info"
+        "Minimum log level: `debug`, `info`, `warning` or `error`. If your own logging configuration is stricter, for "
+        "example on the root logger, that level wins. See [logs.md](logs.md#log-levels).",
+        "info",
     )
     traces: str = _setting(
         "Create OpenTelemetry spans for jobs. Requires the `otel` extra. `on` configures a tracer provider from the "
