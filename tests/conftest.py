@@ -204,3 +204,14 @@ def service(db: Database, request: pytest.FixtureRequest) -> Iterator[Callable[.
     yield start
     for one in reversed(started):
         one.close()
+
+
+@pytest.fixture
+def report(capsys: pytest.CaptureFixture[str]) -> Callable[[str], None]:
+    """Show a measured figure in the test's output, whatever pytest captures."""
+
+    def show(text: str) -> None:
+        with capsys.disabled():
+            print(f"\n    {text}", flush=True)
+
+    return show

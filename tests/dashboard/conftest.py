@@ -36,14 +36,3 @@ def browser(chromium: Browser) -> Browser:
     """The browser as if freshly started."""
     chromium.fresh()
     return chromium
-
-
-@pytest.fixture
-def report(capsys: pytest.CaptureFixture[str]) -> Callable[[str], None]:
-    """Show a measured figure in the test's output, whatever pytest captures."""
-
-    def show(text: str) -> None:
-        with capsys.disabled():
-            print(f"\n    {text}", flush=True)
-
-    return show

@@ -2,7 +2,7 @@
 
 import os
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import pytest
 
@@ -43,14 +43,3 @@ def stack(engine: set[str], tmp_path_factory: pytest.TempPathFactory) -> Iterato
         yield one
     finally:
         one.close()
-
-
-@pytest.fixture
-def report(capsys: pytest.CaptureFixture[str]) -> Callable[[str], None]:
-    """Show a measured figure in the test's output, whatever pytest captures."""
-
-    def show(text: str) -> None:
-        with capsys.disabled():
-            print(f"\n    {text}", flush=True)
-
-    return show

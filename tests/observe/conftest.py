@@ -23,14 +23,3 @@ def service(service: Callable[..., Service], tmp_path: Path) -> Callable[..., Se
         return service(**options)
 
     return start
-
-
-@pytest.fixture
-def report(capsys: pytest.CaptureFixture[str]) -> Callable[[str], None]:
-    """Show a measured figure in the test's output, whatever pytest captures."""
-
-    def show(text: str) -> None:
-        with capsys.disabled():
-            print(f"\n    {text}", flush=True)
-
-    return show
