@@ -35,15 +35,19 @@ install "$extras" --requirement "$work/tools.txt" \
 [ -n "$quick" ] || run_tests "$@" -n 0 tests/unit/test_log.py # alone: it reads the log of its process, where other tests leave late lines
 [ -n "$quick" ] || run_tests "$@" \
     tests/unit --ignore tests/unit/test_log.py --ignore tests/unit/test_typing.py --ignore tests/unit/test_circles.py \
+    tests/cron/test_timetable.py tests/durable/test_thread_inspection.py tests/forecast/test_estimate.py \
+    tests/needs/test_model.py tests/needs/test_outage_errors.py tests/outbox/test_driver.py \
+    tests/outbox/test_event_buffer.py tests/outbox/test_event_content.py tests/queue_limits/test_parent.py \
+    tests/stacks/test_reading_threads.py \
     tests/adapters \
     tests/testing/test_drain.py tests/testing/test_durable.py tests/testing/test_run.py \
     tests/durable/test_block_exits.py tests/durable/test_gather.py tests/durable/test_unseen_changes.py \
-    tests/db/test_link.py tests/db/test_results.py tests/db/test_service_connection.py \
+    tests/db/test_link.py tests/results/test_sql.py tests/db/test_service_connection.py \
     tests/process/test_drain.py tests/process/test_sentry.py tests/process/test_traces.py \
     tests/faults/test_pool.py \
     tests/e2e/test_cli.py \
     tests/observe/test_numbers.py \
-    tests/dashboard/test_access.py tests/dashboard/test_looking.py \
+    tests/dashboard/test_access.py tests/dashboard/test_worker_activity.py \
     tests/outbox/test_brokers.py::test_events_arrive_once_in_order_per_key_as_cloud_events \
     tests/outbox/test_rabbitmq_queues.py::test_a_queue_that_is_deleted_and_made_again_is_consumed_again
 

@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from bench.tools.ports import free_port
-from tests.e2e.test_durable_pages import ROOT, environment
+from tests.durable.test_docs import ROOT, environment
 from tests.support.browser import CANARY, PHONE
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until

@@ -23,7 +23,7 @@ from supervisor.errors import InvalidJob, UniqueConflict
 from supervisor.features.forecast import queries as forecast
 from supervisor.model.new_job import NewJob
 from tests.db.shared import shares_db
-from tests.db.test_lent_connections import claimed, ending
+from tests.db.test_pooled_connections import claimed, ending
 from tests.e2e.test_cli import Cli
 from tests.support import logins
 from tests.support.database import Database

@@ -10,7 +10,7 @@ from django.test import Client, override_settings
 from django.test.utils import setup_test_environment, teardown_test_environment
 
 from supervisor import enqueue
-from tests.db.test_begun import waiting
+from tests.durable.test_waiting_jobs import waiting
 from tests.support.database import Database
 from tests.support.queue import Holder
 

@@ -10,7 +10,7 @@ from supervisor.errors import MessageTimeout, SignalTimeout
 from supervisor.testing import drain, run
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, shared_dbs, stage  # noqa: F401
-from tests.durable.test_follow_ups import declared
+from tests.follow_ups.test_when_dead import declared
 
 pytestmark = shares_db
 # ruff: noqa: F811 - the fixtures

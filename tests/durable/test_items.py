@@ -16,7 +16,7 @@ from supervisor.errors import InvalidJob
 from supervisor.testing import survives
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, key, shared_dbs, stage, turned  # noqa: F401
-from tests.durable.test_follow_ups import declared
+from tests.follow_ups.test_when_dead import declared
 
 pytestmark = shares_db
 # ruff: noqa: F811 - the fixtures

@@ -10,7 +10,7 @@ from supervisor import Cancel, Ended, Job, adapters, handler, workflow
 from supervisor.control.retry_preview import preview
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, key, shared_dbs, stage, turned  # noqa: F401
-from tests.durable.test_follow_ups import declared, undoing
+from tests.follow_ups.test_when_dead import declared, undoing
 
 pytestmark = shares_db
 # ruff: noqa: F811 - the fixtures

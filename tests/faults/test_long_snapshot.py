@@ -59,7 +59,7 @@ async def look(db: Database) -> TableHealth:
 
 @pytest.mark.timeout(900 if FULL else 120)
 def test_a_long_transaction_elsewhere_does_not_slow_the_queue(db: Database, roles: Roles, service: Start) -> None:
-    """The service reports the age and the owner of the oldest snapshot. db/test_pinned.py counts pages of claims."""
+    """The service reports the age and the owner of the oldest snapshot. db/test_old_snapshot.py counts pages."""
     worker = roles.login("worker")
     db.server.execute(f"grant pg_read_all_stats to {roles.name_of(worker)}")
     one = service(database_url=worker, handlers=MODULES, processes=2 if FULL else 1, concurrency=10, watch_every_s=0.5)

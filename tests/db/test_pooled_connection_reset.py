@@ -1,0 +1,161 @@
+"""A borrowed connection comes back as it was opened, whatever SQL has changed it."""
+
+import math
+from contextlib import suppress
+from types import SimpleNamespace
+
+import psycopg
+import pytest
+from psycopg.rows import dict_row
+from psycopg.types.string import TextLoader
+
+from supervisor.db.connections.handler_pools import HandlerPools
+from supervisor.db.queries.last_statement import send_last
+from supervisor.worker.run import Run
+from tests.db.test_pooled_connections import claimed, ending, of_one
+from tests.support.pgbouncer import PgBouncer
+
+STATE = """
+select current_user, current_setting('search_path'), current_setting('work_mem'), current_setting('timezone'),
+       current_setting('shop.tenant', true), coalesce(current_setting('shop.clerk', true), ''),
+       coalesce(current_setting('shop.desk', true), ''), to_regclass('pg_temp.stage'),
+       array(select pg_listening_channels()),
+       (select count(*) from pg_locks where locktype = 'advisory' and pid = pg_backend_pid())
+"""
+DISTURB = """
+create function public.disturb() returns void language plpgsql as $$ begin
+    set search_path = other; set work_mem = '7MB'; set timezone = 'Asia/Tokyo'; listen news;
+    perform pg_advisory_lock(5), set_config('shop.clerk', 'ann', false); create temp table stage ();
+end $$
+"""
+
+
+def borrow(pools, run=None):
+    return pools.sync_connection(math.inf, lambda _: None, run)
+
+
+def a_run():
+    return Run(SimpleNamespace(id=1, token=1, kind="import"), 0)
+
+
+@pytest.mark.pg("18")
+async def test_what_a_login_trigger_has_set_stays(db):
+    db.execute(DISTURB)
+    trigger = """
+        create function welcome() returns event_trigger language plpgsql as $$ begin
+            set search_path = "it's", public; set shop.tenant = 'süd'; set role pg_database_owner;
+        end $$;
+        create event trigger welcome on login execute function welcome()"""
+    db.server.execute(trigger, db.name)
+    opened = db.connect().execute(STATE).fetchone()
+    assert opened[:2] == ("pg_database_owner", '"it\'s", public')
+    async with of_one(db) as pools:
+        for _ in range(2):
+            with borrow(pools) as conn:
+                assert conn.execute(STATE).fetchone() == opened
+                conn.execute("select public.disturb(); set shop.tenant = 'nord'; reset role")
+
+
+async def test_so_does_what_a_wrapper_of_connect_has_chosen(db, monkeypatch):
+    connect, notices = psycopg.Connection.connect.__func__, []
+
+    def instrumented(cls, *words, **options):
+        conn = connect(cls, *words, **options, cursor_factory=psycopg.ClientCursor, row_factory=dict_row)
+        conn.adapters.register_loader("int4", TextLoader)
+        conn.add_notice_handler(lambda notice: notices.append(notice.message_primary))
+        return conn
+
+    async with of_one(db) as pools:
+        with monkeypatch.context() as patched:
+            patched.setattr(psycopg.Connection, "connect", classmethod(instrumented))
+            for _ in range(2):
+                with borrow(pools) as conn:
+                    cursor = conn.execute("select 7 as n; do $$ begin raise warning 'hello'; end $$")
+                    assert (type(cursor), cursor.fetchone()) == (psycopg.ClientCursor, {"n": "7"})
+                    conn.cursor_factory = psycopg.Cursor
+    assert notices == ["hello"] * 2
+
+
+async def test_a_pooler_gets_its_session_back_as_it_was(db):
+    db.execute(DISTURB)
+    holder, jobs = claimed(db, 4)
+    at_connect = "connect_query='set shop.tenant = nobody; set search_path = shop'"
+    with PgBouncer(db.server, pool=1, of_database=at_connect) as pooler:
+        pools = HandlerPools(pooler.conninfo(db.name), name="t", size=1, timeout_s=30, connect_timeout_s=30)
+        with psycopg.connect(pooler.conninfo(db.name), autocommit=True, prepare_threshold=None) as other:
+            opened = other.execute(STATE).fetchone()
+            assert opened[4] == "nobody"
+            for job, result in zip(jobs, (None, "7", "fails", None), strict=True):
+                with suppress(psycopg.DataError):
+                    async with pools.connection() as conn:
+                        assert await (await conn.execute(STATE)).fetchone() == opened
+                        await conn.execute("set local plpgsql.check_asserts = off")  # before its library is loaded
+                        await conn.execute('set "shop"."desk" = 7')
+                        await conn.execute("select public.disturb(), set_config(%s, 'nord', false)", ["shop.tenant"])
+                        await conn.execute("select 1 / %s", [int(result != "fails")])
+                        assert await send_last(conn, db.schema, ending(holder, job, result))
+                assert other.execute(STATE).fetchone() == opened
+        await pools.close()
+    assert db.statuses() == {"done": 3, "running": 1}
+
+
+@pytest.mark.parametrize(("release", "second"), [("0.2", "other"), ("0.3", '"$user", public')])
+async def test_only_the_next_block_of_a_program_of_0_2_finds_what_was_left(db, monkeypatch, release, second):
+    monkeypatch.setenv("SUPERVISOR_AS_RELEASE", release)
+    run, seen = a_run(), []
+    async with of_one(db) as pools:
+        for one in (run, run, a_run()):
+            with borrow(pools, one) as conn:
+                seen += conn.execute("show search_path").fetchone()
+                conn.execute("set search_path = other")
+    assert seen == ['"$user", public', second, '"$user", public']
+
+
+@pytest.mark.parametrize("between", [0, 2])
+async def test_it_finds_all_of_that_although_other_jobs_had_the_connection(db, monkeypatch, between):
+    monkeypatch.setenv("SUPERVISOR_AS_RELEASE", "0.2")
+    db.execute(DISTURB.replace(", set_config('shop.clerk', 'ann', false)", ""))
+    run, asked = a_run(), f"{STATE}, 7"
+    async with of_one(db) as pools:
+        with borrow(pools, run) as conn:
+            opened = conn.execute(asked).fetchone()
+            conn.execute("select public.disturb(); set shop.desk = 3; set role pg_database_owner")
+            conn.adapters.register_loader("int4", TextLoader)
+            left = (*conn.execute(asked).fetchone()[:7], "stage", ["news"], 1, "7")
+        for other in [a_run() for _ in range(between)]:
+            with borrow(pools, other) as conn:
+                assert conn.execute(asked).fetchone() == (*opened[:7], "stage", ["news"], 1, 7)
+                conn.execute("set shop.desk = 4")
+                other.finishing = True
+        for _ in range(2):
+            with borrow(pools, run) as conn:
+                assert conn.execute(asked).fetchone() == left
+        run.ended = 1.0
+        with borrow(pools, a_run()) as conn:
+            assert conn.execute(asked).fetchone() == opened
+
+
+@pytest.mark.parametrize("result", [None, "7"])
+@pytest.mark.parametrize("then", [[], ["insert into loaded values (2)"]])
+async def test_a_script_of_such_a_program_may_commit(db, monkeypatch, result, then):
+    monkeypatch.setenv("SUPERVISOR_AS_RELEASE", "0.2")
+    holder, [job] = claimed(db, 1)
+    async with of_one(db) as pools, pools.connection(a_run()) as conn:
+        for text in ("begin; create table loaded as select 1; commit;", *then):
+            await conn.execute(text)
+        assert db.value("select count(*) from loaded") == 1
+        assert await send_last(conn, db.schema, ending(holder, job, result))
+    assert (db.statuses(), db.value("select count(*) from loaded")) == ({"done": 1}, 1 + len(then))
+
+
+@pytest.mark.parametrize("fails", [False, True])
+async def test_a_prepared_statement_of_a_handler_ends_with_its_loan(db, fails):
+    async with of_one(db) as pools:
+        sessions = set()
+        for _ in range(3):
+            with borrow(pools) as conn:
+                sessions.add(conn.execute("select pg_backend_pid()", prepare=True).fetchone())
+                conn.execute('prepare "Twice" (int) as select 2 * $1')
+                if fails:
+                    raise psycopg.Rollback
+        assert len(sessions) == 1
