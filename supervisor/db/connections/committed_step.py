@@ -8,7 +8,7 @@ Python cannot skip the body of a `with` block. So the body runs up to here, and 
 Always true: any use raises AlreadyCommitted. It is not an Exception, so handlers do not catch it by accident. Functions
 that take a psycopg connection, such as `enqueue`, accept these objects and so end the block too.
 
-Elsewhere: the block (worker/step_transaction.py).
+Elsewhere: the block (durable/calls/transaction.py).
 """
 
 from typing import Any, Self
