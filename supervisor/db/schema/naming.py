@@ -3,7 +3,7 @@
     no name --migrate with a name--> the sequence of job ids moves into the range; its comment holds the name
 
 The comment also holds the last id that was given out before. Jobs keep those ids, and `parents_problem` accepts them
-(functions/028_options.sql). Every role can read a comment, and pg_dump keeps it.
+(features/after/sql/validation.sql). Every role can read a comment, and pg_dump keeps it.
 
 Always true: a database is named once. Its ids never go down, because they order the jobs of a key.
 
