@@ -12,39 +12,54 @@ MARKERS =
 # about a third of a core, so 6 is right for 2 cores. Nothing in a short form judges speed (tests/support/sizes.py).
 JOBS ?= 6
 
-help: ## Show this list
-	@echo "make demo    run the whole life of 500 jobs on an embedded PostgreSQL (about a minute)"
-	@echo "make run     start the service; SUPERVISOR_DATABASE_URL names the database, else the embedded one"
-	@echo "make test    the tests to run before a commit, on a PostgreSQL that is brought along (about 5 minutes)"
-	@echo "make test-all   all tests; skip those that lack a program"
-	@echo "make test-release   what CI leaves out: version matrices and slow tests (about 40 minutes); ARGS=tests/upgrade for a part"
-	@echo "make test-tools   install all programs that tests need, such as PostgreSQL 15 (Debian's packages, through sudo)"
-	@echo "make check   ruff, mypy --strict, pyright --strict for applications, import contracts"
-	@echo "make lowest  run a part of the tests on the lowest releases that pyproject.toml allows (3 minutes)"
-	@echo "make portable   the demo, crashes and drains without what only Linux has, as on macOS"
-	@echo "make chat         the example of a chat, on http://127.0.0.1:8000"
-	@echo "make chat-kills   that chat in Chromium, while 50 workers are killed in mid-answer"
-	@echo "make neighbours   handlers beside Sentry, ddtrace, gevent and others, against plain Python 3.11 and 3.14"
-	@echo "make debezium   send events through the real Debezium, with kills (needs a JDK; downloads 200 MB once)"
-	@echo "make celery  Celery's own tests and a bench, here and on Redis; 10,000 tasks under kills (needs redis-server)"
-	@echo "make celery-apps   move Nautobot, Weblate and SQUAD from Celery by their settings (downloads them once; tests/README.md)"
-	@echo "make citus   crash the Citus servers that TEST_CITUS_URLS names, and check the promises (docs/shards.md)"
-	@echo "make released   the public tests of each earlier release, against this code; ARGS=--quick for a few minutes of them"
-	@echo "make upgrades   rolling upgrades with kills, and 20 migrations from each release under load; TEST_ROUNDS=2 for less"
-	@echo "make kubernetes CLUSTER=kubeconfig IMAGE=name:tag FROM_IMAGE=name:tag   upgrade the published chart under load, and roll back"
-	@echo "make chaos   half an hour of faults under load, then the mixer; ARGS='--seconds 60 --seed 7' for less"
-	@echo "make mixer   half an hour of random jobs, options, commands, kills and deploys; the same ARGS"
-	@echo "make bench   all benches against peers on this machine (two hours), docs/benchmarks.md and README's figures made of them"
-	@echo "make deploy-tools   what tests/deploy checks the shipped files with (helm, kubectl, checkov, hadolint, ...)"
-	@echo "make manifests      write the kustomize base and components anew from the Helm chart"
-	@echo "make docs    write the pages that are made from the source anew: api, cli, sql, settings, metrics and Celery's settings"
-	@echo "make site    build the manual as a site with search, into build/site; a dead link fails it"
-	@echo "make words   count the words of each written page"
-	@echo "make pictures   make docs/pictures anew from the running product (needs Chromium)"
-	@echo "make lock    write constraints.txt anew"
-	@echo "make release VERSION=1.4.0   commit, tag, wheel, images and chart of one version; publishes nothing"
-	@echo "make clean   remove .venv, those of peers and tools, and caches"
-	@echo "More words go in ARGS: make demo ARGS=--json   make test ARGS='-k drain'"
+define HELP
+Every day
+  make demo           run 500 jobs on an embedded PostgreSQL (about a minute)
+  make run            start a supervisor on SUPERVISOR_DATABASE_URL, or on the embedded PostgreSQL
+  make test           run the tests for a commit (about 5 minutes)
+  make check          run ruff, mypy, pyright and the import contracts
+
+  Pass arguments in ARGS:   make test ARGS='-k drain'   make demo ARGS=--json
+
+More tests (see tests/README.md)
+  make test-all       all tests, except those that need a program that is missing
+  make test-release   what CI leaves out: version matrices and slow tests (about 40 minutes)
+  make chaos          half an hour of faults under load, then the mixer; ARGS='--seconds 60 --seed 7' for less
+  make mixer          half an hour of random jobs, options, commands, kills and deploys; the same ARGS
+  make chat-kills     the chat example in Chromium, while 50 workers are killed in the middle of an answer
+
+Compatibility tests
+  make released       the tests of earlier releases against this code; ARGS=--quick takes a few minutes
+  make upgrades       rolling upgrades with kills, and 20 migrations per release under load; TEST_ROUNDS=2 for less
+  make lowest         some tests on the oldest dependencies that pyproject.toml allows (3 minutes)
+  make portable       the demo, crashes and shutdowns without Linux-only features, as on macOS
+  make neighbours     handlers with Sentry, ddtrace, gevent and others, on Python 3.11 and 3.14
+  make celery         Celery's own tests and a benchmark, here and on Redis; 10,000 tasks with kills (needs Redis)
+  make celery-apps    move Nautobot, Weblate and SQUAD from Celery (downloads them once)
+  make debezium       send events through Debezium, with kills (needs a JDK 17 or newer; downloads 200 MB once)
+  make citus          crash the Citus servers in TEST_CITUS_URLS, and check the guarantees (docs/shards.md)
+  make kubernetes     upgrade the published chart under load and roll back; set CLUSTER, IMAGE and FROM_IMAGE
+
+The manual
+  make docs           regenerate the reference pages from the source
+  make site           build the site into build/site; fails on a dead link
+  make pictures       regenerate docs/pictures from the running product (needs Chromium)
+  make bench          run all benchmarks (two hours), and write docs/benchmarks.md and the README's figures
+  make words          count the words of each written page
+  make chat           serve the chat example on http://127.0.0.1:8000
+
+Tools and releases
+  make test-tools     install the programs that some tests need, such as PostgreSQL 15 (Debian, through sudo)
+  make deploy-tools   install helm, kubectl and the linters for tests/deploy
+  make manifests      regenerate the kustomize files from the Helm chart
+  make lock           regenerate constraints.txt
+  make release        build the commit, tag, wheel, images and chart of VERSION=1.4.0; publishes nothing
+  make clean          remove the virtual environments, build output and caches
+endef
+
+help: export TEXT = $(HELP)
+help:
+	@printf '%s\n' "$$TEXT"
 
 demo:
 	@sh scripts/venv.sh run
