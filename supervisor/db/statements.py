@@ -3,7 +3,8 @@
     schema/migrations/NNNN_name.sql   tables; each file is applied once, in order
     schema/functions/NNN_name.sql     functions and triggers; installed after the last migration, together with those
                                       of the features (schema/function_files.py)
-    queries/caller.sql                named statements that the service sends, one file per caller
+    queries/caller.sql                named statements that the service sends, one file per caller; each feature has
+                                      its own (_STATEMENT_FOLDERS)
 
 In queries, a statement begins with its name and what it does (`-- renew: ...`). Two empty lines come before it.
 A statement that only calls one SQL function need not be written: use the function's name instead (signatures.py).

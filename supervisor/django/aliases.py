@@ -16,7 +16,7 @@ from typing import Final
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from supervisor.adapters.django import address
-from supervisor.db.queries.whereabouts import BehindAddress, whereabouts
+from supervisor.db.queries.database_identity import BehindAddress, identify
 from supervisor.db.statements import queue_schema
 from supervisor.django.database import LABEL, belongs, database_name, has_tenant_databases, queue_alias
 
@@ -85,7 +85,7 @@ def _problem(alias: str, other: str) -> str:
 def _ask(aliases: list[str]) -> dict[str, BehindAddress | None]:
     addresses = [address(connections[alias]) for alias in aliases]
     with ThreadPoolExecutor(_AT_ONCE) as pool:
-        return dict(zip(aliases, pool.map(partial(whereabouts, schema=queue_schema(None)), addresses), strict=True))
+        return dict(zip(aliases, pool.map(partial(identify, schema=queue_schema(None)), addresses), strict=True))
 
 
 def _database(alias: str) -> tuple[str, ...]:

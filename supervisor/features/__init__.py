@@ -1,14 +1,20 @@
-"""The optional features of the queue, one folder each. The core can be read without them.
+"""The features that are built on the queue, one folder each. A job that does not use a feature does not pay for it.
 
-Start with the `__init__.py` of a folder. The other files have the same names in every feature, if it needs them:
+The core can be read without these folders, but it does know that they exist: model/ declares their options, the
+executor has an `if` for some, and the core's SQL has a seam wherever they act.
 
-    sql/                      its SQL functions                         the core calls them from seams.sql
-    queries.py, queries.sql   the statements that Python sends          on the layer of db/
-    api.py                    its public functions                      on the layer of client/ and control/
-    worker.py                 what it does in a worker                  connected in worker/features.py
-    parent.py                 what it does in the parent                connected in parent/features.py
+Start with the `__init__.py` of a folder. The other files have the same names in every feature that needs them:
 
-Any other module is a helper for these, and imports nothing above db/ and wire/. Commands and pages stay in cli/ and
+    sql/*.sql         its SQL functions, which are installed in the database
+    sql/inline.sql    blocks of SQL that are pasted into core functions, by way of db/schema/functions/seams.sql
+    sql/rights.toml   which roles may call its functions
+    queries.py        a typed function for each statement that Python sends          on the layer of db/
+    queries.sql       those statements that are more than a call of one SQL function
+    api.py            its public functions                                           on the layer of control/
+    worker.py         what it does in a worker                                       connected in worker/features.py
+    parent.py         what it does in the parent                                     connected in parent/features.py
+
+Any other module is a helper for these, and imports nothing above db/ and wire/. Commands and pages are in cli/ and
 dashboard/. The larger features have their own packages: durable/ (workflows), outbox/ and celery/.
 
 Always true:

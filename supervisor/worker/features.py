@@ -2,7 +2,8 @@
 
 Each method and function here is one point in a worker's life, and lists the features that act at that point.
 
-Always true: nothing here runs for each job. Where a feature has to see each job, the executor has an inline `if`.
+Always true: nothing here is called for a job that succeeds. Where a feature has to see every job, the executor has an
+inline `if`. `reclassify` is called for each failure, and `last_stack` for each timeout or cancellation.
 
 Elsewhere: the same for the parent (parent/features.py); workflows (workflow_engine.py).
 """

@@ -110,7 +110,7 @@ class Worker:
         config: WorkerConfig,
         sock: socket.socket,
         board: Scoreboard,
-        questions: socket.socket,
+        stack_socket: socket.socket,
         handlers: Mapping[str, Handler[...]],
         main_thread: MainThread | None = None,
     ) -> None:
@@ -118,7 +118,7 @@ class Worker:
         self._config = config
         self._settings = config.settings
         self._sock = sock
-        self._questions = questions
+        self._stack_socket = stack_socket
         self._board = board
         self._handlers = handlers
         self._drain_deadline: float | None = None
@@ -227,7 +227,7 @@ class Worker:
                 workflow_engine.load()
             self._executor.adopt_context()
             legacy_overrides.adopt_logging(settings)
-        self._features.start(self._questions, self._executor.running)
+        self._features.start(self._stack_socket, self._executor.running)
         await probe_patches()
         await celery_companion.wait_until_ready(config.metrics_dir, self._channel.send, self._draining)
         ticker = loop.create_task(self._tick(pools))

@@ -46,13 +46,13 @@ _BAD: Final = frozenset({"failed", "dead", "crashed", "suspect", "cancelled"})
 
 async def _stack(answers: SharedAnswers, job_id: int) -> JobStack | None:
     """Ask where the job is, once a second for all viewers. A late answer is on the page at its next refresh."""
-    read = partial(answers.read, partial(stacks_sql.whereabouts, job_id=job_id))
+    read = partial(answers.read, partial(stacks_sql.look_up, job_id=job_id))
     first = found = await read()
     if first is None:
         return None
     if first.alive:
         try:
-            question = partial(answers.send, partial(stacks_sql.put_question, job_id=job_id))
+            question = partial(answers.send, partial(stacks_sql.request, job_id=job_id))
             await answers.shared(f"stack {job_id}", 1.0, question)
         except SupervisorError as error:  # the rest of the page is right without it
             return JobStack(job_id, first.status, first.worker, None, None, (), f"Could not request the stack: {error}")

@@ -32,8 +32,8 @@ from supervisor.db.statements import channel
 from supervisor.errors import DatabaseUnavailable
 
 SELF_TEST_S: Final = 3.0
-PROBE_EVERY_S: Final = 10.0
-PROBE_TIMEOUT_S: Final = 3.0
+PING_EVERY_S: Final = 10.0
+PING_TIMEOUT_S: Final = 3.0
 CORRECT_THE_ADDRESS: Final = (
     "set SUPERVISOR_LISTEN_DATABASE_URL, or the entry in SUPERVISOR_LISTEN_DATABASES, to the direct URL of the "
     "queue's database"
@@ -80,7 +80,7 @@ async def listening(conn: AsyncConnection, name: str, patience_s: float) -> Asyn
 
 async def leads_elsewhere(conn: AsyncConnection, of_queue: AsyncConnection, schema: str) -> str | None:
     """Where *conn* leads, in words, if that is not the database of the connection *of_queue*."""
-    found, wanted = [await answered(one, identity_async(one, schema), PROBE_TIMEOUT_S) for one in (conn, of_queue)]
+    found, wanted = [await answered(one, identity_async(one, schema), PING_TIMEOUT_S) for one in (conn, of_queue)]
     return found.instead_of(wanted)
 
 
@@ -159,16 +159,16 @@ class Listener:
             await asyncio.sleep(pause)
 
     async def _connect(self, conninfo: str) -> AsyncConnection:
-        return await connect(conninfo, statement_timeout_s=PROBE_TIMEOUT_S, connect_timeout_s=self._connect_timeout_s)
+        return await connect(conninfo, statement_timeout_s=PING_TIMEOUT_S, connect_timeout_s=self._connect_timeout_s)
 
     async def _listen(self, conn: AsyncConnection) -> None:
         nonce = self_test_payload()
-        async with listening(conn, self._channel, PROBE_TIMEOUT_S):
+        async with listening(conn, self._channel, PING_TIMEOUT_S):
             async with await self._connect(self._queue_at) as other:
                 if self._has_own_address:
                     self.elsewhere = await leads_elsewhere(conn, other, self._schema)
                 sent = other.execute("select pg_notify(%s, %s)", (self._channel, nonce))
-                await answered(other, sent, PROBE_TIMEOUT_S)
+                await answered(other, sent, PING_TIMEOUT_S)
             if not self.elsewhere and await self._hear(conn, nonce):
                 await self._serve(conn)
             self._on_deaf()
@@ -177,13 +177,13 @@ class Listener:
 
     async def _serve(self, conn: AsyncConnection) -> NoReturn:
         self.listening = True
-        # The driver passes on notifications that arrive together with the answer to a probe.
+        # The driver passes on notifications that arrive together with the answer to a ping.
         conn.add_notify_handler(lambda notice: self._deliver(notice.payload))
         await self._on_listening()
         while True:
-            await self._deliver_for(PROBE_EVERY_S, conn)
+            await self._deliver_for(PING_EVERY_S, conn)
             # It is not enough that the server answers. If it has become a standby, no notifications come from it.
-            await answered(conn, check_writable(conn), PROBE_TIMEOUT_S)
+            await answered(conn, check_writable(conn), PING_TIMEOUT_S)
 
     async def _deliver_for(self, seconds: float, conn: AsyncConnection) -> None:
         """Deliver notifications for so many *seconds*, directly in the callback that reads them: jobs wait for it."""

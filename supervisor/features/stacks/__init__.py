@@ -11,5 +11,11 @@ model.py defines a stack, and decides which frames are shown.
 
 Always true: reading a stack does not disturb the job, and no decision about a job depends on a stack.
 
-Elsewhere: the code that inspects Python's frames (patches/stacks.py); the command (cli/stack.py).
+Elsewhere:
+
+* Showing a stack: the command (cli/stack.py), which is also an MCP tool, and the dashboard (dashboard/pages/job.py).
+* Inspecting Python's frames: patches/stacks.py. The workflow engine and `supervisor try` use that module too.
+* Telling the runs of a worker apart in a dump: the executor calls each handler through a numbered function, and writes
+  the number to the scoreboard (wire/scoreboard.py).
+* Creating the `stack_socket` of each worker: parent/workers/spawning.py.
 """

@@ -109,7 +109,7 @@ def _committing(adapter: Adapter, operation: Operation[JobStack | None]) -> Oper
 
 def _asked(schema: str, job_id: int, seconds: float) -> Operation[JobStack | None]:
     until, again = time.monotonic() + seconds, 0.0
-    first = found = yield from stacks_sql.whereabouts(schema, job_id)
+    first = found = yield from stacks_sql.look_up(schema, job_id)
     while first is not None and found is not None:
         if found.status != "running" or (found.answered_at is not None and found.answered_at > first.now):
             return described(job_id, found)
@@ -117,9 +117,9 @@ def _asked(schema: str, job_id: int, seconds: float) -> Operation[JobStack | Non
             return described(job_id, found._replace(answered_at=None, answer=None))
         if time.monotonic() >= again:
             again = time.monotonic() + _ASK_EVERY_S
-            yield from stacks_sql.put_question(schema, job_id)
+            yield from stacks_sql.request(schema, job_id)
         yield from stacks_sql.pause(schema, LOOK_EVERY_S)
-        found = yield from stacks_sql.whereabouts(schema, job_id)
+        found = yield from stacks_sql.look_up(schema, job_id)
     return (
         None
         if first is None
@@ -127,7 +127,7 @@ def _asked(schema: str, job_id: int, seconds: float) -> Operation[JobStack | Non
     )
 
 
-def described(job_id: int, found: stacks_sql.Whereabouts) -> JobStack:
+def described(job_id: int, found: stacks_sql.StackLookup) -> JobStack:
     """The answer that *found* has, or why it has none."""
     if found.answer is not None:
         said = json.loads(found.answer)

@@ -67,8 +67,8 @@ class StackRequests:
     def worker_started(self, worker: WorkerProcess) -> None:
         """Take over the socket for stacks of a new *worker*."""
         spawned = worker.spawned
-        reader = self._readers[worker] = StackReader(spawned.questions, spawned.board, spawned.signal_thread)
-        worker.before_kill = partial(_record_last_stacks, reader, worker.last_stacks)
+        reader = self._readers[worker] = StackReader(spawned.stack_socket, spawned.board, spawned.signal_thread)
+        worker.record_last_stacks = partial(_record_last_stacks, reader, worker.last_stacks)
 
     def worker_gone(self, worker: WorkerProcess) -> None:
         """Stop waiting for answers from *worker*."""
@@ -99,7 +99,7 @@ class StackRequests:
         asked, self._asked = self._asked, set()
         schema = self._settings.schema_
         if not self._health.listening and any(worker.busy for worker in self._workers()):
-            asked.update(await self._link.call(lambda conn: stacks_sql.open_questions(conn, schema, most=_MOST)))
+            asked.update(await self._link.call(lambda conn: stacks_sql.open_requests(conn, schema, most=_MOST)))
         if not asked:
             return
         runs = [(worker, one) for worker in self._workers() for one in worker.board.started() if one.job_id in asked]

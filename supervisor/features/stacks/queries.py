@@ -1,4 +1,4 @@
-"""The statements about where running jobs are: questions and answers.
+"""The statements that request the stack of a running job, and that store and read the answer.
 
 Elsewhere: the table (features/stacks/sql/stack_requests.sql).
 """
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
 
 
-class Whereabouts(NamedTuple):
+class StackLookup(NamedTuple):
     """A job's state, its worker and supervisor if it runs, and the latest answer (JSON text) about this run."""
 
     status: str
@@ -29,15 +29,15 @@ class Whereabouts(NamedTuple):
     answer: str | None
 
 
-def put_question(schema: str, job_id: int) -> Operation[None]:
+def request(schema: str, job_id: int) -> Operation[None]:
     """Ask the job's supervisor. It hears of that at the commit."""
     yield from ask(schema, "ask_stack", id=job_id)
 
 
-def whereabouts(schema: str, job_id: int) -> Operation[Whereabouts | None]:
+def look_up(schema: str, job_id: int) -> Operation[StackLookup | None]:
     """What is known now; None if there is no such job."""
     for status, worker, version, alive, now, at, answer in (yield from ask(schema, "stack_of", id=job_id)):
-        return Whereabouts(status, worker, version, alive, datetime.fromisoformat(now), moment(at), answer)
+        return StackLookup(status, worker, version, alive, datetime.fromisoformat(now), moment(at), answer)
     return None
 
 
@@ -46,7 +46,7 @@ def pause(schema: str, seconds: float) -> Operation[None]:
     yield from send(schema, "select 1 from pg_sleep(%s::float8)", seconds)
 
 
-async def open_questions(conn: AsyncConnection[Any], schema: str, *, most: int) -> list[int]:
+async def open_requests(conn: AsyncConnection[Any], schema: str, *, most: int) -> list[int]:
     """The ids of the jobs about which somebody waits for an answer."""
     return [job_id for (job_id,) in await rows(conn, schema, "open_stack_questions", most=most)]
 

@@ -87,7 +87,7 @@ class Cancellations:
             while self._doomed:
                 due = self._due()
                 runs = {doom[:2] for doom in due}
-                asked = (worker.before_kill(_started(worker, runs)) for worker in set(due.values()))
+                asked = (worker.record_last_stacks(_started(worker, runs)) for worker in set(due.values()))
                 await asyncio.gather(*asked)
                 for doom, worker in due.items():
                     self._kill(worker, doom)

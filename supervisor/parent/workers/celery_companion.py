@@ -96,7 +96,7 @@ class CompanionProcess:
     def _tell(self, what: bytes) -> None:
         if self._spawned is not None:
             with contextlib.suppress(OSError):  # it has just ended
-                self._spawned.questions.send(what)
+                self._spawned.stack_socket.send(what)
 
     async def _run(self, config: WorkerConfig) -> None:
         budget, repeats = RestartBudget(config.settings), LogThrottle()
@@ -122,7 +122,7 @@ class CompanionProcess:
         loop = asyncio.get_running_loop()
         self._spawned, ended = spawned, loop.create_future()
         spawned.watch(lambda code: None if ended.done() else ended.set_result(code))
-        spawned.questions.setblocking(False)
+        spawned.stack_socket.setblocking(False)
         log.info("companion.started", pid=spawned.pid)
         if self._stopping:  # the stop began during the start
             spawned.signal(signal.SIGKILL)
@@ -144,7 +144,7 @@ class CompanionProcess:
         while silent_s < START_S:
             try:
                 async with asyncio.timeout(_WAIT_S):  # short waits, so that a pause of the whole machine counts little
-                    data = await loop.sock_recv(spawned.questions, _READ_BYTES)
+                    data = await loop.sock_recv(spawned.stack_socket, _READ_BYTES)
             except TimeoutError:
                 silent_s += _WAIT_S
                 continue

@@ -51,12 +51,13 @@ class Spawned:
     """A started worker: its pid, the parent's ends of its sockets and scoreboard, and a watch for its end."""
 
     def __init__(
-        self, process: Any, handle: ProcessHandle, sock: socket.socket, board: Scoreboard, questions: socket.socket
+        self, process: Any, handle: ProcessHandle, sock: socket.socket, board: Scoreboard, stack_socket: socket.socket
     ) -> None:
         self.pid: int = process.pid
         self.sock = sock
         self.board = board
-        self.questions = questions
+        self.stack_socket = stack_socket
+        """For requests for the stacks of jobs. The companion runs no jobs, and uses it for its own messages."""
         """The socket on which it says where its jobs are."""
         self._process = process
         self._handle = handle
@@ -111,7 +112,7 @@ class Spawned:
 
     def close(self) -> None:
         """Close the descriptors. Call this once the process is gone."""
-        self.questions.close()
+        self.stack_socket.close()
         self.board.close()
         self._handle.close()
         with contextlib.suppress(ValueError):

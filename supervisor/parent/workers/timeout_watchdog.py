@@ -73,7 +73,7 @@ class TimeoutWatchdog:
             await asyncio.sleep(LOOK_EVERY_S if some else _REST_S)
 
     async def _kill(self, worker: WorkerProcess, overdue: list[ScoreboardEntry]) -> None:
-        await worker.before_kill(overdue)
+        await worker.record_last_stacks(overdue)
         overdue = _overdue(worker, worker.board.glance()) if worker.alive else []  # they may have ended meanwhile
         if not overdue:
             return

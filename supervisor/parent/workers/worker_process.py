@@ -76,8 +76,8 @@ class WorkerProcess:
         """The start hook that it calls now; None before the first one. After the last one, its `hook` is None."""
         self.spawned = spawned
         self.board = spawned.board
-        self.before_kill: Callable[[Iterable[ScoreboardEntry]], Awaitable[None]] = _do_nothing
-        """Await this before killing the worker for these runs. The worker may have ended when it returns."""
+        self.record_last_stacks: Callable[[Iterable[ScoreboardEntry]], Awaitable[None]] = _do_nothing
+        """Fills `last_stacks` for these runs, before a kill. The worker may have ended when it returns."""
         self.last_stacks: dict[tuple[int, int], str] = {}
         """Where the runs were for which it is killed, by job and token."""
         self._overdue: set[tuple[int, int]] = set()  # the runs for which it is to be killed

@@ -46,7 +46,7 @@ _LEAST_EXIT_S: Final = 0.5
 logger = get_logger("worker")
 
 
-def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, questions: socket.socket) -> None:
+def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, stack_socket: socket.socket) -> None:
     """The function that a worker process runs; it never returns."""
     settings = config.settings
     with _exit_if_failed(config, board):
@@ -65,7 +65,7 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, que
         if faulthandler.is_enabled() or not handles(signal.SIGSEGV):  # some runtimes use it in their normal work
             faulthandler.enable(board.fault_fd())
         board.set_header(pid=os.getpid(), rss=resident_bytes(), state=WorkerState.STARTING)
-        forks.keep_from_forks([sock.fileno(), questions.fileno(), *hold_on(settings.run_dir, config.parent)])
+        forks.keep_from_forks([sock.fileno(), stack_socket.fileno(), *hold_on(settings.run_dir, config.parent)])
         forks.prepare(board)
         program_marks.share_through(config.metrics_dir)
         if marks := program_marks.of_worker(config.parent, config.number):  # none is left beside 1024 workers
@@ -73,7 +73,7 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, que
         preload = sys.modules.get("supervisor.worker.starting.preload")
         if preload is None:
             raise RuntimeError("the fork server did not preload the worker's code")
-        as_companion = celery_companion.watch_parent(questions, config.metrics_dir) if config.is_companion else None
+        as_companion = celery_companion.watch_parent(stack_socket, config.metrics_dir) if config.is_companion else None
         preload.adopt_handlers(board, is_companion=config.is_companion)
         legacy_overrides.adopt_logging(settings)
         uncaught_errors.install()
@@ -86,7 +86,7 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, que
         if as_companion is not None:
             celery_companion.run(as_companion, settings)
             _exit(exit_codes.OK)
-        _run_loop(config, sock, board, questions, registry())
+        _run_loop(config, sock, board, stack_socket, registry())
 
 
 @contextmanager
@@ -112,7 +112,7 @@ def _run_loop(
     config: WorkerConfig,
     sock: socket.socket,
     board: Scoreboard,
-    questions: socket.socket,
+    stack_socket: socket.socket,
     handlers: Mapping[str, Handler[...]],
 ) -> NoReturn:
     before = forks.descriptors()
@@ -121,7 +121,7 @@ def _run_loop(
     subprocesses.use_loop(loop)
     needs_main = any(needs_main_thread(config.settings, handler) for handler in handlers.values())
     main_thread = MainThread(loop) if needs_main else None
-    worker = Worker(config, sock, board, questions, handlers, main_thread)
+    worker = Worker(config, sock, board, stack_socket, handlers, main_thread)
     context = contextvars.copy_context()
     code: int = exit_codes.SOFTWARE
 

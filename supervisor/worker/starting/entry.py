@@ -9,8 +9,8 @@ from supervisor.wire.scoreboard import Scoreboard
 from supervisor.wire.worker_config import WorkerConfig
 
 
-def enter(config: WorkerConfig, sock: socket.socket, board: Scoreboard, questions: socket.socket) -> None:
+def enter(config: WorkerConfig, sock: socket.socket, board: Scoreboard, stack_socket: socket.socket) -> None:
     """Become a worker. It never returns."""
     from supervisor.worker.starting.boot import run_worker
 
-    run_worker(config, sock, board, questions)
+    run_worker(config, sock, board, stack_socket)

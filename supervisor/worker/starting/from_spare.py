@@ -14,7 +14,7 @@ from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.starting.entry import enter
 
 
-def wait_and_run(pipe: Connection, sock: socket.socket, board: Scoreboard, questions: socket.socket) -> None:
+def wait_and_run(pipe: Connection, sock: socket.socket, board: Scoreboard, stack_socket: socket.socket) -> None:
     """Prepare what a fork server would, wait for a config on *pipe*, and run that worker. It never returns."""
     multiprocessing.set_start_method(None, force=True)  # handlers get Python's default
     importlib.import_module("supervisor.worker.starting.preload")
@@ -24,4 +24,4 @@ def wait_and_run(pipe: Connection, sock: socket.socket, board: Scoreboard, quest
     except EOFError:  # the parent is gone
         os._exit(exit_codes.OK)
     multiprocessing.current_process().name = f"worker-{config.number}"
-    enter(config, sock, board, questions)
+    enter(config, sock, board, stack_socket)

@@ -33,7 +33,7 @@ class BehindAddress(NamedTuple):
     in_use: bool
 
 
-def whereabouts(address: str, schema: str) -> BehindAddress | None:
+def identify(address: str, schema: str) -> BehindAddress | None:
     """Ask the database at *address*. None if it does not answer."""
     try:
         with psycopg.connect(address, autocommit=True, connect_timeout=_PATIENCE_S) as conn:
