@@ -40,7 +40,7 @@ from supervisor.outbox.retention import tidy
 from supervisor.runtime import encryption
 from supervisor.runtime.lateness import Lateness, Limit
 from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.runtime.pauses import Pauses
+from supervisor.runtime.pauses import Pauses, wait_at_most
 from supervisor.runtime.secrets import mask
 from supervisor.settings import Settings
 
@@ -149,11 +149,7 @@ class Consumer:
                 self._connecting = False
             self._set_connected(False)
             await self._subscriber.close()
-            try:
-                async with asyncio.timeout(pauses.next_s() * random.uniform(0.5, 1.0)):
-                    await stop.wait()
-            except TimeoutError:
-                pass
+            await wait_at_most(stop, pauses.next_s() * random.uniform(0.5, 1.0))
 
     async def _check(self) -> None:
         """Check that all topics are consumed, also those without events."""

@@ -30,6 +30,7 @@ from supervisor.errors import DatabaseUnavailable
 from supervisor.outbox.event_buffer import EventBuffer
 from supervisor.outbox.queries import relay as relay_sql
 from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.runtime.pauses import wait_at_most
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings
 
@@ -108,14 +109,7 @@ class Leadership:
                 pause = min(every, 0.05)
             else:
                 pause = every * random.uniform(0.8, 1.0) if self.holds else min(every, 0.5)
-            await self._wait(pause)
-
-    async def _wait(self, pause: float) -> None:
-        try:
-            async with asyncio.timeout(pause):
-                await self._renew_now.wait()
-        except TimeoutError:
-            pass
+            await wait_at_most(self._renew_now, pause)
 
     async def renew(self) -> None:
         """Renew the lease, and take over the parts that this relay leads now. Raises the errors of Link.call."""

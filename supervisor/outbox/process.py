@@ -30,7 +30,7 @@ from supervisor.outbox.driver import Address, Publisher, Subscriber, find_driver
 from supervisor.outbox.relay import Relay
 from supervisor.runtime import exit_codes
 from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.runtime.pauses import Pauses
+from supervisor.runtime.pauses import Pauses, wait_at_most
 from supervisor.settings import Settings
 
 _MISSING: Final = ("42P01", "42703", "3F000")
@@ -147,8 +147,6 @@ async def schema_ready(settings: Settings, database_url: str, stop: asyncio.Even
                 repeats.tell(
                     log.warning, "relay.database_away", reason=first_line(error), did="waiting for the database"
                 )
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(pauses.next_s()):
-                    await stop.wait()
+            await wait_at_most(stop, pauses.next_s())
     finally:
         await link.close()

@@ -42,6 +42,7 @@ from supervisor.outbox.writer import Writer
 from supervisor.runtime.lateness import Lateness, Limit
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.notify_throttle import NotifyThrottle
+from supervisor.runtime.pauses import wait_at_most
 from supervisor.settings import Settings
 
 _BUSY_S: Final = 0.2
@@ -293,11 +294,7 @@ class Relay:
 
     async def _sleep(self, pause: float) -> None:
         due = self._buffer.next_due_s()
-        try:
-            async with asyncio.timeout(min(pause, due if due is not None else pause)):
-                await self._wakeup.wait()
-        except TimeoutError:
-            pass
+        await wait_at_most(self._wakeup, min(pause, due if due is not None else pause))
 
     async def _refresh_held(self) -> None:
         """Check whether an operator has freed held keys, after a notification and every few seconds."""

@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from supervisor.parent.periodic import wait_at_most
+from supervisor.runtime.pauses import wait_at_most
 
 AWAKE_S: Final = 10.0
 

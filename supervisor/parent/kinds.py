@@ -23,9 +23,10 @@ from typing import Final
 
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import kinds as kinds_sql
-from supervisor.parent.periodic import Periodic, wait_at_most
+from supervisor.parent.periodic import Periodic
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.log import get_logger
+from supervisor.runtime.pauses import wait_at_most
 from supervisor.settings import Settings
 
 # Within this time the services without the new kinds learn of them. After it they leave the called-back jobs alone.

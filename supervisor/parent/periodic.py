@@ -14,6 +14,7 @@ from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
 from supervisor.parent.health import Degraded, HealthState
 from supervisor.runtime.log import LogThrottle, Outage, get_logger
+from supervisor.runtime.pauses import wait_at_most
 
 _LEAST_PAUSE_S = 0.02
 
@@ -84,12 +85,3 @@ class Periodic:
         self.unreachable = ""
         self._health.set_degraded(Degraded.DATABASE_UNREACHABLE, False)
         self._outage.note_success(log.info, "database.back")
-
-
-async def wait_at_most(event: asyncio.Event, seconds: float) -> None:
-    """Return when *event* is set or *seconds* have passed."""
-    try:
-        async with asyncio.timeout(seconds):
-            await event.wait()
-    except TimeoutError:
-        pass

@@ -14,10 +14,10 @@ from supervisor.db.schema import expected_release, naming
 from supervisor.db.schema.migrate import check_version
 from supervisor.errors import DatabaseUnavailable, SchemaMissing, SchemaTooNew
 from supervisor.parent.health import Degraded, HealthState
-from supervisor.parent.periodic import Periodic, wait_at_most
+from supervisor.parent.periodic import Periodic
 from supervisor.runtime import id_ranges
 from supervisor.runtime.log import get_logger
-from supervisor.runtime.pauses import Pauses
+from supervisor.runtime.pauses import Pauses, wait_at_most
 
 _MISSING: Final = ("42P01", "42703", "3F000")
 

@@ -29,7 +29,6 @@ from supervisor.parent.dispatch.dispatch import Dispatch
 from supervisor.parent.features import ParentFeatures
 from supervisor.parent.health import Degraded, ServiceState
 from supervisor.parent.maintenance.maintenance import Maintenance
-from supervisor.parent.periodic import wait_at_most
 from supervisor.parent.reporting.reporting import Reporting
 from supervisor.parent.reporting.startup_banner import greet
 from supervisor.parent.schema_check import schema_ready
@@ -40,6 +39,7 @@ from supervisor.parent.workers.workers import Workers
 from supervisor.runtime import exit_codes, stop_budget
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.log import get_logger, is_short
+from supervisor.runtime.pauses import wait_at_most
 from supervisor.runtime.systemd import Systemd
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings

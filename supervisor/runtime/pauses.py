@@ -1,7 +1,9 @@
-"""Exponential backoff for the retry loops of the supervisor itself.
+"""Pauses in the loops of the supervisor itself: exponential backoff, and a wait that an event can cut short.
 
 Elsewhere: the backoff between the attempts of a job (model/backoff.py).
 """
+
+import asyncio
 
 
 class Pauses:
@@ -19,3 +21,12 @@ class Pauses:
     def reset(self) -> None:
         """Begin again with the first pause, as after a success."""
         self._next_s = self._first_s
+
+
+async def wait_at_most(event: asyncio.Event, seconds: float) -> None:
+    """Return when *event* is set or *seconds* have passed."""
+    try:
+        async with asyncio.timeout(seconds):
+            await event.wait()
+    except TimeoutError:
+        pass

@@ -19,12 +19,12 @@ Elsewhere: the messages (messages.py); the order in which pending messages are s
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import socket
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import Final
 
+from supervisor.runtime.pauses import wait_at_most
 from supervisor.runtime.platform.packets import packets_of
 from supervisor.wire.messages import Message, Unreadable, Wake, decode, encode
 from supervisor.wire.outgoing import Outgoing, merge_wakes
@@ -101,9 +101,7 @@ class Channel:
         """Wait until the kernel has every message; False after *timeout* seconds, or if the other side is gone."""
         if self.backlog and not self._unwritable and not self.closed:
             self._flushed = asyncio.Event()
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(timeout):
-                    await self._flushed.wait()
+            await wait_at_most(self._flushed, timeout)
         return not self.backlog and not self._unwritable
 
     def _pump(self) -> None:

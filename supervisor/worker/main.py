@@ -19,7 +19,6 @@ results (result_writer.py); renewing the lease without a parent (orphan.py).
 """
 
 import asyncio
-import contextlib
 import errno
 import json
 import os
@@ -41,7 +40,7 @@ from supervisor.model.hooks import hooks
 from supervisor.runtime import exit_codes, log
 from supervisor.runtime.clock import jitter, remaining
 from supervisor.runtime.log import get_logger
-from supervisor.runtime.pauses import Pauses
+from supervisor.runtime.pauses import Pauses, wait_at_most
 from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.channel import Channel
 from supervisor.wire.messages import (
@@ -298,9 +297,7 @@ class Worker:
                 repeats.tell(logger.debug, "database.unreachable", reason=error.reason, slot=self._config.number)
             except Exception as error:
                 repeats.tell(logger.error, "session.refused", reason=first_line(error), slot=self._config.number)
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(pauses.next_s() * (0.5 + jitter.random())):
-                    await self._draining.wait()
+            await wait_at_most(self._draining, pauses.next_s() * (0.5 + jitter.random()))
         return False
 
     # ---- reports of the claim loop, for the parent

@@ -46,7 +46,7 @@ from supervisor.errors import (
 )
 from supervisor.runtime.clock import jitter
 from supervisor.runtime.encryption import open_
-from supervisor.runtime.pauses import Pauses
+from supervisor.runtime.pauses import Pauses, wait_at_most
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
@@ -271,10 +271,7 @@ class Listening(ABC):
         if not self._news.is_set() and pause > 0:
             loop.add_reader(conn.fileno(), self._news.set)
             try:
-                async with asyncio.timeout(pause):
-                    await self._news.wait()
-            except TimeoutError:
-                pass
+                await wait_at_most(self._news, pause)
             finally:
                 loop.remove_reader(conn.fileno())
         self._news.clear()

@@ -15,7 +15,6 @@ Elsewhere: the connection, and the messages (rabbitmq.py).
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final
@@ -24,6 +23,7 @@ from aio_pika.abc import AbstractChannel, AbstractConnection, AbstractIncomingMe
 from aio_pika.exceptions import AMQPError, ChannelInvalidStateError, ChannelNotFoundEntity
 
 from supervisor.db.connections.link import first_line
+from supervisor.runtime.pauses import wait_at_most
 
 PREFETCH: Final = 1000
 MADE_AGAIN_S: Final = 10.0
@@ -85,9 +85,7 @@ class QueueSubscription:
                 if self._consumed:
                     self.trouble = None
                 self.tried.set()
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(_LOOK_S):
-                        await self._lost.wait()
+                await wait_at_most(self._lost, _LOOK_S)
                 continue
             self.tried.set()
             await asyncio.sleep(_AGAIN_S)  # even if `_lost` is set: the server closes the channel with each refusal

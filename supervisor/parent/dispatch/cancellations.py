@@ -21,10 +21,11 @@ from typing import Final, NamedTuple
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
 from supervisor.parent.health import HealthState
-from supervisor.parent.periodic import Periodic, wait_at_most
+from supervisor.parent.periodic import Periodic
 from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.log import get_logger
+from supervisor.runtime.pauses import wait_at_most
 from supervisor.settings import Settings
 from supervisor.wire.messages import CancelJob
 from supervisor.wire.scoreboard import Phase, ScoreboardEntry

@@ -21,12 +21,13 @@ from typing import Final
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
 from supervisor.parent.health import BEAT_PART, HealthState
-from supervisor.parent.periodic import Periodic, wait_at_most
+from supervisor.parent.periodic import Periodic
 from supervisor.parent.workers.concurrency import WorkerSlots
 from supervisor.parent.workers.fleet import Fleet
 from supervisor.runtime.clock import DbClock
 from supervisor.runtime.encryption import keyring
 from supervisor.runtime.notify_throttle import NotifyThrottle
+from supervisor.runtime.pauses import wait_at_most
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings
 

@@ -24,9 +24,10 @@ from supervisor.parent.dispatch.own_marks import OwnMarks
 from supervisor.parent.dispatch.waker import Waker
 from supervisor.parent.health import HealthState
 from supervisor.parent.kinds import Kinds
-from supervisor.parent.periodic import Periodic, wait_at_most
+from supervisor.parent.periodic import Periodic
 from supervisor.parent.workers.crash_suspects import SuspectTurns
 from supervisor.parent.workers.fleet import Fleet
+from supervisor.runtime.pauses import wait_at_most
 from supervisor.settings import Settings
 from supervisor.wire.messages import Wake
 

@@ -16,6 +16,7 @@ import random
 import time
 from typing import Final
 
+from supervisor.runtime.pauses import wait_at_most
 from supervisor.settings import Settings
 
 _MORE_TRIES: Final = 8
@@ -65,8 +66,4 @@ class FailedStarts:
 
     async def wait(self, seconds: float) -> None:
         """Wait for *seconds*, or until a worker is ready."""
-        try:
-            async with asyncio.timeout(seconds):
-                await self._lived.wait()
-        except TimeoutError:
-            pass
+        await wait_at_most(self._lived, seconds)
