@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, Self
+from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
 from psycopg import AsyncConnection, AsyncCursor, AsyncTransaction, Connection, Cursor, ProgrammingError, pq
 from psycopg.abc import PQGen
@@ -23,12 +23,14 @@ from psycopg.errors import error_from_result
 from psycopg.generators import execute
 from psycopg.rows import tuple_row
 
-from supervisor.adapters.base import IN_TRANSACTION, MAX_DOCUMENT_BYTES, AsyncAdapter, SyncAdapter
+from supervisor.adapters.base import IN_TRANSACTION, MAX_DOCUMENT_BYTES, Adapter, AsyncAdapter, SyncAdapter
 from supervisor.adapters.operation import AwaitNotification, Copy, Listen, Statement, Unlisten, keeps_session
 from supervisor.patches.connection_twin import open_blocks
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import DriverInstruction, Rows
+
+C = TypeVar("C", bound=Connection[Any] | AsyncConnection[Any])
 
 _IDLE: Final = pq.TransactionStatus.IDLE
 _NO_PIPELINE: Final = pq.PipelineStatus.OFF
@@ -120,34 +122,44 @@ class _Transaction(AsyncTransaction):
             raise
 
 
-class PsycopgAdapter(SyncAdapter):
-    """A Connection."""
+class _Shared(Adapter, Generic[C]):
+    """What is the same for a Connection and an AsyncConnection."""
 
     part_bytes = MAX_DOCUMENT_BYTES
 
-    def __init__(self, conn: Connection[Any]) -> None:
+    def __init__(self, conn: C) -> None:
         self._conn = conn
         self._commits_itself = self._listens = False
 
     @property
-    def driver(self) -> Connection[Any]:
+    def driver(self) -> C:
         return self._conn
 
     @property
-    def listener(self) -> PsycopgAdapter:
+    def listener(self) -> Self:
         return self
 
     @property
     def deaf(self) -> str | None:
-        return _deaf(self._conn)
+        conn = self._conn
+        if conn.closed:
+            return "the connection is closed"
+        if conn.pgconn.pipeline_status != _NO_PIPELINE:
+            return "the connection is in pipeline mode: leave it first"
+        return None if conn.pgconn.transaction_status == _IDLE else IN_TRANSACTION
 
     @property
     def in_transaction(self) -> bool:
-        return _in_transaction(self._conn)
+        return not self._conn.autocommit or self._conn.pgconn.transaction_status != _IDLE
 
     @property
     def copies(self) -> bool:
-        return _copies(self._conn)
+        """In another encoding than UTF-8, one character could break off the COPY, and so the caller's transaction."""
+        return self._conn.pgconn.pipeline_status == _NO_PIPELINE and self._conn.info.encoding == "utf-8"
+
+
+class PsycopgAdapter(_Shared[Connection[Any]], SyncAdapter):
+    """A Connection."""
 
     def fetch(self, statement: Statement) -> Rows:
         text, args, often = statement
@@ -195,34 +207,8 @@ class PsycopgAdapter(SyncAdapter):
             yield
 
 
-class PsycopgAsyncAdapter(AsyncAdapter):
+class PsycopgAsyncAdapter(_Shared[AsyncConnection[Any]], AsyncAdapter):
     """An AsyncConnection."""
-
-    part_bytes = MAX_DOCUMENT_BYTES
-
-    def __init__(self, conn: AsyncConnection[Any]) -> None:
-        self._conn = conn
-        self._commits_itself = self._listens = False
-
-    @property
-    def driver(self) -> AsyncConnection[Any]:
-        return self._conn
-
-    @property
-    def listener(self) -> PsycopgAsyncAdapter:
-        return self
-
-    @property
-    def deaf(self) -> str | None:
-        return _deaf(self._conn)
-
-    @property
-    def in_transaction(self) -> bool:
-        return _in_transaction(self._conn)
-
-    @property
-    def copies(self) -> bool:
-        return _copies(self._conn)
 
     async def fetch(self, statement: Statement) -> Rows:
         text, args, often = statement
@@ -278,23 +264,6 @@ def none_for_cursor(value: object) -> object:
 def _has_no_rows(cursor: Cursor[Any] | AsyncCursor[Any]) -> bool:
     """Whether the cursor's statement succeeded and returns no rows."""
     return cursor.pgresult is not None and cursor.pgresult.status == pq.ExecStatus.COMMAND_OK
-
-
-def _copies(conn: Connection[Any] | AsyncConnection[Any]) -> bool:
-    """In another encoding than UTF-8, one character could break off the COPY, and so the caller's transaction."""
-    return conn.pgconn.pipeline_status == _NO_PIPELINE and conn.info.encoding == "utf-8"
-
-
-def _deaf(conn: Connection[Any] | AsyncConnection[Any]) -> str | None:
-    if conn.closed:
-        return "the connection is closed"
-    if conn.pgconn.pipeline_status != _NO_PIPELINE:
-        return "the connection is in pipeline mode: leave it first"
-    return None if conn.pgconn.transaction_status == _IDLE else IN_TRANSACTION
-
-
-def _in_transaction(conn: Connection[Any] | AsyncConnection[Any]) -> bool:
-    return not conn.autocommit or conn.pgconn.transaction_status != _IDLE
 
 
 def _begins_by_itself(conn: Connection[Any] | AsyncConnection[Any]) -> bool:
