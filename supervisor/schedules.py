@@ -5,8 +5,6 @@ This is the public import path. The implementation is in features/cron/api.py.
 
 from supervisor.features.cron.api import (
     Added,
-    Schedule,
-    ScheduledOptions,
     add_schedule,
     next_ticks,
     pause_schedule,
@@ -17,6 +15,8 @@ from supervisor.features.cron.api import (
     set_schedule,
     unset_schedule,
 )
+from supervisor.features.cron.queries import Schedule
+from supervisor.model.options import ScheduledOptions
 
 __all__ = [
     "Added",

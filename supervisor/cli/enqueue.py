@@ -10,7 +10,7 @@ from typing import Annotated, Any, Final, Literal, cast
 import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
-from supervisor.cli.error_report import read_option
+from supervisor.cli.error_report import read_option, wrong_use
 from supervisor.cli.options import Json
 from supervisor.model.options import KEYS, OPTIONS, Option, Where
 from supervisor.runtime.durations import seconds
@@ -109,7 +109,6 @@ def enqueue(
     key can include a value from each job's payload, as in --unique-key 'user:{user_id}'.
     """
     from supervisor.cli import enqueue_lines, output
-    from supervisor.cli.error_report import wrong_use
     from supervisor.client.enqueueing import enqueue_many
     from supervisor.db.queries.kinds import declared
     from supervisor.db.queries.operator import refusals

@@ -25,9 +25,9 @@ def kinds(modules: Sequence[str], *, patience_s: float = PATIENCE_S) -> tuple[di
     return (found["kinds"], "") if "kinds" in found else (None, str(found["reason"]))
 
 
-def import_problem(modules: Sequence[str], *, patience_s: float = PATIENCE_S) -> str:
+def import_problem(modules: Sequence[str]) -> str:
     """Why *modules* cannot be imported, with the traceback if there is one. Empty if they can."""
-    found = _ask(modules, patience_s)
+    found = _ask(modules, PATIENCE_S)
     return "" if "kinds" in found else str(found.get("traceback") or found["reason"])
 
 

@@ -7,8 +7,8 @@ if no supervisor of this release runs. If the count takes longer than 10 s, a su
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass
-from typing import TYPE_CHECKING, Annotated, Any
+from dataclasses import asdict, dataclass
+from typing import TYPE_CHECKING, Annotated, Any, cast
 
 import typer
 
@@ -43,8 +43,6 @@ class Shown:
 @with_database_options
 def list_(db: DatabaseOptions, as_json: Json = False) -> None:
     """List the queues in use, with their state and limits."""
-    from dataclasses import asdict
-
     from supervisor.cli import output
     from supervisor.features.queue_limits import queries as queues_sql
 
@@ -175,8 +173,6 @@ def unset(
     as_json: Json = False,
 ) -> None:
     """Remove a queue's limits. A paused queue stays paused."""
-    from typing import cast
-
     from supervisor.features.queue_limits.api import What, check_settings, unset_queue
 
     check_settings(queue, what=what)
@@ -197,8 +193,6 @@ def _send(
     done: str,
     as_before: str,
 ) -> None:
-    from dataclasses import asdict
-
     from supervisor.cli import output
     from supervisor.cli.error_report import say
     from supervisor.features.queue_limits import queries as queues_sql

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
-from supervisor.cli.error_report import say, wrong_use
+from supervisor.cli.error_report import read_option, say, wrong_use
 from supervisor.cli.options import By, DryRun, Json, user_name
 from supervisor.features.cron.pitfalls import warn_of_schedule
 from supervisor.model.cron import read_timing
@@ -345,7 +345,6 @@ def _time(tick: datetime) -> str:
 
 
 def _seconds(option: str, text: str | None) -> float | None:
-    from supervisor.cli.error_report import read_option
     from supervisor.runtime.durations import seconds
 
     return None if text is None else read_option(option, text, seconds)

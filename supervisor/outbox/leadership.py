@@ -34,7 +34,6 @@ from supervisor.runtime.pauses import wait_at_most
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings
 
-PARTS: Final = 64
 _SAFETY: Final = 0.85
 """A relay that cannot renew its lease gives up its parts after this share of the lease."""
 

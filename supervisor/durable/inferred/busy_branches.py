@@ -22,7 +22,6 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from supervisor.durable.branches.rest import THREAD_S, Rest
 from supervisor.durable.branches.tree import Tree
 from supervisor.durable.inferred.branch_states import BranchStates, awaits_thread
-from supervisor.runtime.log import get_logger
 
 if TYPE_CHECKING:
     from supervisor.durable.host import HostedRun
@@ -36,8 +35,6 @@ LONG_S = 600.0
 _BACK_S: Final = (60.0, 3600.0)
 _MOST_HELD_S: Final = 60.0
 """The maximum total time for which a replay delays recorded outcomes."""
-
-log = get_logger("worker")
 
 
 class Alarm(NamedTuple):

@@ -53,21 +53,6 @@ from supervisor.runtime.advice import warn
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Row
 
-__all__ = [
-    "Added",
-    "Schedule",
-    "ScheduledOptions",
-    "add_schedule",
-    "next_ticks",
-    "pause_schedule",
-    "remove_schedule",
-    "resume_schedule",
-    "run_schedule",
-    "schedules",
-    "set_schedule",
-    "unset_schedule",
-]
-
 T = TypeVar("T")
 
 MAX_BY_BYTES: Final = 200
