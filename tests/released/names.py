@@ -74,7 +74,7 @@ def with_from_imports(source: str) -> str:
 def _sources() -> dict[str, dict[str, bool]]:
     """The names in each module, and whether the module defines them itself."""
     found = {}
-    for file in sorted((ROOT / "supervisor").rglob("*.py")):
+    for file in sorted({*(ROOT / "supervisor").rglob("*.py")} - {*(ROOT / "supervisor/old_paths").iterdir()}):
         text = file.read_text()
         imports = re.findall(r"^ *(?:from [\w.]+ )?import (\([^)]*\)|.*)", text, re.MULTILINE)
         defined = re.findall(r"^(?:class |def |async def )?(\w+)(?:\(|\[|:| =)", text, re.MULTILINE)

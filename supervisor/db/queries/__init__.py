@@ -1,1 +1,5 @@
 """The statements that the service sends. There is one module per caller."""
+
+from pathlib import Path
+
+__path__.append(str(Path(__file__).parents[2] / "old_paths"))  # for pickles of earlier releases
