@@ -1,12 +1,12 @@
-"""Calls a handler for several jobs at once. Each of them ends on its own.
+"""Calls a batch handler with several jobs, each of which gets its own outcome.
 
     each job: its item, the middleware up to its `yield` --> one call --> each job: the middleware, its outcome
 
-Always true: a job whose payload does not fit, or whose middleware raises first, is not in the call, and harms no other.
-Each job has its own span, its own entry on the scoreboard and its own outcome. All jobs of a call have the same
-inherited headers, or those of `batch_by`, so it runs for one tenant.
+Always true: a job whose payload is invalid, or whose middleware raises before the call, is left out without affecting
+the others. Each job has its own span, scoreboard entry and outcome. The jobs of a call agree in their inherited
+headers, or in those listed in `batch_by`, so a call runs for a single tenant.
 
-Elsewhere: which jobs are called together (executor.py); what a handler gets and returns (model/batch.py).
+Elsewhere: which jobs are batched (executor.py); a batch handler's argument and return value (model/batch.py).
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class _Member:
         self._layers = Layers(calls.hooks, self.job, thread)
 
     async def enter(self, signature: BatchSignature) -> bool:
-        """Prepare the job; False if that has ended it."""
+        """Parse the payload and enter the middleware. Return False if either has failed the job."""
         try:
             self.item = signature.item(self._run.job.payload)
         except Exception as unfit:
@@ -55,7 +55,7 @@ class _Member:
         return raised is None
 
     async def end(self, answer: object) -> None:
-        """End the job with *answer*: what the handler has raised for it, or its result."""
+        """Finish the job with *answer*, which is its result or its exception."""
         run = self._run
         error = await self._layers.leave(answer if isinstance(answer, BaseException) else None)
         if error is None:
@@ -72,11 +72,7 @@ class _Member:
 async def call_together(
     calls: Invoker, runs: Sequence[Run], handler: Handler[...], thread: HandlerThread | None = None
 ) -> None:
-    """Call *handler* for all *runs*. Afterwards the outcome of each is set.
-
-    Args:
-        thread: The current thread, if the handler is a plain one.
-    """
+    """Call *handler* once for all *runs*, and set their outcomes. *thread* is given for a synchronous handler."""
     signature = cast(BatchSignature, handler.signature)
     ids = [run.job.id for run in runs[:_MOST_LOGGED]]
     bind(lambda: {"job_ids": ids, "kind": runs[0].job.kind, "queue": runs[0].job.queue}, runs[0])

@@ -1,9 +1,9 @@
-"""The companion process has the handlers like a worker, but runs no jobs. Celery's beat and `worker_ready` run here.
+"""The companion process, which runs Celery's beat and `worker_ready`. It imports the handlers, but runs no jobs.
 
     main thread      the integration's function (runtime/this_worker.py), then the functions of `atexit`
     another thread   listens to the parent, and reports to it
 
-Always true: if the parent is gone, this process ends within a few seconds, whatever its main thread does.
+Always true: if the parent dies, this process exits within a few seconds, whatever its main thread is doing.
 
 Elsewhere: the messages (wire/companion.py); starts and restarts (parent/workers/celery_companion.py).
 """
@@ -33,7 +33,7 @@ _ANNOUNCE_S: Final = 1.0
 
 
 class Companion:
-    """What the integration's function gets."""
+    """The companion's link to the parent, which is passed to the integration's `run_companion`."""
 
     def __init__(self, sock: socket.socket, shared_dir: str) -> None:
         self._sock = sock
@@ -41,23 +41,23 @@ class Companion:
         self.ready = threading.Event()
         self.draining = threading.Event()
         self.drained = threading.Event()
-        """Set when all workers have ended."""
+        """Set when all workers have exited."""
         self.orphaned = False
         """Whether the parent has died. Both events are set then, although workers may still run."""
         self.beat_problem: Callable[[], str | None] | None = None
-        """Returns why beat does not work: an empty string if it does, None if there is no beat. Unset at first."""
+        """Returns why beat is unhealthy: "" if it is healthy, None if there is no beat. The integration sets it."""
 
     def say_ready(self) -> None:
-        """Let the workers take jobs."""
+        """Allow the workers to start claiming."""
         self.ready.set()
         Path(self._shared_dir, READY_NAME).touch()
 
     def say_draining(self) -> None:
-        """Let the workers end."""
+        """Allow the workers to exit."""
         Path(self._shared_dir, DRAINING_NAME).unlink(missing_ok=True)
 
     def listen(self) -> None:
-        """Follow the parent. When it is gone, end this process."""
+        """Send reports to the parent and receive its commands. Exit the process when the parent dies."""
         self._sock.settimeout(REPORT_S)
         with contextlib.suppress(OSError):
             while True:
@@ -81,7 +81,7 @@ class Companion:
 
 
 def watch_parent(sock: socket.socket, shared_dir: str) -> Companion:
-    """Start to follow the parent. Call this before the handlers are imported, which may hang."""
+    """Start the thread that listens to the parent. Call this before importing the handlers, which may hang."""
     companion = Companion(sock, shared_dir)
     threading.Thread(target=companion.listen, name="parent", daemon=True).start()
     return companion
@@ -97,7 +97,7 @@ def run(companion: Companion, settings: Settings) -> None:
 
 
 async def wait_until_ready(shared_dir: str, send: Callable[[Message], object], draining: asyncio.Event) -> None:
-    """In a worker: if the handlers need a companion, ask for it, and wait for its first start."""
+    """In a worker: request a companion if the handlers need one, and wait until it has started for the first time."""
     ready, until = Path(shared_dir, READY_NAME), time.monotonic() + READY_S
     if this_worker.integration is None or draining.is_set():
         return
@@ -109,7 +109,7 @@ async def wait_until_ready(shared_dir: str, send: Callable[[Message], object], d
 
 
 def wait_until_announced(shared_dir: str) -> None:
-    """In a worker that ends: if the supervisor stops, let the companion announce that first."""
+    """In an exiting worker: during a shutdown, wait briefly for the companion to announce it."""
     until = time.monotonic() + _ANNOUNCE_S
     while Path(shared_dir, DRAINING_NAME).exists() and time.monotonic() < until:
         time.sleep(_LOOK_EVERY_S)

@@ -1,17 +1,17 @@
-"""The loop of a worker that stores results and claims jobs.
+"""A worker's claim loop, which stores the outcomes of runs and claims new jobs.
 
     returned runs --> results -----------+
                                          |  one round trip at a time; it acknowledges results and claims jobs
     wake, free slots --> should claim ---+--> work() --> executor.take
 
-While one round trip is under way, further results collect for the next one. So batches form by themselves. If jobs
-wait in the backlog, successes also collect for 25 ms: to store each job by itself would cost more than to run it.
+Results that arrive during a round trip form the next batch. While the backlog has jobs, successes are also batched for
+25 ms, because acknowledging a short job individually would cost more than running it.
 
-Always true: if the answer to a claim was lost, the worker moves to a new session before it claims again. It claims
-nothing while `max_unacked` results wait to be stored. The scoreboard shows since when the worker has waited for the
-database; an error from the server does not end that wait.
+Always true: if the reply to a claim is lost, the worker moves to a new session before it claims again. It claims
+nothing while `max_unacked` results are pending. The scoreboard shows how long the worker has been waiting for the
+database, and an error reply does not reset that time.
 
-Elsewhere: the results that wait (result_writer.py); the lanes and marks of a claim (claim_order.py); running jobs
+Elsewhere: pending results (result_writer.py); the lanes and marks of a claim (claim_order.py); running jobs
 (executor.py).
 """
 
@@ -38,10 +38,10 @@ from supervisor.worker.run import Run, RunKey
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
 
-_FLOOD: Final = 10  # so many jobs of unknown kinds in one batch are a flood
-_FLOOD_ROWS: Final = 5000  # in a flood, one statement examines so many rows
-_DUE_FOR_S: Final = 0.5  # and skips jobs that became due more recently: a worker that knows their kind may take them
-_COLLECT_S: Final = 0.025  # between two round trips that only acknowledge successes
+_FLOOD: Final = 10  # a batch with at least this many jobs of unknown kinds can count as a flood
+_FLOOD_ROWS: Final = 5000  # rows that one `put_back` statement examines during a flood
+_DUE_FOR_S: Final = 0.5  # `put_back` skips jobs due for less than this, so that another worker can claim them
+_COLLECT_S: Final = 0.025  # minimum interval between round trips that only acknowledge successes
 _PAUSE_S: Final = (0.05, 2.0)  # the shortest and the longest pause after a failure
 
 log = get_logger("worker")
@@ -67,12 +67,10 @@ class ClaimLoop:
     """Stores results and claims jobs.
 
     Args:
-        known: The kinds that have a handler here; more may be found later.
-        on_short: Called when a claim took fewer jobs than it could. Its arguments are the seconds until the next job is
-            due (None if there is none), whether the claim took any jobs, and whether due jobs wait for a permit of
-            their queue.
-        on_full: Called when a claim took as many jobs as it could, or left jobs because this worker has no slots for
-            them. Other workers may take the rest.
+        known: The kinds that this worker has handlers for. The collection may grow later.
+        on_short: Called when a claim returns fewer jobs than requested. Receives the seconds until the next job is due
+            (or None), whether any job was claimed, and whether due jobs are blocked by a queue limit.
+        on_full: Called when jobs may remain for other workers: the claim was full, or skipped jobs for lack of slots.
     """
 
     def __init__(
@@ -113,10 +111,10 @@ class ClaimLoop:
         self._suspect_request: asyncio.Future[bool] | None = None
         self._repeats = LogThrottle()
         self._unknown_flood = False
-        self._limited: Set[str] = frozenset()  # queues with a limit, from the last claim's answer
+        self._limited: Set[str] = frozenset()  # queues with a limit, as of the last claim
         self._failures = 0
         self._sent_at = 0.0
-        self._named: int | None = None  # a job to claim; `_should_claim` stands for all other reasons
+        self._named: int | None = None  # a job to claim by id; any other reason to claim sets `_should_claim`
         self._collecting = False
 
     # ---- calls from other parts of the worker
@@ -128,18 +126,17 @@ class ClaimLoop:
             self._event.set()
 
     def room_made(self) -> None:
-        """Claim again, because jobs can start again after a time when none could."""
+        """Request a claim, because the executor can start jobs again."""
         self._should_claim = True
         self._event.set()
 
     def wake(self, job: int | None = None) -> None:
-        """Claim jobs, because there may be some; *job* is the id of one. If the lease may have passed, also check that
-        the session is open."""
+        """Request a claim, by id if *job* is given. If the lease may have expired, also check the session."""
         if job is not None and self._named is None and self._idle(self._limit()):
             self._named = job
         else:
             self._should_claim = True
-        # If all slots are busy, the next claim may be far away. Until then, jobs that run here could run elsewhere too.
+        # With all slots busy, no claim may come soon to reveal a lost lease, and our jobs could be running twice.
         self._check_session |= bool(self._session.id) and time.monotonic() >= self._session.lease_until()
         self._event.set()
 
@@ -168,7 +165,7 @@ class ClaimLoop:
         self._event.set()
 
     def tick(self) -> None:
-        """Log the counts of suppressed lines, and retry refused results. Call it a few times a second."""
+        """Log the counts of suppressed lines, and retry rejected results. Call it a few times a second."""
         self._results.log_suppressed()
         if self._results.retry_set_aside():
             self._event.set()
@@ -179,17 +176,17 @@ class ClaimLoop:
         return self._results.waiting
 
     def unstored_runs(self) -> set[RunKey]:
-        """The runs whose results are not stored, including those that the database refused."""
+        """The runs whose results are not stored yet, including those that the database rejected."""
         return {run.key for run in self._results.all()}
 
     @property
     def jobs_done(self) -> int:
-        """How many runs have ended since the worker's start."""
+        """How many runs have finished since the worker started."""
         return self._results.jobs_done
 
     @property
     def released(self) -> int:
-        """How many jobs were released before they started, since the worker's start."""
+        """How many unstarted jobs this worker has released."""
         return self._results.released
 
     # ---- the loop
@@ -205,7 +202,7 @@ class ClaimLoop:
                         await self._collect(rest)
                     else:
                         await self._attempt()
-                self._board.note_answer()  # after a failure too: what was to be sent may no longer be needed
+                self._board.note_answer()  # also after a failure: the request may no longer be needed
             except asyncio.CancelledError:
                 if self._closing:
                     raise
@@ -216,7 +213,7 @@ class ClaimLoop:
                 return
 
     def _collect_for(self) -> float:
-        """How long the results that wait may collect, in seconds; 0 or less if there is anything else to send."""
+        """Seconds left to batch successes before sending them. Zero if anything else has to be sent."""
         rest = self._sent_at + _COLLECT_S - time.monotonic()
         if rest <= 0 or self._limited or not self._claiming or self.executor is None or not self.executor.waiting:
             return 0.0
@@ -242,15 +239,15 @@ class ClaimLoop:
         except SessionClosed:
             await self._lost_session()
         except DatabaseUnavailable as error:
-            # At the level debug, because the parent logs it once for all workers.
+            # Debug level, because the parent logs the outage once for all workers.
             await self._pause(log.debug, "database.unreachable", error.reason)
         except DatabaseError as error:
             await self._pause(log.warning, "database.refused", f"{error.sqlstate}: {first_line(error)}")
 
     def _interrupted(self) -> None:
-        """Continue after a handler has cancelled every task, including this one.
+        """Recover after a handler has cancelled every task, including this one.
 
-        The statement that was under way may or may not have been committed.
+        The statement in flight may or may not have committed.
         """
         this = asyncio.current_task()
         if this is not None:
@@ -267,7 +264,7 @@ class ClaimLoop:
         return (self._should_claim or self._named is not None) and self._limit() > 0
 
     def _urgent(self) -> bool:
-        # A lost answer may have leased jobs to this worker. Only a new session frees them, so that cannot wait.
+        # A claim whose reply was lost may have leased jobs to this worker. Only changing the session frees them.
         return (
             self._answer_lost or self._check_session or self._results.has_doubtful or self._suspect_request is not None
         )
@@ -306,7 +303,7 @@ class ClaimLoop:
             self._should_claim = True
         if not done and not check and not suspect and not (limit and self._should_claim):
             return
-        if limit and not suspect:  # otherwise the worker still has to claim, once results are stored or slots are free
+        if limit and not suspect:  # otherwise the claim stays pending until there is room
             self._should_claim = False
         lanes, marks, lookback_s = self._plan(suspect) if limit else ([], [], 0.0)
         if not lanes:
@@ -366,7 +363,7 @@ class ClaimLoop:
         elif limit:
             self._take(answer, sent)
             if answer.short and answer.jobs:
-                await asyncio.sleep(0)  # let the jobs start before the marks are updated: their callers may be waiting
+                await asyncio.sleep(0)  # start the jobs before updating the marks, to reduce latency
             self._claimed(lanes, answer, lookback_s)
         elif any(run.job.queue in self._limited for run in done):
             self._on_full()  # a permit is free, but this worker has no slot for the job
@@ -375,7 +372,7 @@ class ClaimLoop:
         return limit > 0 and self.executor is not None and self.executor.free_slots() > 0 and not self._limited
 
     async def _claim_one(self, job_id: int) -> bool:
-        """Claim the job that a wake-up has named, without reading its lane; False if it cannot be claimed by id."""
+        """Claim the job from a wake-up by its id, without scanning its lane. Return False if that is not possible."""
         sent = time.monotonic()
         try:
             found = await self._link.call(
@@ -393,7 +390,7 @@ class ClaimLoop:
             self.executor.take([job], self._limited, sent)
         else:
             self._release_claimed([job], "drain")
-        await asyncio.sleep(0)  # let the job start before the parent hears of it: its caller may be waiting
+        await asyncio.sleep(0)  # start the job before reporting to the parent, to reduce latency
         self._on_short(None, True, False)
         return True
 
@@ -408,7 +405,7 @@ class ClaimLoop:
 
     def _take(self, answer: WorkAnswer, sent: float) -> None:
         if answer.blocked and not self._limited:
-            self._should_claim = True  # now it counts the jobs that it holds, and may get some
+            self._should_claim = True  # the next claim reports the jobs held per queue, and may then succeed
         self._limited = answer.limited
         if answer.jobs and self.executor is not None:
             if self._claiming:
@@ -432,7 +429,7 @@ class ClaimLoop:
             self._on_full()
 
     def _release_claimed(self, claimed: Collection[ClaimedJob], reason: str) -> None:
-        """Release jobs of a claim: it was under way when the drain began, or their payloads did not fit."""
+        """Release newly claimed jobs, because a drain began during the claim or their payloads did not fit."""
         for job in claimed:
             number = self._counts.queue_number(job.queue)
             run = Run(job, self._board.claim(job.id, job.token, job.kind, suspect=job.suspect, queue=number))
@@ -440,17 +437,17 @@ class ClaimLoop:
             self.returned(run)
 
     def _settled(self, batch: list[Run], settled: list[SettledJob]) -> None:
-        # The database sends no notification for a retry or a free permit. So claim again: if the claim takes fewer jobs
-        # than it could, its answer says when the next job is due.
+        # The database sends no notification for a retry or a freed permit, so claim again. The reply to a short claim
+        # says when the next job is due.
         retries = any(item.due_in_s is not None and item.due_in_s > 0 for item in settled)
         self._should_claim = self._should_claim or retries or any(run.job.queue in self._limited for run in batch)
         unknown = sum(run.outcome is not None and run.outcome.event == JobEvent.UNKNOWN for run in batch)
         self._unknown_flood = self._unknown_flood or unknown >= max(_FLOOD, len(batch) // 2)
 
     async def _put_back_unknown(self) -> None:
-        """Put back many jobs of unknown kinds in one statement, without claiming them.
+        """Postpone jobs of unknown kinds in bulk, without claiming them.
 
-        If they were claimed one by one, they would delay all jobs behind them in their lanes.
+        Claiming them one by one would delay all the jobs behind them in their lanes.
         """
         self._unknown_flood = False
         lanes, marks = self._marks.current()
@@ -470,13 +467,13 @@ class ClaimLoop:
         self._unknown_flood = more and moved >= _FLOOD
         self._should_claim = True
 
-    # ---- lost leases, lost answers, failures
+    # ---- lost leases, lost replies, failures
 
     def _held(self) -> list[Run]:
         return [*(self.executor.held() if self.executor else []), *self._results.all()]
 
     def _at_most_once(self) -> list[Run]:
-        """The runs that keep their jobs even if their leases have expired."""
+        """The at-most-once runs, which keep their jobs even after the lease has expired."""
         return [run for run in self._held() if run.at_most_once and not run.lost]
 
     async def _move_session(self) -> None:
@@ -493,9 +490,9 @@ class ClaimLoop:
         self._drop(gone)
 
     async def _lost_session(self) -> None:
-        """Stop all runs, because a supervisor has closed this session: the worker seemed dead, and every lease is lost.
+        """Handle a session that a supervisor has closed because the worker seemed dead. All its leases are lost.
 
-        Claiming continues with a new session. If tasks that run at most once are here, the worker moves to that session
+        Stop all runs and continue with a new session. If the worker holds at-most-once tasks, it moves sessions
         instead, which reclaims their jobs and stops the other runs.
         """
         if self._at_most_once():
@@ -504,7 +501,7 @@ class ClaimLoop:
         held = self._held()
         self._session.lost()
         self._answer_lost = False
-        self._check_session = self._claiming  # opens the new session even if the executor has no room without a lease
+        self._check_session = self._claiming  # open a new session even if the executor needs a lease to claim
         self._should_claim = True
         log.error(
             "session.closed",
@@ -515,9 +512,10 @@ class ClaimLoop:
         self._drop(held)
 
     def _drop(self, gone: list[Run]) -> None:
-        """Stop and forget the runs of *gone*, whose leases are lost.
+        """Stop and forget the runs in *gone*, whose leases are lost.
 
-        A run whose handler commits the end of the job itself is left alone: its own transaction detects the lost lease.
+        Runs that finish their job in their own transaction are skipped, because that transaction detects the lost
+        lease.
         """
         gone = [run for run in gone if not run.finishing and not run.finished]
         if not gone:

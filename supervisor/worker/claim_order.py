@@ -1,34 +1,32 @@
-"""The lanes that this worker claims from, and their marks: where a claim starts to read each lane.
+"""Chooses the order in which a worker reads its lanes, and tracks the mark from which it reads each lane.
 
-Without marks, a claim would read each lane from the start of the index. It would pass every dead index entry: those of
-recent jobs, and those that an old snapshot anywhere in the server keeps from being vacuumed. After a claim the mark is
+Without marks, a claim would scan each lane from the start of the index, past the dead entries of recent jobs and all
+those that an old snapshot keeps from being vacuumed. After a claim, the mark is
 
-    the last job that it took                if it took as many jobs as it could
+    the last job that it claimed             if the claim was full
     250 ms before the claim (the look-back)  if it read the lane to its end
     the lowest row that it saw unclaimed     otherwise
 
-In a backlog, the next claim skips what other workers have claimed since (functions/053_shared_cursor.sql).
+In a backlog, the next claim skips the jobs that other workers have claimed since (functions/053_shared_cursor.sql).
 
-A job can still appear below a mark. The worker finds it nevertheless:
+A job can still appear below a mark. This is how it is found:
 
-    its run_at is from before its commit     If the last claim found too few jobs, and at least every 100 ms, a claim
-                                             looks back 250 ms.
-    its transaction was long, or it was      The notification for it sets the mark back to its run_at.
+    its run_at precedes its commit           After a short claim, and at least every 100 ms, a claim looks back 250 ms.
+    its transaction was long, or it was      Its notification moves the mark back to its run_at.
     released
     another claim had locked it, and failed  Once a second some worker starts again from the published mark. Sweeps
     any other reason                         move jobs that are below the published mark up to it, or lower the mark
                                              if there are many.
 
-Claims skip jobs of foreign kinds, which other supervisors run and this one does not. So do this worker's marks, and the
-published marks that its parent sends (parent/dispatch/own_marks.py). If a kind is no longer foreign, or a published
-mark moves back, the worker reads again from there.
+Claims skip jobs of foreign kinds, which only other supervisors run. This worker's marks move past those jobs, and so do
+the published marks from its parent (parent/dispatch/own_marks.py). If a kind stops being foreign, or a published mark
+moves back, the worker rereads from the published mark.
 
-Queues are visited in random order by weight, and each queue by priority, the lowest number first. So that no job waits
-for ever, every tenth claim first reads the lanes whose marks are older than the ageing time, the oldest mark first.
-Then the job that has waited longest is next, whatever its lane. This needs no extra query: a mark is as old as the
-first job that waits behind it.
+Queues are read in weighted random order, and the lanes of a queue by ascending priority number. To prevent starvation,
+every tenth claim starts with the lanes whose marks are older than the ageing time, oldest first. This needs no extra
+query, because a mark is as old as the first job waiting behind it.
 
-Always true: below a mark, the last claim left no job that was both unclaimed and unlocked.
+Always true: the last claim left no job below a mark that was both unclaimed and unlocked.
 
 Elsewhere: publishing and sweeping (parent/maintenance/sweeper.py); the statement (functions/050_work.sql).
 """
@@ -44,7 +42,7 @@ from supervisor.runtime.clock import jitter
 LOOKBACK_S: Final = 0.25
 _LOOK_BACK_EVERY_S: Final = 0.1
 _RESTART_EVERY_S: Final = 1.0
-_AT_FULL_PACE: Final = 4  # so many workers restart each second; more share these turns
+_AT_FULL_PACE: Final = 4  # up to this many workers each restart once a second; more workers share that rate
 AGEING_EVERY: Final = 10
 
 
@@ -52,10 +50,10 @@ class LaneMarks:
     """The lanes and marks of one worker.
 
     Args:
-        weights: The weight of each queue; "*" stands for every queue that is not named. A queue of twice the weight
-            is visited first twice as often. Inside a queue, lower priority numbers come first.
-        workers: How many workers the service has. Each restart reads again what all of them have claimed since.
-        ageing_s: In every tenth claim, jobs that have waited longer than this come before all others; 0 means never.
+        weights: The weight of each queue, with "*" for all unlisted queues. A queue with twice the weight is read
+            first twice as often.
+        workers: The supervisor's number of workers. A restart rescans everything that they have claimed meanwhile.
+        ageing_s: In every tenth claim, jobs that have waited longer than this go first. 0 disables ageing.
     """
 
     def __init__(
@@ -64,20 +62,20 @@ class LaneMarks:
         self._weights = weights
         self._ageing_s = ageing_s
         self._plans = 0
-        self._clock_ahead: float | None = None  # database time minus monotonic time, from the last answer
+        self._clock_ahead: float | None = None  # database time minus monotonic time, from the last reply
         self._rng = rng or random.Random()
         self._published: dict[Lane, Mark] = {}
         self._marks: dict[Lane, Mark] = {}
         self._by_queue: dict[str, list[Lane]] = {}
         self._suspects: set[Lane] = set()
         self._set_back_lanes: set[Lane] = set()  # lanes that were set back after their mark was last published
-        # Lanes that were set back while a claim was under way: its answer must not move their marks forward again.
+        # Lanes that were set back during a claim. Its reply must not move their marks forward again.
         self._since_plan: dict[Lane, Mark] = {}
-        self._backlogs: dict[Lane, tuple[Mark, float]] = {}  # where and when the last claim in a lane left jobs
+        self._backlogs: dict[Lane, tuple[Mark, float]] = {}  # mark and time of the last claim that left jobs there
         self._short = True
         self._looked_back_at = 0.0
         self._restart_at = 0.0
-        # At random, or workers that began together would all restart at once, and then none for long.
+        # Randomized, so that workers that started together do not all restart at the same moment.
         self._restart_spread_s = 2 * _RESTART_EVERY_S * max(0.0, workers / _AT_FULL_PACE - 1)
         self.foreign: tuple[str, ...] = ()
         """Kinds whose jobs are left to other supervisors."""
@@ -87,7 +85,7 @@ class LaneMarks:
         return queue in self._weights or "*" in self._weights
 
     def publish(self, lanes: Iterable[tuple[Lane, Mark]], removed: Iterable[Lane] = ()) -> None:
-        """Use the published marks of *lanes*, which may be new, and forget the lanes *removed*."""
+        """Apply the published marks of *lanes*, which may include new lanes, and forget the lanes in *removed*."""
         for lane in removed:
             if self._published.pop(lane, None) is None:
                 continue
@@ -109,7 +107,7 @@ class LaneMarks:
                 siblings = self._by_queue.setdefault(lane.queue, [])
                 siblings.append(lane)
                 siblings.sort(key=lambda sibling: sibling.priority)
-            # The published mark is better for a lane that is rarely read, unless the lane was set back meanwhile.
+            # In a rarely read lane the published mark is ahead. Use it, unless the lane was set back meanwhile.
             if lane not in self._marks or (mark > self._marks[lane] and lane not in self._set_back_lanes):
                 self._marks[lane] = mark
             self._set_back_lanes.discard(lane)
@@ -118,7 +116,7 @@ class LaneMarks:
                 self._move_back(lane, mark)
 
     def set_back(self, lane: Lane, at: str) -> None:
-        """Let the next claim read *lane* from *at* on; a lane that was unknown becomes known."""
+        """Make the next claim read *lane* from *at*. An unknown lane is added."""
         mark = Mark(at, 0)
         if lane not in self._published:
             self.publish([(lane, mark)])
@@ -131,18 +129,18 @@ class LaneMarks:
         self._marks[lane] = min(mark, self._marks[lane])
 
     def set_all_back(self, at: str) -> None:
-        """Let the next claim read every lane from *at* on."""
+        """Make the next claim read every lane from *at*."""
         for lane in list(self._published):
             self.set_back(lane, at)
 
     def restart(self) -> None:
-        """Let the next claim read every lane from its published mark on."""
+        """Make the next claim read every lane from its published mark."""
         self._restart_at = 0.0
 
     def leave_to_others(self, kinds: tuple[str, ...]) -> None:
-        """Claim jobs of all kinds except *kinds*.
+        """Set the foreign kinds, which claims skip.
 
-        If a kind is new to this worker, its jobs may be below the marks, so those move back.
+        If a kind is no longer foreign, its jobs may be below the marks, so the marks move back.
         """
         if not set(self.foreign).issubset(kinds):
             for lane, mark in self._published.items():
@@ -150,7 +148,7 @@ class LaneMarks:
         self.foreign = kinds
 
     def plan(self) -> tuple[list[Lane], list[Mark], float]:
-        """The lanes of the next claim, best first, with their marks, and how far it looks back, in seconds."""
+        """Return the lanes for the next claim in reading order, their marks, and the look-back in seconds."""
         now = time.monotonic()
         self._since_plan.clear()
         if now >= self._restart_at:
@@ -182,16 +180,16 @@ class LaneMarks:
         return lanes, [self._marks[lane] for lane in lanes]
 
     def plan_suspects(self) -> tuple[list[Lane], list[Mark], float]:
-        """The same as `plan`, for suspects. They are few and rarely claimed, so it uses the published marks.
+        """Like `plan`, for suspects. They are rare, so the published marks are good enough.
 
-        Each known lane may have suspects, also before the parent has found their lane.
+        Any known lane may have suspects, even before the parent has discovered their lane.
         """
         of_known = {lane.of_suspects for lanes in self._by_queue.values() for lane in lanes}
         lanes = sorted(self._suspects | of_known, key=lambda lane: lane.priority)
         return lanes, [self._published.get(lane, Mark()) for lane in lanes], LOOKBACK_S
 
     def _oldest_first(self, lanes: list[Lane], now: float) -> list[Lane]:
-        """*lanes*, but those whose first job has waited longer than the ageing time come first."""
+        """Reorder *lanes* so that those whose first job is older than the ageing time come first."""
         if self._clock_ahead is None:
             return lanes
         before = Mark(mark_at(int((now + self._clock_ahead - self._ageing_s) * 1e6)), 0)
@@ -210,15 +208,15 @@ class LaneMarks:
         return sorted(queues, key=lambda queue: draw() ** (1.0 / self._weights.get(queue, star)), reverse=True)
 
     def learn(self, lanes: Sequence[Lane], answer: WorkAnswer, lookback_s: float) -> None:
-        """Move the marks by the answer of a claim that read *lanes*."""
+        """Update the marks from the reply to a claim that read *lanes*."""
         self._short = answer.short
         self._clock_ahead = answer.now - time.monotonic()
         for index, mark in answer.marks.items():
             if lanes[index] in self._published:
                 self._marks[lanes[index]] = mark
-        # A claim reads each lane to its end before it reads the next. So in all lanes before the last one that gave a
-        # job, nothing claimable is older than the look-back. If the claim took fewer jobs than it could, the same is
-        # true of the lanes that gave none.
+        # A claim exhausts each lane before it reads the next. So the lanes before the last one that yielded a job have
+        # nothing claimable older than the look-back. After a short claim, that also holds for all lanes that yielded
+        # none.
         last = max(answer.marks, default=0)
         floor = Mark(mark_at(int((answer.now - (lookback_s or LOOKBACK_S)) * 1e6)), 0)
         for index, lane in enumerate(lanes if answer.short and lookback_s else lanes[:last]):

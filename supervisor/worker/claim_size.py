@@ -1,13 +1,13 @@
-"""The size of a claim. A worker should hold the jobs that run, and a few that wait for a slot.
+"""Decides how many jobs a worker claims and prefetches: enough to fill its slots, plus a small backlog.
 
-    the time that recent jobs took --> how many may wait: as many as start within a moment
-    the last claim                 --> how many may start in one slot, if a batch handler takes them together
-    the size of its payloads       --> how many fit into half of CLAIM_BYTES
+    recent run times        --> how many may wait: as many as can start within 50 ms
+    the last claim          --> how many may share a slot, if a batch handler runs them together
+    recent payload sizes    --> how many fit into half of CLAIM_BYTES
 
-Always true: a job that waits here cannot be claimed by another worker, which may be idle. So few wait, and those that
-would wait too long go back to the queue.
+Always true: no other worker can claim a job that waits here, even an idle one. So the backlog is kept small, and jobs
+that would wait too long are released.
 
-Elsewhere: starting them (executor.py); when to claim (claim_loop.py); the upper limits, PREFETCH and PREFETCH_SHORT
+Elsewhere: starting jobs (executor.py); when to claim (claim_loop.py); the upper limits, PREFETCH and PREFETCH_SHORT
 (settings/fields.py).
 """
 
@@ -28,24 +28,24 @@ _MEAN_WEIGHT: Final = 0.1
 
 
 class Capacity:
-    """The room of one worker.
+    """Calculates how many jobs a worker has room for.
 
     Args:
-        slots: The most jobs that run at once.
-        prefetch: How many more jobs may wait. None derives it from how long jobs run.
+        slots: The maximum number of concurrent jobs.
+        prefetch: How many more jobs may wait. None derives it from recent run times.
     """
 
     def __init__(self, slots: int, prefetch: int | None) -> None:
         self.slots = slots
         self.per_slot = 1
-        """How many of the jobs that come next may start in one slot."""
+        """How many jobs of the next claim are expected to share one slot, as a batch."""
         self.keeps_spares = True
-        """Whether a few jobs may go on waiting here although they will not start in time."""
+        """Whether to keep a few jobs in the backlog even if they will not start in time."""
         self.moved_at = time.monotonic()
         """When a job last started or ended."""
         self._prefetch = PREFETCH if prefetch is None else prefetch
         self._prefetch_short = PREFETCH_SHORT if prefetch is None else 0
-        self._mean_s = 0.0  # how long recent jobs ran: an exponential mean
+        self._mean_s = 0.0  # exponential moving average of run times
         self._least_mean_s = 0.0  # its lowest value since the last tick
         self._ticked_at = 0.0
         self._fitting = _ANY_NUMBER  # how many jobs a claim may take, by the size of recent payloads
@@ -67,7 +67,7 @@ class Capacity:
             waiting: How many jobs wait.
             running: How many jobs run. There are more of them than slots if they run in batches.
         """
-        if self.per_slot > 1:  # none for later, since a later claim may fill a batch
+        if self.per_slot > 1:  # no prefetching: a later claim may yield a fuller batch
             most = self.slots + max(self._prefetch, self._prefetch_short) + MAX_BATCH  # as many as the scoreboard holds
             return 0 if waiting else max(0, min((self.slots - used) * self.per_slot, most - running, self._fitting))
         prefetch = self._prefetch_now()
@@ -76,16 +76,12 @@ class Capacity:
         return max(0, min(self.slots + prefetch - used - waiting, self._fitting))
 
     def learn_sizes(self, claimed: int, size: int) -> None:
-        """Note that the large payloads of so many *claimed* jobs have *size* bytes. After them, claims grow slowly."""
+        """Adapt the claim size to *claimed* jobs whose large payloads total *size* bytes. It at most doubles."""
         fitting = claimed * CLAIM_BYTES // (2 * size) if size else _ANY_NUMBER
         self._fitting = max(1, min(2 * self._fitting, fitting))
 
     def _prefetch_now(self) -> int:
-        """How many jobs may wait here now, judged by how long recent jobs ran.
-
-        These are as many as the slots start within _PREFETCH_FOR_S. More may not wait, because another worker may be
-        idle.
-        """
+        """The current prefetch limit: as many jobs as the slots are expected to start within _PREFETCH_FOR_S."""
         if self._mean_s <= 0:
             return self._prefetch
         usual = min(self._prefetch, int(self.slots * _PREFETCH_FOR_S / self._mean_s))
@@ -93,22 +89,21 @@ class Capacity:
         return max(usual, min(self._prefetch_short, short)) if short > self._prefetch else usual
 
     def _low(self, prefetch: int) -> int:
-        """How few jobs wait when it is time to claim. A claim costs as much as several jobs, so it should be large."""
+        """The backlog size at which to claim again. A claim costs as much as several jobs, so it should be large."""
         if prefetch <= self._prefetch:
             return prefetch // 2
         return min(prefetch // 2, max(self._prefetch // 2, self._start_within(_REFILL_FOR_S)))
 
     def _start_within(self, seconds: float) -> int:
-        # A wait for a processor does not make jobs long.
+        # Use the lowest recent mean, so that waiting for a CPU does not make jobs look long.
         return int(self.slots * seconds / (self._least_mean_s or self._mean_s))
 
     def limited_room(self, used: int, waiting: int) -> int:
-        """How many jobs to claim now from queues with a limit. *waiting* such jobs wait here already.
+        """How many jobs to claim now from queues with a limit, if *waiting* such jobs are already in the backlog.
 
-        Such a job has a permit of its queue from the moment of its claim, and other jobs may wait for that permit. So
-        it starts before everything else in the backlog. A worker claims no more of them than it has free slots now, or
-        will have within _LIMITED_FOR_S. If jobs are short enough to be prefetched, the answer is at least one:
-        otherwise a worker that always has a backlog would never claim such a job.
+        These jobs hold a permit from the moment of their claim, so they start before the rest of the backlog. A worker
+        claims only as many as it has free slots for, now or within _LIMITED_FOR_S. If jobs are short enough to
+        prefetch, it allows for at least one. Otherwise a worker that always has a backlog would never claim any.
         """
         soon = 0
         if self._mean_s > 0:
@@ -116,31 +111,30 @@ class Capacity:
         return max(0, max((self.slots - used) * self.per_slot, soon) - waiting)
 
     def free(self, used: int, waiting: int) -> int:
-        """How many of the jobs that are claimed now can start at once."""
+        """How many newly claimed jobs could start immediately."""
         return max(0, (self.slots - used) * self.per_slot - waiting)
 
     def learn_batches(self, most: int, claimed: int, used: int) -> None:
-        """Expect as many jobs for one slot in the next claim as the last one suggests.
+        """Estimate the batch size for the next claim from the last one.
 
-        If all of its jobs can be called together, that is twice as many as now. So batches grow fast, and a worker does
-        not claim many ordinary jobs because of a few that come in batches.
+        The estimate doubles while all claimed jobs can be batched. So batches grow quickly, but a few batch jobs do not
+        make the worker claim many ordinary jobs.
 
         Args:
-            most: How many of these jobs may be called together.
-            claimed: How many there were.
+            most: The largest batch that these jobs allow.
+            claimed: The number of jobs in the last claim.
         """
         self.per_slot = max(1, min(most, 2 * claimed // max(1, self.slots - used)))
 
     # ---- how many to keep
 
     def keeps(self, waiting: int) -> int:
-        """How many of the *waiting* jobs may stay here while all slots are taken.
+        """How many of the *waiting* jobs may stay in the backlog while all slots are busy.
 
-        If no job has started or ended for a while, that is none. If jobs now run longer than when the others were
-        claimed, it is as many as start in time.
+        Zero if no job has started or finished for a while. If jobs have become slower, as many as will start in time.
 
-        Both must have been so for the whole time since the last tick. A process that has waited for a processor looks
-        the same for a moment, and to release short jobs costs many times as much as to run them.
+        Either condition must have held since the last tick. Waiting for a CPU briefly looks the same, and releasing
+        short jobs costs far more than running them.
         """
         stuck_s = time.monotonic() - self.moved_at
         if stuck_s >= _STUCK_AFTER_S and self.moved_at < self._ticked_at - _STUCK_AFTER_S / 4:

@@ -1,7 +1,7 @@
-"""Runs suspects alone. A suspect is a job that ran beside others when its worker died, so any of them may be the cause.
+"""Runs suspects one at a time. A suspect is a job that was running with other jobs when its worker died.
 
-    Isolate from the parent --> release the backlog, wait until nothing runs --> run suspects one after the other,
-    for as long as it says --> ordinary jobs again --> Isolated to the parent
+    Isolate from the parent --> release the backlog, wait until nothing runs --> run suspects one at a time,
+    for the requested duration --> resume ordinary jobs --> Isolated to the parent
 
 Always true: while a suspect runs, nothing else runs in this process. So if the worker dies, the suspect is the cause.
 If the running jobs do not end in time, the worker runs no suspects and continues with ordinary jobs.
@@ -18,7 +18,7 @@ from supervisor.worker.executor import Executor
 
 
 async def isolate(executor: Executor, claim_loop: ClaimLoop, *, patience_s: float, spell_s: float) -> Isolated:
-    """Run suspects alone for about *spell_s*. Returns the answer for the parent."""
+    """Run suspects alone for about *spell_s* seconds, and return the reply for the parent."""
     ran = 0
     try:
         quiet = await executor.make_idle(patience_s)

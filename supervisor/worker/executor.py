@@ -1,28 +1,28 @@
-"""Starts claimed jobs while slots are free, and follows each run to its end.
+"""A worker's executor, which starts claimed jobs in free slots and tracks each run until it finishes.
 
     claim loop --take--> backlog --start--> running --returned--> claim loop
                             |
                             '--released--> claim loop      draining, stuck, or a suspect is about to run alone
 
-`async def` handlers run on the event loop. Plain `def` handlers run in threads, one per running job.
+Async handlers run on the event loop. Synchronous handlers run in threads, one per running job.
 
 Always true:
 
-* A job leaves the backlog once: it is started or it is released.
-* No job starts after this worker's lease may have passed, or after the parent has withdrawn it because the event loop
-  was blocked.
+* A job leaves the backlog once: it is either started or released.
+* No job starts once the worker's lease may have expired, or after the parent has withdrawn the job because the event
+  loop was blocked.
 * A suspect runs alone.
 * A job whose handler has `max_crashes=0` does not wait in the backlog (prefetch_guard.py).
-* The jobs of one call of a batch handler take one slot. Each has its own run.
-* A job that was claimed too late to start ends without a run. So does a job whose need is closed (features/needs/).
-* Whatever a handler raises, SystemExit included, is the outcome of its job.
-* Each start and each end is on the scoreboard before anything else happens.
-* If there is no thread or no memory for a job, the job is released without a charge, and no job starts for a moment.
-* Each run has its own context variables. No other run, and no part of the worker, sees what a handler sets there.
-* A run that was stopped keeps its slot and its job until its programs have ended.
+* The jobs in one call of a batch handler share a slot, but each has its own `Run`.
+* The handler is not called if the job's start deadline has passed or its dependency is unavailable (features/needs/).
+* Any exception from a handler, including SystemExit, becomes the job's outcome.
+* The start and the end of a run are written to the scoreboard before anything else happens.
+* If a job cannot start for lack of threads or memory, it is released without a charge, and starts pause briefly.
+* Each run has its own context variables, which other runs and the worker cannot see.
+* A stopped run keeps its slot and its job until its subprocesses have exited.
 
-Elsewhere: calling handlers (invoke.py); storing results (result_writer.py); what a handler's Job can do
-(job_services.py); killing a worker whose handler ignores its deadline (parent/workers/timeout_watchdog.py).
+Elsewhere: calling handlers (invoke.py); storing results (result_writer.py); the methods of `Job` (job_services.py);
+killing a worker whose handler ignores its timeout (parent/workers/timeout_watchdog.py).
 """
 
 import asyncio
@@ -73,13 +73,13 @@ log = get_logger("worker")
 
 
 class Sink(Protocol):
-    """Takes the runs that have ended."""
+    """Receives finished runs."""
 
     def returned(self, run: Run) -> None:
-        """Called when *run* has ended with run.outcome."""
+        """Called when *run* has finished and `run.outcome` is set."""
 
     def room_made(self) -> None:
-        """Called when jobs can start again after a time when none could."""
+        """Called when the executor can start jobs again."""
 
 
 class _Withdrawn(Exception):
@@ -87,11 +87,11 @@ class _Withdrawn(Exception):
 
 
 class _Expired(Exception):
-    """It is too late to start the job."""
+    """The job's start deadline has passed."""
 
 
 class _Held(Exception):
-    """What the job needs is away."""
+    """The job's dependency is unavailable."""
 
 
 def _run_plain(call: Callable[[Run, Handler[...]], None], run: Run, handler: Handler[...]) -> None:
@@ -99,13 +99,13 @@ def _run_plain(call: Callable[[Run, Handler[...]], None], run: Run, handler: Han
 
 
 class Executor:
-    """The slots of one worker.
+    """Runs a worker's jobs in a limited number of slots.
 
     Args:
-        slots: The most jobs that run at once.
-        prefetch: How many more jobs may wait in the backlog. None derives it from how long jobs run.
+        slots: The maximum number of concurrent jobs.
+        prefetch: How many more jobs may wait in the backlog. None derives it from recent run times.
         lease_until: Returns the monotonic time until which this worker certainly holds its leases.
-        kill_after_s: The time between a job's timeout and the kill of this process. A handler may set its own.
+        kill_after_s: The time from a job's timeout until this process is killed. A handler can override it.
         guard: Knows the kinds that must not wait in the backlog; None if there are none.
         limits: The limits after which this worker is recycled; None if there are none.
     """
@@ -142,28 +142,28 @@ class Executor:
         self._hooks = shared.hooks
         self._limits = shared.time_limits
         self._backlog: deque[Run] = deque()
-        self._limited: Set[str] = frozenset()  # queues with a limit, from the last claim's answer
+        self._limited: Set[str] = frozenset()  # queues with a limit, as of the last claim
         self.running: dict[RunKey, Run] = {}
         self._alone = False
         self._all_ended = asyncio.Event()
         self._stopped = False
-        self._sharing_slots = 0  # how many running jobs share the slot of another one, because a batch handler got both
+        self._sharing_slots = 0  # running jobs that use no slot of their own, because they joined a batch
         self._has_batches = any(handler.batch is not None for handler in handlers.values())
         self._recheck: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
         self._logs_starts = enabled("debug")
         self.adopt_context()
         self._threads = Threads(self._loop, give_back_connections, IDLE_S)
-        self._resumes: asyncio.TimerHandle | None = None  # set while nothing starts because threads or memory are short
+        self._resumes: asyncio.TimerHandle | None = None  # set while starts are paused for lack of threads or memory
         self._repeats = LogThrottle(5.0)
         self._endings: set[asyncio.Task[None]] = set()
-        self._on_task_cut = self._task_cut  # bound once, not twice for each job
+        self._on_task_cut = self._task_cut  # cache the bound method, which each async job uses twice
         self._free_marks = list(reversed(range(board.entries)))
         self._marked_async = MarkedCopies(Executor._run_async)
         self._marked_plain = MarkedCopies(_run_plain)
 
     def adopt_context(self) -> None:
-        """Let each later job begin with the context variables and the directory of the caller."""
+        """Make the caller's context variables and working directory the initial state of all later jobs."""
         self._directory.adopt()
         self._clean_context = contextvars.copy_context()
         self._context_of_job = context.for_jobs()
@@ -174,7 +174,7 @@ class Executor:
         return len(self._backlog)
 
     def room(self) -> int:
-        """How many jobs to claim now: enough to fill slots and backlog, or 0 if the backlog is more than half full."""
+        """How many jobs to claim now: enough to fill the slots and the backlog, or 0 if the backlog is not low yet."""
         if self._is_paused():
             return 0
         room = self._capacity.room(len(self.running) - self._sharing_slots, len(self._backlog), len(self.running))
@@ -191,7 +191,7 @@ class Executor:
         return min(room, self._startable() + self._guard.prefetch)
 
     def _startable(self) -> int:
-        """How many of the jobs that are claimed now can start at once, whatever their kinds are."""
+        """How many newly claimed jobs could start immediately, regardless of their kinds."""
         return max(0, self._capacity.slots - self.slots_used - len(self._backlog))
 
     def guard(self, limit: int) -> Guard | None:
@@ -213,11 +213,11 @@ class Executor:
 
     @property
     def slots(self) -> int:
-        """The most jobs that run at once."""
+        """The maximum number of concurrent jobs."""
         return self._capacity.slots
 
     def set_slots(self, slots: int) -> None:
-        """Run at most *slots* jobs at once from now on. Jobs that run go on."""
+        """Change the number of slots. Running jobs are not affected."""
         self._capacity.slots = slots
         self.fill()
         self._sink.room_made()
@@ -227,11 +227,11 @@ class Executor:
         return Counter(run.job.queue for run in (*self.running.values(), *self._backlog))
 
     def free_slots(self) -> int:
-        """How many of the jobs that are claimed now can start at once."""
+        """How many newly claimed jobs could start immediately."""
         return self._capacity.free(self.slots_used, len(self._backlog))
 
     def tick(self) -> None:
-        """Do the regular work. Called every quarter of a second."""
+        """Do periodic housekeeping. Called four times a second."""
         self._release_stuck()
         if self._awaits_lease and time.monotonic() < self._lease_until():
             self._awaits_lease = False
@@ -254,13 +254,13 @@ class Executor:
     def take(
         self, jobs: list[ClaimedJob], limited: Set[str] = frozenset(), claim_sent: float = math.inf, size: int = 0
     ) -> None:
-        """Add *jobs*, just claimed, to the backlog, and start as many as there are free slots.
+        """Add newly claimed *jobs* to the backlog, and start as many as there are free slots.
 
         Args:
-            limited: The queues with a limit; their jobs start first.
-            claim_sent: When the claim was sent (monotonic). The parent may have withdrawn the jobs before this worker
-                read the answer.
-            size: The bytes of their large payloads.
+            limited: The queues with a limit. Their jobs start first.
+            claim_sent: The monotonic time at which the claim was sent. The parent may have withdrawn the jobs before
+                this worker read the reply.
+            size: The total size of the large payloads, in bytes.
         """
         self._capacity.learn_sizes(len(jobs), size)
         self._limited = limited
@@ -290,10 +290,10 @@ class Executor:
     def fill(self) -> None:
         """Start jobs from the backlog while slots are free."""
         while self._backlog and len(self.running) - self._sharing_slots < self._capacity.slots:
-            if self._alone or self._stopped or self._resumes is not None:  # `_is_paused`, without a call for each job
+            if self._alone or self._stopped or self._resumes is not None:  # `_is_paused`, inlined for speed
                 return
             if time.monotonic() >= self._lease_until():
-                # The leases may have passed: start nothing until the parent has renewed them.
+                # The lease may have expired, so start nothing until the parent has renewed it.
                 if self._recheck is None:
                     self._recheck = self._loop.call_later(_LEASE_RECHECK_S, self._check_lease)
                 return
@@ -313,14 +313,14 @@ class Executor:
     # ---- suspects, which run alone
 
     async def make_idle(self, patience_s: float) -> bool:
-        """Start no more ordinary jobs, release the backlog, and wait until nothing runs; False after *patience_s*."""
+        """Stop starting jobs, release the backlog, and wait until nothing runs. Return False after *patience_s*."""
         self._alone = True
         for run in self.empty_backlog():
             self._end(run, Outcome(JobEvent.RELEASED, reason="isolation"))
         return await self._until_idle(patience_s)
 
     def take_alone(self, job: ClaimedJob, claim_sent: float = math.inf) -> None:
-        """Start a suspect, which has just been claimed. `wait_idle` waits for its end."""
+        """Start a newly claimed suspect. Use `wait_idle` to wait for it."""
         number = self._counts.queue_number(job.queue)
         run = Run(job, self._board.claim(job.id, job.token, job.kind, suspect=True, queue=number))
         if claim_sent < self._board.void_until:
@@ -353,7 +353,7 @@ class Executor:
         return True
 
     def _not_started(self, run: Run, error: Exception) -> None:
-        """End *run*, whose start was prevented by *error*."""
+        """Set the outcome of a run that *error* prevented from starting."""
         if isinstance(error, _Expired):
             self._end(run, Outcome.expired())
         elif isinstance(error, _Held):
@@ -373,12 +373,12 @@ class Executor:
                 self._end(one, Outcome.from_exception(error))
 
     def _starved(self, run: Run, error: BaseException) -> None:
-        """Release *run* and the backlog without a charge, because threads or memory are short, and pause for a moment.
+        """Release *run* and the backlog without a charge for lack of threads or memory, and briefly pause starts.
 
         Other workers may have room for these jobs.
         """
         if run.task is not None:
-            run.task.cancel()  # it has not begun
+            run.task.cancel()  # the task has not started yet
         together = run.together or [run]
         for one in together:
             self._leave_slot(one)
@@ -422,7 +422,7 @@ class Executor:
         self._begin(run, handler, timeout, run)
         if handler.batch is not None:
             self._gather(run, handler, timeout)
-        # After the handler is scheduled, nothing below may fail: the job would be recorded as ended while it runs.
+        # Nothing may fail once the handler is scheduled, or the job would be recorded as finished while it runs.
         if handler.is_async:
             calling = self._marked_async[run.mark](self, run, handler)
             if getattr(self._loop.get_task_factory(), "only_for_branches", False):
@@ -438,13 +438,13 @@ class Executor:
             )
 
     def _check_needs(self, run: Run, handler: Handler[...]) -> None:
-        """Raise _Held if *run* has to wait for what it needs."""
+        """Raise _Held if a dependency of *run* is unavailable."""
         name = self._needs.closed_for(run.job, handler)
         if name is not None:
             raise _Held(name)
 
     def _gather(self, run: Run, handler: Handler[...], timeout: float | None) -> None:
-        """Let waiting jobs with the same kind, timeout and tenant run in the same call as *run*."""
+        """Add waiting jobs with the same kind, timeout and batch key to the batch that *run* begins."""
         run.together = together = [run]
         kept: list[Run] = []
         key = run.batch_key(handler)
@@ -466,7 +466,7 @@ class Executor:
         self._backlog.extendleft(reversed(kept))
 
     def _begin(self, run: Run, handler: Handler[...], timeout: float | None, first: Run) -> None:
-        """Note everywhere that *run* starts, just before its handler is called for the run *first*."""
+        """Record the start of *run* and arm its timeout. *first* is the first run of its batch, or *run* itself."""
         run.handler = handler
         run.started = time.monotonic()
         limited = timeout is not None or handler.progress_timeout is not None or PROGRESS_HEADER in run.job.headers
@@ -492,9 +492,9 @@ class Executor:
         self._counts.started(run)
 
     def _time_out(self, run: Run, kill_after: float) -> None:
-        """Tell *run* to stop, and close its database connection later if it does not.
+        """Ask *run* to stop, and close its database connection later if it is still running.
 
-        So a handler that only waits for the database ends before the parent has to kill this process.
+        This unblocks a handler that is waiting for the database before the parent has to kill the process.
         """
         run.stop("timeout")
         run.timer = self._loop.call_later(kill_after - min(_CUT_FOR_S, kill_after / 2), run.hang_up)
@@ -507,10 +507,10 @@ class Executor:
         task = run.task
         self._clean_context.copy().run(self._returned, run)  # outside of this job's context: it may start the next job
         if task is not None:
-            task.remove_done_callback(self._on_task_cut)  # which saves the loop a callback for each job
+            task.remove_done_callback(self._on_task_cut)  # saves the loop one callback per job
 
     def _task_cut(self, task: asyncio.Task[None]) -> None:
-        """Finish the run of a task that was cancelled before it began, or that had no memory to record its end."""
+        """Finish a run whose task was cancelled before it started, or ran out of memory recording its outcome."""
         failed = not task.cancelled() and task.exception() is not None
         for run in [run for run in self.running.values() if run.task is task]:
             self._call_ended(run, failed)
@@ -520,11 +520,11 @@ class Executor:
         give_back_pooled_connections()
 
     def _call_ended(self, run: Run, failed: bool) -> None:
-        """Finish *run* after its task or thread has ended, unless the call has done that itself."""
+        """Finish *run* after its task or thread has returned, unless that has already been done."""
         if self.running.get(run.key) is not run:
             return
         for one in run.together or (run,):
-            if failed:  # there was no memory to record how the handler ended
+            if failed:  # there was no memory to record the outcome
                 one.ended, one.outcome = time.monotonic(), one.outcome or _UNKNOWN_END
                 self._note_end(one, one.outcome)
             elif one.outcome is None:
@@ -532,7 +532,7 @@ class Executor:
         self._returned(run)
 
     def _note_end(self, run: Run, outcome: Outcome) -> None:
-        """Note the end of *run* on the scoreboard. If there is no memory for that, log it and go on."""
+        """Write the outcome of *run* to the scoreboard. A MemoryError is only logged."""
         try:
             self._board.return_(run.entry, outcome.event, outcome.error, outcome.delay, outcome.reason)
         except MemoryError as error:
@@ -570,7 +570,7 @@ class Executor:
         self.fill()
 
     def _end_programs(self, run: Run, programs: Programs) -> None:
-        """Finish *run* when its programs are gone, so that no later run of its job meets them."""
+        """Finish *run* once its subprocesses have exited, so that they cannot overlap with the job's next run."""
 
         def gone(ending: asyncio.Task[None]) -> None:
             self._endings.discard(ending)
@@ -601,7 +601,7 @@ class Executor:
             self._free_marks.append(run.mark)
 
     def _end(self, run: Run, outcome: Outcome) -> None:
-        """End a run whose handler never ran."""
+        """Finish a run whose handler was never called."""
         run.outcome = outcome
         self._note_end(run, outcome)
         self._sink.returned(run)
@@ -621,10 +621,9 @@ class Executor:
                 self._end(run, Outcome(JobEvent.RELEASED, reason="paused"))
 
     def cancel(self, job_id: int, token: int) -> Run | None:
-        """Tell this run to stop, or release it if it has not started.
+        """Ask a run to stop, or release it if it has not started.
 
-        Returns:
-            The run; None if this worker does not hold it, or if it was asked to stop before.
+        Return the run, or None if this worker does not hold it or has already asked it to stop.
         """
         run = self.running.get((job_id, token))
         if run is not None:
@@ -643,9 +642,9 @@ class Executor:
             self._end(run, Outcome(JobEvent.RELEASED, reason="drain"))
 
     def forget(self, runs: list[Run]) -> None:
-        """Drop the waiting and stop the running jobs of *runs*, whose leases are lost.
+        """Handle *runs* whose leases are lost: drop the waiting ones and stop the running ones.
 
-        A task that runs at most once goes on, because no other run can overlap it.
+        At-most-once tasks continue, because no other run can overlap with them.
         """
         gone = set(map(id, runs))
         for run in runs:
@@ -657,12 +656,12 @@ class Executor:
         self._backlog = deque(run for run in self._backlog if id(run) not in gone)
 
     def interrupt(self, *, recycled: bool = False) -> None:
-        """Tell all running jobs to stop, because the drain deadline has passed; *recycled*: only for this worker."""
+        """Ask all running jobs to stop at the drain deadline. *recycled* means that only this worker is stopping."""
         for run in list(self.running.values()):
             run.stop("recycle" if recycled else "drain")
 
     def fence(self) -> None:
-        """Tell the running jobs to stop that another worker may run once the lease has expired."""
+        """Ask running jobs to stop because the lease is about to expire. At-most-once tasks continue."""
         for run in list(self.running.values()):
             if not run.at_most_once:
                 run.stop("drain")

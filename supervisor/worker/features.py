@@ -67,15 +67,17 @@ class WorkerFeatures:
         self.needs.tick(running.values())
 
     async def close(self, timeout_s: float) -> None:
-        """Called at the end of a drain, when all results are stored."""
+        """Called at the end of a drain, after all results are stored."""
         await self._logs.close(timeout_s)
 
 
 def declarations(handler: Handler[...]) -> dict[str, Any]:
-    """Called when the worker becomes ready. Returns what the features tell the database about *handler*."""
+    """Called when the worker becomes ready. Returns the features' data about *handler*, to be stored in the
+    database.
+    """
     return follow_ups.for_service(handler)
 
 
 def reclassify(run: Run, outcome: Outcome, error: BaseException) -> Outcome:
-    """Called when a handler has raised *error*. Returns *outcome*, or the outcome that a feature puts in its place."""
+    """Called when a handler has raised *error*. Returns *outcome*, or a feature's replacement for it."""
     return as_outage(run, outcome, error)

@@ -1,18 +1,17 @@
-"""Gives each run what Django and Flask give each request.
+"""Gives each run the setup and cleanup that Django and Flask give each request.
 
-Django keeps a connection for each thread. It closes or checks them between two requests, and a worker has none. So the
-worker does it:
+Django keeps a connection per thread, and closes or checks it between requests. A worker does the equivalent:
 
-    before a plain run       in its thread: broken connections and those older than CONN_MAX_AGE are closed
-    after a plain run        in its thread: a connection of Django's pool goes back to the pool
-    thread without work      after a second: its connections are given back, unless CONN_MAX_AGE keeps them
-    async def handlers       they share one thread. It gives connections back when the worker has run nothing for a
-                             second, and closes broken ones before the first run after a database error
+    before a synchronous run   its thread closes broken connections, and those older than CONN_MAX_AGE
+    after a synchronous run    its thread returns pooled connections to Django's pool
+    idle thread                releases its connections after a second, unless CONN_MAX_AGE keeps them open
+    async handlers             share one thread, which releases its connections when the worker has been idle for a
+                               second, and closes broken ones before the first run after a database error
 
-Flask keeps `db.session` and `g` in an application context. One that is open when a worker starts would be shared by
-all its threads, so each run gets its own instead.
+Flask keeps `db.session` and `g` in an application context. A context that is open when the worker starts would be
+shared by all its threads, so each run gets its own instead.
 
-Always true: without Django this costs one dictionary lookup. A connection inside a transaction is left alone.
+Always true: without Django, this costs one dictionary lookup. Connections inside a transaction are not touched.
 """
 
 import select
@@ -25,16 +24,16 @@ from supervisor.model.hooks import Hook
 from supervisor.runtime.causes import with_causes
 from supervisor.runtime.log import LogThrottle, get_logger
 
-#: For how long connections stay open after the last run, so that busy workers need not open one for each job.
+#: How long connections stay open after the last run, so that a busy worker does not reconnect for each job.
 IDLE_S: Final = 1.0
 
 log = get_logger("worker")
 _repeats = LogThrottle(60.0)
-_inherited: Final[list[object]] = []  # in a fork: if these were freed, drivers might end the sessions of the worker
+_inherited: Final[list[object]] = []  # in a fork: freeing these could make drivers close the worker's connections
 
 
 def flask_middleware() -> tuple[Hook, ...]:
-    """A middleware that gives each run an application context, if the caller is in one; otherwise none."""
+    """Return a middleware that gives each run its own application context, or () if the caller is not in one."""
     flask = sys.modules.get("flask")
     if flask is None or not flask.has_app_context():
         return ()
@@ -42,7 +41,7 @@ def flask_middleware() -> tuple[Hook, ...]:
 
     def in_own_context(_: object) -> Iterator[None]:
         with app.app_context() as context:
-            vars(context.g).update(shared)  # what start hooks have put there is for all jobs
+            vars(context.g).update(shared)  # values from start hooks are shared by all jobs
             yield
 
     return (Hook(in_own_context, given=1),)
@@ -69,7 +68,9 @@ class AsyncConnections:
         await sync_to_async(close_stale_connections)()
 
     def tick(self, running: int) -> None:
-        """Give the connections back if nothing has run for a while. Call this regularly, with the number of runs."""
+        """Release the connections once the worker has been idle for a while. *running* is the number of
+        running jobs.
+        """
         if running:
             self._idle_since = None
         elif self._idle_since is None:
@@ -96,12 +97,12 @@ def close_stale_connections() -> None:
 
 
 def give_back_pooled_connections() -> None:
-    """Give those of this thread's connections back that come from a pool of Django, where other threads want them."""
+    """Return this thread's pooled connections to Django's pool, where other threads may be waiting for them."""
     _for_each_open(lambda wrapper: wrapper.close() if _pooled(wrapper) else None)
 
 
 def give_back_connections() -> None:
-    """Give this thread's connections back, as at the end of a request: CONN_MAX_AGE says which ones stay open."""
+    """Release this thread's connections as at the end of a request. CONN_MAX_AGE decides which stay open."""
     _for_each_open(lambda wrapper: wrapper.close() if _pooled(wrapper) else wrapper.close_if_unusable_or_obsolete())
 
 
@@ -111,7 +112,7 @@ def close_all_connections() -> None:
 
 
 def close_pools() -> None:
-    """Close Django's pools of connections, whose threads a fork would lack."""
+    """Close Django's connection pools, whose threads would not survive a fork."""
     found = _connections()
     for wrapper in () if found is None else found.all(initialized_only=True):
         if _pooled(wrapper):
@@ -119,14 +120,14 @@ def close_pools() -> None:
 
 
 def atomic_blocks() -> list[tuple[Any, Any]]:
-    """The `atomic()` blocks that this thread is in, each after its connection."""
+    """The `atomic()` blocks that this thread is in, as (connection, block) pairs."""
     found = _connections()
     wrappers = () if found is None else found.all(initialized_only=True)
     return [(wrapper, block) for wrapper in wrappers for block in wrapper.atomic_blocks]
 
 
 def forget_connections() -> None:
-    """In a fork: make Django and SQLAlchemy connect anew. Two processes on one socket get each other's answers."""
+    """In a fork: make Django and SQLAlchemy reconnect. Processes that share a socket receive each other's replies."""
     if (found := _connections()) is not None:
         for database in found.settings.values():
             database["OPTIONS"].pop("pool", None)  # the pool has the worker's connections
@@ -179,7 +180,7 @@ def _not_closed(error: Exception) -> None:
 
 
 def _may_be_closed(connection: Any) -> bool:
-    """Whether *connection* is closed, or the server has sent data without a query: usually that it ends."""
+    """Whether *connection* is closed or has unsolicited data to read, which usually announces a disconnect."""
     if getattr(connection, "closed", False):
         return True
     try:

@@ -1,13 +1,13 @@
-"""Runs the hooks of an application: at both ends of a worker's life, around each run, and after failed attempts.
+"""Runs the application's hooks: at a worker's start and stop, around each run, and after failed attempts.
 
-    start --> what start hooks have made --> jobs --> stop, in reverse order
-    Layers      the middleware around one run: on the event loop, or in the thread of a plain handler
+    start --> values of the start hooks --> jobs --> stop, in reverse order
+    Layers      the middleware around one run: on the event loop, or in a synchronous handler's thread
     report      the error hooks after a failed attempt, in the same place
 
-Always true: a handler is called once or not at all, whatever the middleware does. A middleware cannot turn a failure
-into a success. A hook that fails at the stop of a worker or after a failed attempt is logged, and changes nothing else.
+Always true: whatever the middleware does, a handler is called at most once, and a failure cannot become a success. An
+exception from a stop hook or an error hook is logged and has no other effect.
 
-Elsewhere: declaring hooks (model/hooks.py); when they run (start_hooks.py, invoke.py); the limit of a start
+Elsewhere: declaring hooks (model/hooks.py); when they run (starting/start_hooks.py, invoke.py); the timeout of a start
 hook (parent/workers/stuck_workers.py).
 """
 
@@ -33,7 +33,7 @@ T = TypeVar("T")
 _REPORT_S: Final = 5.0
 """How long an error hook may take. Its job keeps its slot meanwhile."""
 _LEAST_STOP_S: Final = 0.5
-"""How long a stop hook may take at least, even if the jobs have used up the time of the drain."""
+"""The minimum time that a stop hook gets, even if the jobs have used up the drain timeout."""
 _NOTHING: Final = object()
 
 CallPlain = Callable[[Callable[[], Any]], Awaitable[Any]]
@@ -59,7 +59,7 @@ class _Made(dict[StartHook[Any], Any]):
 
 
 async def directly(call: Callable[[], Any]) -> Any:
-    """Call a plain function on the event loop."""
+    """Call a synchronous function directly on the event loop."""
     return call()
 
 
@@ -67,17 +67,17 @@ class RunningHooks:
     """The hooks of one worker.
 
     Args:
-        call: Calls plain functions from the event loop.
+        call: Calls a synchronous hook from the event loop.
 
     Attributes:
-        made: What its start hooks have made.
+        made: The values that the start hooks returned or yielded.
         around: The middleware.
-        errors: What is called with failed attempts.
+        errors: The error hooks.
     """
 
     def __init__(self, call: CallPlain = directly, for_life: CallPlain | None = None) -> None:
         self.call = call
-        self._for_life = for_life or call  # calls plain start and stop hooks
+        self._for_life = for_life or call  # calls synchronous start and stop hooks
         self.made: dict[StartHook[Any], Any] = _Made()
         self.around: tuple[Hook, ...] = ()
         self.errors: tuple[Hook, ...] = ()
@@ -94,17 +94,15 @@ class RunningHooks:
         call: CallPlain | None = None,
         one_run: bool = False,
     ) -> None:
-        """Call the start hooks in their order, without those whose values are in `made`.
-
-        Call `stop` after this, also if it fails.
+        """Call the start hooks in order, skipping those already in `made`. Call `stop` later, even if this fails.
 
         Args:
-            on_begin: Called with each start hook before it.
-            call: Calls plain start hooks; None: as all plain functions.
+            on_begin: Called with each start hook before it runs.
+            call: Overrides how synchronous start hooks are called.
             one_run: Only one run follows, so it may share the caller's application context.
 
         Raises:
-            StartFailed: One of them has raised; the others were not called.
+            StartFailed: A hook raised an exception. The remaining hooks were not called.
         """
         for hook in hooks.life:  # the list may grow: hooks may import modules that declare others
             if isinstance(hook, StartHook):
@@ -139,7 +137,7 @@ class RunningHooks:
             raise RuntimeError("it yields twice")
 
     async def stop(self, patience_s: Callable[[], float]) -> None:
-        """Call what belongs to the end of the worker, in reverse order. *patience_s* returns how much time is left."""
+        """Run the stop hooks and the start hooks' teardown, in reverse order. *patience_s* returns the time left."""
         while self._ends:
             hook, end = self._ends.pop()
             try:
@@ -155,13 +153,13 @@ class RunningHooks:
             await answer
 
     def given(self, hook: Hook) -> dict[str, Any]:
-        """What *hook* takes from start hooks, by parameter."""
+        """The values from start hooks that *hook* takes, by parameter name."""
         return {name: self.made[start] for name, start in hook.takes.items()}
 
     # ---- each run
 
     async def wrap(self, job: Job, call: Callable[[], Awaitable[T]], thread: HandlerThread | None = None) -> T:
-        """Call a handler inside of the middleware. *thread* is the current thread if it is that of a plain handler."""
+        """Call a handler inside the middleware. *thread* is given for a synchronous handler."""
         layers = Layers(self, job, thread)
         error = await layers.enter()
         value: Any = None
@@ -176,10 +174,10 @@ class RunningHooks:
         try:
             raise error
         finally:
-            del error  # it refers to this frame
+            del error  # break the reference cycle with this frame
 
     async def report(self, job: Job, error: BaseException, thread: HandlerThread | None = None) -> None:
-        """Call the error hooks with a failed attempt. Plain ones run in a thread, so they may wait."""
+        """Call the error hooks for a failed attempt. Synchronous hooks run in a thread, so they may block."""
         for hook in self.errors:
             try:
                 given = self.given(hook)
@@ -210,11 +208,11 @@ class RunningHooks:
 
 @dataclass(frozen=True, slots=True)
 class HandlerThread:
-    """The thread of a plain handler. Its async code runs on the event loop, and the thread waits.
+    """The thread of a synchronous handler, which waits while any async code of its run executes on the event loop.
 
     Attributes:
         loop: The event loop.
-        waits_for: Called with the task that the thread waits for, and with None when that is over.
+        waits_for: Called with the task that the thread is waiting for, and with None afterwards.
     """
 
     loop: asyncio.AbstractEventLoop
@@ -222,7 +220,7 @@ class HandlerThread:
 
 
 def in_thread(work: Coroutine[Any, Any, T]) -> T:
-    """Run *work* to its end in the thread of a plain handler. *work* must not wait for an event loop."""
+    """Drive the coroutine *work* to completion in the current thread, without an event loop. It must not suspend."""
     try:
         work.send(None)
     except StopIteration as end:
@@ -241,7 +239,7 @@ class Layers:
         self._opened: list[tuple[Hook, Any]] = []
 
     async def enter(self) -> BaseException | None:
-        """Run each middleware up to its `yield`. Returns what one has raised: then the handler must not be called."""
+        """Run each middleware up to its `yield`. If one raises, return the exception: the handler must not run."""
         try:
             for hook in self._hooks.around:
                 made = hook.fn(self._job, **self._hooks.given(hook))
@@ -258,7 +256,7 @@ class Layers:
         return None
 
     async def leave(self, error: BaseException | None) -> BaseException | None:
-        """Let each middleware go on after the handler, which has raised *error*. Returns the error that counts."""
+        """Resume each middleware, passing it the handler's *error*, if any. Return the run's final exception."""
         while self._opened:
             hook, made = self._opened.pop()
             if not hook.is_async:
@@ -271,7 +269,9 @@ class Layers:
 
 
 class _OnLoop:
-    """An async middleware around a plain handler: one task of the event loop runs it, while the thread waits."""
+    """An async middleware around a synchronous handler. It runs in one task on the event loop while the
+    thread waits.
+    """
 
     def __init__(self, hook: Hook, made: AsyncGenerator[Any, None], thread: HandlerThread) -> None:
         self._hook = hook
@@ -288,7 +288,7 @@ class _OnLoop:
         concurrent.futures.wait(waiting, return_when=concurrent.futures.FIRST_COMPLETED)
         if not self._entered.done():
             self._result()
-        adopt(self._entered.result())  # what it has set is for the handler too
+        adopt(self._entered.result())  # the handler sees context variables that the middleware set
 
     def leave(self, error: BaseException | None) -> BaseException | None:
         self._loop.call_soon_threadsafe(self._go_on.set_result, error)
@@ -337,7 +337,7 @@ async def _enter(hook: Hook, made: AsyncGenerator[Any, None]) -> None:
 
 
 def _leave_plain(hook: Hook, made: Generator[Any, None, None], error: BaseException | None) -> BaseException | None:
-    """Let the generator go on after its `yield`, and return the error that counts now."""
+    """Resume the generator after its `yield`, and return the resulting exception, if any."""
     try:
         if error is None:
             next(made)
@@ -379,10 +379,10 @@ def _yields_again(hook: Hook) -> RuntimeError:
 
 
 def in_one_context(send: CallPlain) -> CallPlain:
-    """Return what calls the plain functions of one run by *send*, which leaves the event loop.
+    """Wrap *send*, which calls a function off the event loop, so that all calls share one `contextvars.Context`.
 
-    They see the context variables of the calling task, which takes over what they set. They all run in one context: a
-    hook can reset a variable after its `yield` only in the context in which it has set it.
+    The functions see the calling task's context variables, and their changes are copied back. The context must be
+    shared because a hook can only reset a variable after its `yield` in the context in which it set it.
     """
     context = contextvars.Context()
 
@@ -392,7 +392,7 @@ def in_one_context(send: CallPlain) -> CallPlain:
         def guarded() -> tuple[Any, BaseException | None]:
             try:
                 return context.run(call), None
-            except BaseException as error:  # a future does not take every error
+            except BaseException as error:  # a Future cannot hold every type of exception
                 return None, error
 
         value, error = await send(guarded)

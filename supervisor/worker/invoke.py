@@ -1,18 +1,18 @@
-"""Calls a handler: prepares its arguments, log fields and span, and turns its end into an outcome.
+"""Calls a handler: prepares its arguments, log fields and span, and converts its return or exception to an outcome.
 
     call_async, in its own task    --.
     call_sync, in its own thread   --+--> log fields, span, handler, outcome, scoreboard
 
-A plain function may return an awaitable, for example an `async def` behind a plain decorator. That runs on the event
-loop, and the thread waits for it.
+A synchronous function may return an awaitable, for example if it is a decorator around an `async def`. The awaitable
+runs on the event loop while the thread waits.
 
-Always true: whatever a handler raises, SystemExit included, is the outcome of its job, and the call itself never
-raises. The end is on the scoreboard before anything else happens. The thread of a plain handler writes it there itself:
-the event loop may be blocked, and if the worker dies before the loop runs again, the job must not be charged. The
-caller runs each call in its own context variables, so the log fields that it binds belong to this job only.
+Always true: any exception from a handler, including SystemExit, becomes the job's outcome, and the call never raises.
+The outcome is written to the scoreboard before anything else happens. A synchronous handler's thread writes it
+directly, so that the job is not charged if the worker dies while the event loop is blocked. The caller gives each call
+its own context variables, so bound log fields apply only to that job.
 
-Elsewhere: when and where a job starts (executor.py); what its Job can do (job_services.py); spans (tracing.py); what
-frameworks keep per thread (frameworks.py).
+Elsewhere: when and where a job starts (executor.py); the methods of `Job` (job_services.py); spans (tracing.py);
+per-thread state of frameworks (frameworks.py).
 """
 
 import asyncio
@@ -52,7 +52,7 @@ _ENQUEUE_HOOKS: Final = hooks().enqueues
 
 
 def job_of(job: ClaimedJob, deadline: float | None, services: RunServices) -> Job:
-    """The `Job` object that a handler gets for a claimed job."""
+    """Build the `Job` object that a handler receives for a claimed job."""
     return Job(
         id=job.id,
         kind=job.kind,
@@ -84,7 +84,7 @@ class Invoker:
         self._django = AsyncConnections()
 
     def context(self, run: Run, deadline: float | None) -> Job:
-        """The `Job` object of this run. Create it only for handlers that have a parameter for it."""
+        """Create the `Job` object for *run*. To save time, call this only if something will use it."""
         return job_of(run.job, deadline, self._run_services(run, self._shared))
 
     @cached_property
@@ -92,16 +92,16 @@ class Invoker:
         return workflow_engine.run_services()
 
     def tick(self, running: int) -> None:
-        """Do the regular work; *running* jobs run."""
+        """Do periodic housekeeping. *running* is the number of running jobs."""
         self._django.tick(running)
 
     def job_of(self, run: Run) -> Job:
-        """The `Job` object of *run*, also if its handler has no parameter for it."""
+        """Return the `Job` object of *run*, creating one if the handler did not need it."""
         deadline = run.deadline if run.renewal is None else run.renewal.latest
         return run.context or self.context(run, None if deadline == math.inf else deadline)
 
     async def call_async(self, run: Run, handler: Handler[...]) -> None:
-        """Call an `async def` handler; afterwards run.outcome is set."""
+        """Call an async handler, and set `run.outcome`."""
         span = NO_SPAN
         try:
             bind(run.log_fields, run)
@@ -125,7 +125,7 @@ class Invoker:
             run.context = run.root = None
 
     def call_sync(self, run: Run, handler: Handler[...]) -> None:
-        """Call a plain handler; afterwards run.outcome is set."""
+        """Call a synchronous handler, and set `run.outcome`."""
         span = NO_SPAN
         try:
             bind(run.log_fields, run)
@@ -152,7 +152,7 @@ class Invoker:
         return self.call_plain(run, handler, arguments)
 
     def call_plain(self, run: Run, handler: Handler[...], arguments: dict[str, Any]) -> Any:
-        """Call a plain handler in its thread, and return its value."""
+        """Call a synchronous handler in the current thread, and return its value."""
         value = run.call(handler, arguments)
         check_begun(handler, value)
         return self._awaited(run, value) if inspect.isawaitable(value) else value
@@ -181,7 +181,7 @@ class Invoker:
         return result.result()
 
     def never_called(self, run: Run) -> None:
-        """End *run*, whose task was cancelled before it began: `call_async` never ran."""
+        """Set the outcome of a run whose task was cancelled before `call_async` started."""
         self.ended(run, judge(run, asyncio.CancelledError()))
 
     # ---- the parts of a call
@@ -200,7 +200,7 @@ class Invoker:
     async def failed(
         self, run: Run, error: BaseException, span: RunSpan, thread: HandlerThread | None = None
     ) -> Outcome:
-        """The outcome of a run that raised *error*, once the error hooks of the application know of it."""
+        """Return the outcome of a run that raised *error*, after calling the application's error hooks."""
         if forks.inside:
             forks.leave(error)
         if thread is None:
@@ -214,7 +214,7 @@ class Invoker:
         return outcome
 
     def ended(self, run: Run, outcome: Outcome) -> None:
-        """Set the outcome of *run*, and note it on the scoreboard."""
+        """Set the outcome of *run*, and write it to the scoreboard."""
         if forks.inside:
             forks.leave(None)
         run.ended = time.monotonic()
@@ -224,13 +224,13 @@ class Invoker:
 
 async def _lost_program(run: Run, error: BaseException, thread: HandlerThread | None) -> bool:
     if thread is None and subprocesses.sigterm_may_follow(run, error):
-        with suppress(asyncio.CancelledError):  # the handler has ended already
+        with suppress(asyncio.CancelledError):  # the handler has already finished
             await asyncio.sleep(subprocesses.SIGNAL_SPREAD_S)
     return run.lost_program(error)
 
 
 def check_begun(handler: Handler[...], value: object) -> None:
-    """Raise TypeError if *value* is the handler's own generator: then no line of the handler has run."""
+    """Raise TypeError if *value* is the handler's own generator, which means that none of its code has run."""
     if inspect.isgenerator(value) or inspect.isasyncgen(value):
         code = value.gi_code if inspect.isgenerator(value) else value.ag_code
         if code is getattr(inspect.unwrap(handler.fn), "__code__", None):
@@ -238,7 +238,7 @@ def check_begun(handler: Handler[...], value: object) -> None:
 
 
 def failure_of(run: Run, outcome: Outcome, error: BaseException) -> BaseException | None:
-    """What the error hooks get for a run that raised *error*. None if the attempt has not failed."""
+    """The exception to pass to the error hooks for a run that raised *error*, or None if the attempt did not fail."""
     if outcome.event not in (JobEvent.FAILED, JobEvent.DEAD) or outcome.reason == "retry" or run.finished:
         return None
     if run.stop_reason == "timeout":
@@ -249,7 +249,7 @@ def failure_of(run: Run, outcome: Outcome, error: BaseException) -> BaseExceptio
 
 
 def judge(run: Run, error: BaseException) -> Outcome:
-    """The outcome of a run whose handler raised *error*. If the run was asked to stop, that reason decides."""
+    """The outcome of a run whose handler raised *error*. If the run was asked to stop, that reason takes precedence."""
     if run.leaves is not None and is_wait(error):
         return run.leaves
     if run.ended_in_step and run.stop_reason not in ("recycle", "drain") and not isinstance(error, LeaseLost):
@@ -262,7 +262,7 @@ def judge(run: Run, error: BaseException) -> Outcome:
             late = Outcome.stalled(run.renewal.seconds).at(run.stack)
         else:
             late = Outcome.timed_out(timeout or 0.0).at(run.stack)
-        if run.task_rules is not None:  # it ends as after a kill, so that its follow-up reports the timeout
+        if run.task_rules is not None:  # same outcome as after a kill, so that the failure handler sees the timeout
             return late
         return reclassify(run, _by_class(run, late, TimeoutError()), TimeoutError())
     if run.stop_reason == "cancel" and isinstance(error, asyncio.CancelledError):
@@ -272,8 +272,8 @@ def judge(run: Run, error: BaseException) -> Outcome:
     if run.stop_reason == "drain":
         return Outcome(JobEvent.INTERRUPTED, "interrupted: its worker had to stop", reason="interrupted")
     if isinstance(error, LeaseLost) and any(one.job.id == error.job_id for one in run.together or (run,)):
-        # Its transaction is rolled back. If only the session has moved, this worker still holds the job and releases
-        # it. The error of another job, whose `Job` the handler has kept, is a failure like any other.
+        # The run's transaction was rolled back. If the session has only moved, this worker still holds the job and
+        # releases it. A LeaseLost for some other job, whose `Job` the handler kept, is an ordinary failure.
         return Outcome(JobEvent.INTERRUPTED, reason="lease_lost")
     if run.calls is None:
         return reclassify(run, _by_class(run, Outcome.from_exception(error), error), error)
@@ -281,8 +281,8 @@ def judge(run: Run, error: BaseException) -> Outcome:
 
 
 def _of_durable(run: Run, error: BaseException) -> Outcome:
-    """The outcome of a run with steps. Its *error* may be a stored one, of which not everything was kept."""
-    from supervisor.durable.values.stand_ins import NotKept, probing  # its steps have loaded the engine
+    """The outcome of a run with steps. *error* may be replayed from a recorded step, and lack some attributes."""
+    from supervisor.durable.values.stand_ins import NotKept, probing  # already loaded by the run's steps
 
     with probing():
         outcome = Outcome.from_exception(error)
@@ -294,6 +294,6 @@ def _of_durable(run: Run, error: BaseException) -> Outcome:
 
 
 def _by_class(run: Run, outcome: Outcome, error: BaseException) -> Outcome:
-    """Return *outcome* as the `retry_on` of the handler changes it. Errors that decide themselves stay as they are."""
+    """Apply the handler's `retry_on` rules to *outcome*. Exceptions that specify their own outcome are unaffected."""
     rules = run.handler.retry_on if run.handler is not None else None
     return judged(outcome, error, rules, run.job.attempt) if rules else outcome

@@ -1,4 +1,4 @@
-"""What the `Job` object of a handler can do: the services that the worker gives each run.
+"""Implements the methods of a handler's `Job` object in a worker.
 
 This module imports the workflow engine, so a worker imports it only through workflow_engine.py.
 
@@ -37,12 +37,12 @@ class WorkerRunServices:
         self.root = run.root = (Root if strict else InferredRoot)(run, shared)
 
     def cancelled(self) -> bool:
-        """Whether the run was asked to stop, or the step that the caller is in has used up its time."""
+        """Whether the run was asked to stop, or the current step has timed out."""
         return self._run.stop_reason is not None or is_out_of_time()
 
     @property
     def rehearsal(self) -> bool:
-        """Whether this run is a rehearsal."""
+        """Whether this run is a dry run."""
         return self._shared.rehearsal
 
     @property
@@ -51,7 +51,7 @@ class WorkerRunServices:
         return self._shared.undone
 
     def transaction(self, lend: Lend | None = None) -> JobTransaction:
-        """A transaction that commits together with the step that the caller is in, or else with the end of the job."""
+        """A transaction that commits together with the current step or, outside a step, with the job's completion."""
         if (writes := writes_of_caller(self._run)) is not None:
             return StepBlock(writes, lend)
         if (handler := self._run.handler) is not None and handler.is_workflow:
@@ -59,7 +59,7 @@ class WorkerRunServices:
         return FinishingTransaction([self._run], self._shared.transactions.on(lend))
 
     def transaction_of_all(self) -> FinishingTransaction:
-        """The same for all jobs of the call."""
+        """A transaction that commits together with the completion of all jobs in the batch."""
         runs = [run for run in self._run.together or [self._run] if run.outcome is None]
         return FinishingTransaction(runs, self._shared.transactions)
 
@@ -76,7 +76,7 @@ class WorkerRunServices:
             writes.keep_result()
 
     def spent(self, cost: int) -> None:
-        """Note what the run has cost; it is stored before the end of the run."""
+        """Record the run's cost, which is stored before its outcome."""
         self._run.spent = cost
 
     @property

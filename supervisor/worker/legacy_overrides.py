@@ -17,7 +17,7 @@ _warned_of_level = False
 
 
 def adopt_logging(settings: Settings) -> None:
-    """Lead the application's log into that of the worker. Warn if its levels hide what the setting asks for."""
+    """Route the application's logging to the worker's log. Warn if its levels hide lines that the settings ask for."""
     global _warned_of_level
     log.adopt_logging()
     if (level := application_log.root_level()) <= (wanted := getattr(logging, settings.log_level.upper())):
@@ -36,7 +36,7 @@ def adopt_logging(settings: Settings) -> None:
 
 
 def renew_seeds() -> None:
-    """Give this worker its own random numbers."""
+    """Reseed the random number generators, so that workers do not share a sequence."""
     if seeds.renew(even_if_given=_is_0_3()) and _is_unknown():
         compatibility.warn_of_change(
             _POINT, None, ("an import has seeded numpy or torch, so all workers generate the same random numbers")
@@ -53,7 +53,7 @@ def detaches_sessions(kind: str) -> bool:
 
 
 def _is_unknown() -> bool:
-    """Celery applications came with release 0.4.0."""
+    """Whether the expected release is unknown. This never applies to Celery, which 0.3 did not support."""
     return this_worker.integration is None and compatibility.is_unknown()
 
 
@@ -62,5 +62,5 @@ def _is_kept() -> bool:
 
 
 def _is_0_3() -> bool:
-    """Release 0.2.0 left seeds and subprocesses alone too."""
+    """Whether exactly 0.3 is expected. Release 0.2 did not touch seeds or subprocesses either."""
     return _is_kept() and compatibility.expected() == "0.3"

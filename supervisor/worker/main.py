@@ -1,20 +1,19 @@
-"""The life of a worker on its event loop.
+"""The lifecycle of a worker, on its event loop.
 
-    starting   The handlers are imported (preload.py) and the event loop runs. The worker calls the start hooks of the
-               application. It tries to reach the database until it succeeds, and opens its session. Then it sends
-               Ready.
-    ready      It claims jobs, runs them and stores the results. It sends Hungry if a claim found too few jobs,
-               and More if there may be more.
-    draining   Begins on Drain, on SIGTERM, or when the parent is gone. The worker claims no more jobs and releases
-               those that have not started. Running jobs may finish until the deadline; Celery's tasks have a
-               deadline only in a shutdown. It stores all results, closes its session, calls the stop hooks, and sends
-               Drained. It calls the functions of `atexit`, ends the programs that handlers have left, and exits.
+    starting   The handlers are already imported (starting/preload.py). The worker calls the application's start hooks,
+               opens its session, retrying until the database is reachable, and sends Ready.
+    ready      It claims jobs, runs them and stores the results. It sends Hungry after a short claim, and More if
+               jobs may remain.
+    draining   Begins on Drain, on SIGTERM, or when the parent dies. The worker stops claiming and releases unstarted
+               jobs. Running jobs may finish until the deadline, which applies to Celery tasks only in a shutdown.
+               It stores all results, closes its session, calls the stop hooks, and sends Drained. Finally it calls
+               the `atexit` functions, terminates leftover subprocesses, and exits.
 
-Always true: jobs that still run at the deadline stay on the scoreboard as started. The parent releases them when this
-process is gone. If the parent is dead, they stay leased until the lease has passed. So a second run never overlaps the
-first.
+Always true: jobs that are still running at the deadline stay on the scoreboard as started. The parent releases them
+after this process has exited. If the parent is dead, they stay leased until the lease expires. So a second run never
+overlaps the first.
 
-Elsewhere: the process around the loop (boot.py); claiming jobs (claim_loop.py); running them (executor.py); storing
+Elsewhere: process setup and exit (starting/boot.py); claiming jobs (claim_loop.py); running them (executor.py); storing
 results (result_writer.py); renewing the lease without a parent (orphan.py).
 """
 
@@ -91,7 +90,7 @@ _REPORT_EVERY_S: Final = 0.02
 _TASK_POLL_S: Final = 0.05
 _CUT_GRACE_S: Final = 0.5
 _LAST_STORE_S: Final = 0.7
-"""With that grace, less than the parent waits before it kills: the worker has still to say what it could not store."""
+"""Added to _CUT_GRACE_S, this must be less than the parent's delay before a kill, so that Drained is still sent."""
 _EXPORT_S: Final = 2.0
 _LEAST_EXPORT_S: Final = 0.2
 _LINK_NAME: Final = "pg-supervisor worker"
@@ -102,7 +101,7 @@ logger = get_logger("worker")
 
 
 class Worker:
-    """One worker: it creates the parts, connects them and stops them."""
+    """Creates, connects and shuts down the components of a worker."""
 
     def __init__(
         self,
@@ -123,7 +122,7 @@ class Worker:
         self._drain_deadline: float | None = None
         self._draining = asyncio.Event()
         self._answer_owed = False  # whether the parent's last Wake still needs an answer
-        self._reported: Hungry | More = More()  # what the parent last heard of a claim
+        self._reported: Hungry | More = More()  # the last report sent to the parent
         self._to_report: Hungry | More = More()
         self._report_timer: asyncio.TimerHandle | None = None
         self._deadline_moved = asyncio.Event()
@@ -264,7 +263,7 @@ class Worker:
         try:
             await self._draining.wait()
         except asyncio.CancelledError:
-            # Only a handler can have done this, by cancelling all tasks: also those of the pools and of other jobs.
+            # A handler must have cancelled all tasks, including those of the pools and of other jobs.
             this = asyncio.current_task()
             if this is not None:
                 this.uncancel()  # otherwise asyncio.timeout would mistake it for its own (before Python 3.11.4)
@@ -310,7 +309,7 @@ class Worker:
         self._report(More(), at_once=False)
 
     def _report(self, message: Hungry | More, *, at_once: bool) -> None:
-        """Tell the parent how the last claim went. Claims that take jobs are frequent: do not wake it for each."""
+        """Report the last claim to the parent. Successful claims are frequent, so their reports are throttled."""
         self._to_report = message
         if at_once or self._answer_owed:
             self._send_report()
@@ -342,7 +341,7 @@ class Worker:
                     self._claim_was_full()  # no slot is free: let the parent wake another worker
                 else:
                     self._counts.woken()
-                # The parent hears of jobs in all queues, and this worker may claim by id only what it may claim at all.
+                # The parent is notified for all queues, so claim by id only from a queue that this worker serves.
                 served = message.queue is not None and self._marks.serves(message.queue)
                 self._claim_loop.wake(message.job if served else None)
             case Lanes():
@@ -417,7 +416,7 @@ class Worker:
         """
         if not claim_loop.cancelled() and (error := claim_loop.exception()) is not None:
             try:
-                self._board.set_header(state=WorkerState.DRAINED)  # its jobs are not to blame
+                self._board.set_header(state=WorkerState.DRAINED)  # so that its jobs are not charged with a crash
                 logger.error("worker.failed", slot=self._config.number, error=repr(error), exc_info=error)
                 log.flush(1.0)
             finally:  # even if there is no memory for the log line
@@ -462,8 +461,8 @@ class Worker:
         self._channel.send(Drained(finished, released, len(interrupted)))
         await self._channel.flush(0.5)
         if still_running:
-            # Without a parent, the session stays open until its lease passes. If this worker closed it now, other
-            # workers could run these jobs at once, while no parent makes sure that this process is gone.
+            # Without a parent, the session stays open until its lease expires. Closing it now would let other workers
+            # start these jobs while nothing guarantees that this process has exited.
             logger.warning(
                 "drain.cut",
                 slot=self._config.number,
@@ -481,11 +480,11 @@ class Worker:
         return exit_codes.CUT if interrupted else exit_codes.OK
 
     def _export_s(self) -> float:
-        """The time for the last logs or traces. All results are stored, so they may use the rest of the drain."""
+        """The timeout for flushing logs or traces. All results are stored, so it may use the rest of the drain."""
         return min(_EXPORT_S, max(_LEAST_EXPORT_S, self.left_s))
 
     async def _wait_while(self, busy: Callable[[], bool]) -> None:
-        """Wait until *busy* returns false, or until the drain deadline has passed; the deadline may move."""
+        """Wait until *busy* returns false or the drain deadline passes. The deadline may change meanwhile."""
         while busy():
             left = self.left_s
             if left <= 0:
@@ -518,7 +517,7 @@ class Worker:
                 self._replace_worker("no file descriptors are left: handlers leak them")
 
     async def _tick(self, pools: HandlerPools) -> None:
-        """Show the parent that the event loop runs, update the gauges, and do the regular work of the other parts."""
+        """Periodically write a heartbeat to the scoreboard, update the gauges, and tick the other components."""
         numbers = metrics.metrics()
         while True:
             self._board.tick()

@@ -1,11 +1,11 @@
-"""The main thread of a worker that has handlers with `main_thread=True`.
+"""Runs handlers with `main_thread=True` in the worker's main thread, and the event loop in another thread.
 
-    main thread     those handlers, one at a time; plain start and stop hooks; the handlers of signals
-    thread "loop"   the event loop, with all that it does in any worker
+    main thread     those handlers, one at a time; synchronous start and stop hooks; signal handlers
+    thread "loop"   the event loop
 
-Always true: the worker ends when its loop does, also if a handler never gives the main thread back.
+Always true: the worker exits when its loop ends, even if a handler blocks the main thread forever.
 
-Elsewhere: when such a job starts (main_thread_executor.py).
+Elsewhere: when these jobs start (main_thread_executor.py).
 """
 
 import asyncio
@@ -22,12 +22,12 @@ from supervisor.worker.threads import Threads
 
 
 def needs_main_thread(settings: Settings, handler: Handler[...]) -> bool:
-    """Whether *handler* runs in the main thread. Tasks do not if the settings give them threads."""
+    """Whether *handler* runs in the main thread. Celery tasks do not if `celery_threads` is set."""
     return handler.main_thread and not (settings.celery_threads and handler.task_rules is not None)
 
 
 class MainThread(Threads):
-    """Takes calls from the event loop, which runs beside it."""
+    """Executes calls from the event loop in the main thread."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         super().__init__(loop, give_back_connections, IDLE_S)
@@ -35,10 +35,10 @@ class MainThread(Threads):
         """Called on the loop."""
 
     def reserve(self) -> None:
-        """The one thread is there already."""
+        """Do nothing, because the main thread already exists."""
 
     def serve(self, run_loop: Callable[[], None], leave: Callable[[], NoReturn]) -> NoReturn:
-        """Take calls while another thread calls *run_loop*. Then *leave* is called: here, if this thread is free."""
+        """Serve calls while another thread runs *run_loop*. Then call *leave*, in the main thread if it is free."""
 
         def beside() -> None:
             run_loop()
@@ -51,13 +51,13 @@ class MainThread(Threads):
         while True:
             try:
                 self._serve()
-            except BaseException as error:  # a signal's handler has raised it between two calls
+            except BaseException as error:  # raised by a signal handler between two calls
                 self._loop.call_soon_threadsafe(
                     self._loop.call_exception_handler, {"message": "raised outside of a job", "exception": error}
                 )
 
     async def call_hook(self, call: Callable[[], Any]) -> Any:
-        """Return what *call* returns in the main thread. If a handler still has that, it is called on the loop."""
+        """Run *call* in the main thread and return its value. If a handler occupies that thread, run it on the loop."""
         if self.busy:
             return call()
         values: list[Any] = []
@@ -74,4 +74,4 @@ class MainThread(Threads):
     def _heed_sigterm(self) -> None:
         signal.signal(signal.SIGTERM, lambda *_: self._loop.call_soon_threadsafe(lambda: self.on_sigterm()))  # noqa: PLW0108
         subprocesses.note_sigterm()
-        signal.siginterrupt(signal.SIGTERM, True)  # only this thread can tell the loop, so it must wake up
+        signal.siginterrupt(signal.SIGTERM, True)  # only this thread can notify the loop, so it must wake up

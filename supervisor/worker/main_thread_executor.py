@@ -1,7 +1,7 @@
-"""The executor of a worker that has handlers with `main_thread=True`. Other workers run nothing of this.
+"""The executor for workers that have handlers with `main_thread=True`.
 
-Always true: while such a job runs, the worker starts no other one; those that run already go on. After such a job it
-claims as if it had one slot, because the next jobs are probably of that sort too, and other workers may be idle.
+Always true: while a main-thread job runs, no other job starts, although running jobs continue. Afterwards the worker
+claims as if it had one slot, because the next jobs probably need the main thread too, and other workers may be idle.
 
 Elsewhere: the thread (main_thread.py).
 """
@@ -16,7 +16,7 @@ from supervisor.worker.run import Run
 
 
 class MainThreadExecutor(Executor):
-    """Takes the arguments of `Executor` after *main*, and *needs_main*, which says whether a handler runs there."""
+    """An `Executor` that runs a handler in *main* if *needs_main* returns true for it."""
 
     def __init__(self, main: MainThread, needs_main: Callable[[Handler[...]], bool], **arguments: Any) -> None:
         super().__init__(**arguments)

@@ -1,24 +1,24 @@
-"""Log lines about the ends of jobs, written once the database has stored them.
+"""Logs the outcomes of runs, after the database has stored them.
 
     job.failed        The attempt failed. The job runs again `retry_in_s` from now.
     job.dead          The job does not run again. `reason` is the same as in the dead letters.
     job.cancelled     An operator cancelled the job, and its handler has stopped.
     job.expired       The job was not started in time (start_within), and is cancelled.
-    job.interrupted   The worker stops, or the lease was lost. The job is queued again without a charge.
+    job.interrupted   The worker is stopping, or the lease was lost. The job is queued again without a charge.
     job.snoozed       (debug) The handler asked to run later.
     job.waiting       (debug) The job waits in a step.
-    job.unavailable   What the job needs is away, and it waits for that (docs/outages.md).
+    job.unavailable   The job waits for an unavailable dependency (docs/outages.md).
     job.unknown_kind  This worker has no handler for the job, and put it back for workers that have one.
     job.no_key        This worker lacks the key of the job's payload, and put the job back.
-    job.started       (debug) These two complete the lines of a job, from its start to its end.
-    job.done
+    job.started       (debug) The handler is about to be called.
+    job.done          (debug) The job succeeded.
 
-Always true: a line names the job with the same fields as the lines of its handler: `job_id`, `kind`, `queue`,
-`attempt`. There is at most one line a second for each event and kind. `suppressed` in the next line counts the jobs
-that got none; if no next line comes, a line is written for the count alone. So lines and suppressed lines add up to all
-jobs. The story of a job is complete in any case, because the database keeps its errors (`supervisor jobs story`).
+Always true: each line has the same fields as the handler's own lines: `job_id`, `kind`, `queue` and `attempt`. At most
+one line a second is logged per event and kind. The next line counts the omitted ones in `suppressed`, and if none
+follows, the count gets its own line. So logged and suppressed lines add up to all jobs. A job's event history
+(`supervisor jobs story`) is always complete, because the database stores its errors.
 
-In the format `short` every end is at the level info or above, and gets its own line while a terminal can show them.
+In the `short` format, every outcome is logged at level info or above, unthrottled while a terminal can keep up.
 """
 
 import time
@@ -47,10 +47,10 @@ class OutcomeLog:
         self._debug = enabled("debug")
         self._second = self._shown = 0
         self.each: Final = self._debug or (is_short() and enabled("info"))
-        """Whether every end gets a line, including successes."""
+        """Whether every outcome is logged, including successes."""
 
     def stored(self, run: Run, answer: SettledJob) -> None:
-        """Log the end of *run*, which did not succeed. *answer* has the new state of the job."""
+        """Log the outcome of *run*, which did not succeed. *answer* holds the job's new state."""
         outcome = run.outcome
         if outcome is None:
             return
@@ -72,7 +72,7 @@ class OutcomeLog:
             facts["error"] = outcome.error.partition("\n")[0]
         if answer.status == "dead":
             dead_of = None if outcome.reason == "no_key" else RUN_ENDS[outcome.event].dead_of
-            # Only a deadline ends a job as dead that was asked to stop as by a cancel, or claimed too late.
+            # A run that was cancelled or claimed too late can only leave its job dead because of a deadline.
             stopped = (run.stop_reason if run.started else outcome.reason) == "cancel"
             facts["reason"] = "deadline" if stopped or too_late else dead_of or outcome.reason
         elif answer.status == "queued" and answer.due_in_s is not None:
@@ -90,7 +90,7 @@ class OutcomeLog:
                 getattr(log, self._levels[event])(event, kind=kind, suppressed=suppressed)
 
     def done(self, run: Run) -> None:
-        """Log that *run* succeeded, if every end gets a line."""
+        """Log that *run* succeeded, if successes are logged."""
         if not self.each or (suppressed := self._allow("job.done", run)) is None:
             return
         level = self._levels["job.done"] = "debug" if self._debug else "info"
@@ -98,7 +98,7 @@ class OutcomeLog:
         getattr(log, level)("job.done", **run.log_fields(), took_s=round(run.ended - run.started, 3), **more)
 
     def _allow(self, event: str, run: Run) -> int | None:
-        """None if this end gets no line. Otherwise the number of suppressed lines that it reports."""
+        """Return None to suppress this line, or else the number of lines suppressed before it."""
         if self._debug:
             return 0
         if self.each:

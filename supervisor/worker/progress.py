@@ -40,11 +40,11 @@ class Progress:
         self._repeats = LogThrottle()
 
     def report(self, run: Run, share: float, note: str | None) -> None:
-        """Keep the latest progress of *run*. Threads may call this, because it is one assignment."""
+        """Keep the latest progress of *run*. Thread-safe, because it is a single assignment."""
         self._latest[run.key] = (run, share, note)
 
     def tick(self) -> None:
-        """Store new values if the last statement is a second ago. Call it a few times a second."""
+        """Store new values if the last statement was at least a second ago. Call it a few times a second."""
         if not self._latest or self._sending is not None or time.monotonic() - self._sent_at < _EVERY_S:
             return
         self._sent_at = time.monotonic()

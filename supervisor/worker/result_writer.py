@@ -1,20 +1,19 @@
-"""Stores the results of runs, and keeps each until the database has answered.
+"""Stores the outcomes of runs, and keeps each one until the database has confirmed it.
 
-    add --> spent        --its cost is noted, then:
+    add --> spent        --its cost is stored, then:
         --> done         --acknowledged together with the next claim--.
         --> with result  --acknowledged in a statement of their own---+--> counted, logged, off the scoreboard
         --> other        --settled------------------------------------'--> lease lost, or in doubt --> resolve_doubts
 
 Always true:
 
-* A result stays here until the database has answered for it. It is counted before it leaves the scoreboard.
-* A result that cannot be stored delays neither other results nor claims. If the database refuses it in every form, it
-  is set aside and tried again every 10 s.
-* Some errors would refuse any result at the moment (db/connections/refusals.py). Then the worker waits, as in an
-  outage.
-* If the answer to a statement was lost, its results are in doubt: they may be stored. If a later answer says that the
-  lease of such a run is gone, the worker asks the database whether the result was stored before.
-* Answers name jobs, not runs. If several runs of one job wait, an answer is for the latest.
+* A result stays here until the database has replied. The metrics count it before it leaves the scoreboard.
+* A result that cannot be stored delays neither other results nor claims. If the database rejects it in every form, it
+  is set aside and retried every 10 s.
+* On a transient error that would affect any result (db/connections/refusals.py), the worker waits, as in an outage.
+* If the reply to a statement is lost, its results are *in doubt*: they may have been stored. If a later reply reports
+  the lease of such a run as lost, the worker asks the database whether the result was already stored.
+* Replies identify jobs, not runs. If several runs of one job are pending, a reply refers to the latest.
 
 Elsewhere: when a round trip is made, and what it claims (claim_loop.py).
 """
@@ -97,7 +96,7 @@ class ResultWriter:
 
     @property
     def waiting(self) -> int:
-        """How many results wait to be stored, without those set aside."""
+        """The number of pending results, excluding those set aside."""
         return len(self._spent) + len(self._done) + len(self._with_result) + len(self._other)
 
     @property
@@ -107,25 +106,25 @@ class ResultWriter:
 
     @property
     def has_spent(self) -> bool:
-        """Whether runs wait whose reported cost is not stored yet."""
+        """Whether any reported cost has yet to be stored."""
         return bool(self._spent)
 
     @property
     def has_unsettled(self) -> bool:
-        """Whether results wait that need a settlement: all ends except successes."""
+        """Whether any outcome other than a success is pending."""
         return bool(self._other)
 
     @property
     def has_other(self) -> bool:
-        """Whether anything other than successes without a result waits."""
+        """Whether anything is pending, apart from successes without a result."""
         return bool(self._other or self._with_result or self._spent)
 
     def all(self) -> list[Run]:
-        """Every run whose result waits, including those set aside."""
+        """All runs with a pending result, including those set aside."""
         return [*self._spent, *self._done, *self._with_result, *self._other, *self._aside]
 
     def add(self, run: Run) -> None:
-        """Take the outcome of *run* to store it, unless the run is already settled or has lost its lease."""
+        """Queue the outcome of *run* for storing, unless the run is already settled or has lost its lease."""
         outcome = run.outcome
         if outcome is None:
             return
@@ -156,7 +155,7 @@ class ResultWriter:
             self._counts.settled()
         elif run.spent is not None:
             self._spent.append(run)
-        elif outcome is _SUCCESS and run.result is None:  # the usual end, without a further call
+        elif outcome is _SUCCESS and run.result is None:  # fast path for an ordinary success
             self._done.append(run)
         else:
             self._line_up(run, outcome)
@@ -169,12 +168,12 @@ class ResultWriter:
             self._other.append(run)
 
     def _keep(self, run: Run) -> int:
-        """What the history keeps of the job of *run*: 0 nothing, 1 its row, 2 its payload and step results too."""
+        """How much the history keeps of the job: 0 nothing, 1 its row, 2 also its payload and step results."""
         chosen = None if run.handler is None else run.handler.keep_payload
         return self._keep_level if chosen is None or not self._keep_level else 1 + chosen
 
     def _set_aside(self, run: Run, reason: str) -> None:
-        """Keep *run* for a later try: the database refuses its end in every form."""
+        """Keep *run* for a later retry, because the database rejects its outcome in every form."""
         self._aside.append(run)
         self._again_at = max(self._again_at, time.monotonic() + _AGAIN_S)
         self._repeats.tell(
@@ -187,7 +186,7 @@ class ResultWriter:
         )
 
     def retry_set_aside(self) -> bool:
-        """Queue the results that were set aside again, if it is time; whether there were any."""
+        """Requeue the results that were set aside, if their retry is due. Return whether any were requeued."""
         if not self._aside or time.monotonic() < self._again_at:
             return False
         again, self._aside = self._aside, []
@@ -199,13 +198,13 @@ class ResultWriter:
         """Log the counts of suppressed lines; see `OutcomeLog`."""
         self._job_log.log_suppressed(all_=all_)
 
-    # ---- what runs have cost, for the rates of their keys
+    # ---- reported costs, for rate limits by key
 
     async def note_spent(self) -> None:
-        """Store the costs that runs have reported. Their ends are stored afterwards.
+        """Store the costs that runs have reported. Their outcomes are stored afterwards.
 
         Raises:
-            DatabaseUnavailable: It is not stored, or unknown whether it is. A second time does no harm.
+            DatabaseUnavailable: The costs may not have been stored. Retrying is safe.
         """
         batch = self._spent[:_MOST]
         costs = [(*run.key, run.spent) for run in batch if run.spent is not None]
@@ -224,9 +223,9 @@ class ResultWriter:
     # ---- successes without a result, acknowledged with the next claim
 
     async def gather(self) -> list[Run]:
-        """The next successes to acknowledge.
+        """Return the next batch of successes to acknowledge.
 
-        This lets the event loop run while more jobs end, because a round trip costs more than that wait.
+        Yields to the event loop while more jobs keep finishing, which is cheaper than another round trip.
         """
         for _ in range(_MOST_TURNS if self._done else 0):
             before = len(self._done)
@@ -236,7 +235,7 @@ class ResultWriter:
         return self._done[: self._ack_batch]
 
     def acknowledged(self, runs: list[Run], answer: WorkAnswer) -> None:
-        """Take the database's answer for *runs*, which `gather` returned."""
+        """Process the database's reply for *runs*, the batch that `gather` returned."""
         self._ack_batch = min(_MOST, self._ack_batch * 2)
         del self._done[: len(runs)]
         stored = runs
@@ -250,10 +249,9 @@ class ResultWriter:
         self._forget(runs)
 
     def refused(self, count: int, reason: str) -> None:
-        """Continue after the database has refused *count* acks.
+        """Halve the batch size after the database has rejected *count* acknowledgements.
 
-        One of them may be the cause, so the next batches are smaller. A batch of one shows which, and that is set
-        aside.
+        A single run may be the cause. If a batch of one is rejected, that run is set aside.
         """
         if count == 1:
             self._set_aside(self._done.pop(0), reason)
@@ -263,15 +261,14 @@ class ResultWriter:
 
     @property
     def has_with_result(self) -> bool:
-        """Whether successes wait whose handlers returned a result to keep."""
+        """Whether any pending success needs a separate statement, usually to store its result."""
         return bool(self._with_result)
 
     async def store_with_results(self) -> list[Run]:
-        """Store the next successes that have a result, and return their runs.
+        """Store the next batch of successes that have a result, and return their runs.
 
         Raises:
-            DatabaseUnavailable, DatabaseError: They were not stored, or it is unknown whether they were. They still
-                wait here.
+            DatabaseUnavailable, DatabaseError: They may not have been stored, and remain pending.
         """
         if (refusal := (first := self._with_result[0]).refused_step) is not None:
             await self._bury(first, refusal)
@@ -317,7 +314,7 @@ class ResultWriter:
             raise
         except DatabaseError as error:
             if of_the_moment(error.sqlstate):
-                self._batch = max(1, len(batch) // 2)  # fewer need fewer locks and less memory
+                self._batch = max(1, len(batch) // 2)  # a smaller batch needs fewer locks and less memory
                 raise
             await self._find_refused_result(batch, error)
             return
@@ -332,7 +329,7 @@ class ResultWriter:
         self._forget(batch)
 
     async def _find_refused_result(self, batch: list[Run], error: DatabaseError) -> None:
-        """Find the result that cannot be stored, by halving the batch; its job is dead, as with an invalid value."""
+        """Bisect the batch to find the result that cannot be stored. Its job becomes dead, as with an invalid value."""
         if len(batch) > 1:
             middle = len(batch) // 2
             await self._store_with_results(batch[:middle])
@@ -345,14 +342,13 @@ class ResultWriter:
         self._with_result.remove(run)
         self._other.append(run)
 
-    # ---- all other ends
+    # ---- all other outcomes
 
     async def settle(self) -> None:
-        """Store the next ends that are not successes.
+        """Store the next batch of outcomes other than success.
 
         Raises:
-            DatabaseUnavailable, DatabaseError: They were not stored, or it is unknown whether they were. They still
-                wait here.
+            DatabaseUnavailable, DatabaseError: They may not have been stored, and remain pending.
         """
         await self._settle(self._other[: self._batch])
 
@@ -374,7 +370,7 @@ class ResultWriter:
             raise
         except DatabaseError as error:
             if of_the_moment(error.sqlstate):
-                self._batch = max(1, len(batch) // 2)  # fewer need fewer locks and less memory
+                self._batch = max(1, len(batch) // 2)  # a smaller batch needs fewer locks and less memory
                 raise
             await self._settle_refused(batch, error)
             return
@@ -393,7 +389,7 @@ class ResultWriter:
         self.released += sum(not run.started for run in batch)
 
     async def _settle_refused(self, batch: list[Run], error: DatabaseError) -> None:
-        """Find the end that cannot be stored, by halving the batch, and store it without its error text."""
+        """Bisect the batch to find the outcome that cannot be stored, and store it with a substitute error text."""
         if len(batch) > 1:
             middle = len(batch) // 2
             await self._settle(batch[:middle])
@@ -417,7 +413,7 @@ class ResultWriter:
     # ---- lost leases, and results in doubt
 
     def mark_unsure(self, runs: Iterable[Run]) -> None:
-        """Note that the answer for *runs* was lost, so they may have been stored."""
+        """Mark *runs* as in doubt: the reply was lost, so their results may have been stored."""
         for run in runs:
             run.unsure = True
 
@@ -455,9 +451,9 @@ class ResultWriter:
         self._counts.settled()
 
     def _report_lost(self, runs: list[Run]) -> None:
-        """Handle results that the database did not accept.
+        """Handle results that the database did not accept, because their leases were lost.
 
-        The leases of these runs had passed. If a result was in doubt, it may also have been stored before.
+        A result in doubt may instead have been stored earlier, so it is kept for `resolve_doubts`.
         """
         self._log_lost([run for run in runs if not run.unsure])
         self._doubtful += [run for run in runs if run.unsure]
@@ -491,9 +487,9 @@ class ResultWriter:
 
 
 def _answered(runs: list[Run], ids: Container[int]) -> tuple[list[Run], list[Run]]:
-    """Split *runs* into those that an answer for the jobs *ids* means, and the others, whose leases were lost.
+    """Split *runs* into those confirmed by a reply that lists the jobs *ids*, and those whose leases were lost.
 
-    A job is claimed again only after its lease has ended. So of several runs of one job, the answer is for the latest.
+    A job is claimed again only after its lease has ended, so the reply refers to the latest run of each job.
     """
     latest = {run.job.id: run for run in sorted(runs, key=lambda run: run.job.token)}
     named = [run for run in runs if run.job.id in ids and latest[run.job.id] is run]
@@ -504,8 +500,7 @@ def _answered(runs: list[Run], ids: Container[int]) -> tuple[list[Run], list[Run
 
 
 def settlement_of(run: Run, default: Backoff) -> Settlement:
-    """The end of *run* as `settle` takes it, with the backoff of its error or its handler, or *default* if they have
-    none."""
+    """Build the argument of `settle` for *run*. The backoff comes from its error, its handler or else *default*."""
     outcome = run.outcome or Outcome(JobEvent.RELEASED)
     backoff: Any = outcome.backoff or (run.handler.backoff if run.handler is not None else None)
     if outcome.event == JobEvent.FAILED and outcome.delay is None and callable(backoff):
