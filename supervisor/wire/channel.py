@@ -59,7 +59,7 @@ class Channel:
         self._pending = Outgoing()
         self._frames: deque[bytes] = deque()
         self._blocked = False
-        self._unwritable = False  # the other side reads no more messages
+        self._unwritable = False  # the other side has stopped reading
         self._flushed: asyncio.Event | None = None
         self._partial: list[bytes] = []
         self._partial_size = 0
@@ -75,12 +75,11 @@ class Channel:
     # -- Sending ----------------------------------------------------------------------------
 
     def send(self, message: Message) -> bool:
-        """Send *message* soon; this call never waits.
+        """Queue *message* for sending, without blocking.
 
         Returns:
-            False if the message will not be sent. Then the other side is gone, or it reads so slowly that
-            `outgoing.MAX_CONTROL` messages wait. Only a CancelJob is refused for that second reason: any other message
-            replaces the pending one of its kind.
+            False if the message will not be sent, because the other side is gone or `outgoing.MAX_CONTROL` messages
+            are pending. That limit applies only to CancelJob, since other messages replace a pending one of their type.
         """
         if self.closed or self._unwritable:
             return False
@@ -94,7 +93,7 @@ class Channel:
 
     @property
     def backlog(self) -> bool:
-        """Whether messages wait because the other side has not read enough yet."""
+        """Whether messages are pending because the socket's buffer is full."""
         return bool(self._frames) or bool(self._pending)
 
     async def flush(self, timeout: float) -> bool:

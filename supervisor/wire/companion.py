@@ -1,6 +1,6 @@
-"""What the parent, the workers and the companion process exchange.
+"""The protocol between the parent, the workers and the companion process.
 
-    parent -> companion    the byte DRAINING when the stop begins, and DRAINED when all workers have ended
+    parent -> companion    the byte DRAINING when the shutdown begins, and DRAINED when all workers have exited
     companion -> parent    a line every REPORT_S: empty during the start, then `Companion.beat_problem` as JSON
     worker -> parent       the message CompanionWanted
 
@@ -17,6 +17,6 @@ REPORT_S: Final = 2.0
 READY_NAME: Final = "companion-ready"
 """Workers take their first job when this file exists."""
 DRAINING_NAME: Final = "companion-draining"
-"""This file exists from the start of the stop until the companion has announced the stop."""
+"""This file exists from the start of a shutdown until the companion has announced it."""
 READY_S: Final = 10.0
 """How long the first jobs and beat wait for the companion's start."""

@@ -1,11 +1,11 @@
-"""What the parent passes to a side process (the dashboard, a relay, a consumer) on its standard input.
+"""Passes the configuration from the parent to a side process (dashboard, relay or consumer) on standard input.
 
-    parent    writes a length, then pickled: settings, address, directory of metrics --> the side process begins
-              writes nothing more, but keeps its end of the pipe open ----------------> end of input: the parent is gone
-    process   writes STARTED to its standard output when its event loop runs ---------> it has started
+    parent    writes a length, then a pickle: settings, database URL, metrics directory --> the side process starts
+              writes nothing more, but keeps its end of the pipe open --------------------> EOF: the parent is gone
+    process   writes STARTED to standard output once its event loop runs -----------------> it has started
 
-Always true: none of this is on a command line or in the environment, where others could read the address. The kernel
-closes the pipe however the parent dies, so the side process always notices.
+Always true: nothing is passed on the command line or in the environment, where other users could read the URL. The
+kernel closes the pipe however the parent dies, so the side process always notices.
 
 Elsewhere: starting and stopping it (parent/workers/side_process.py).
 """

@@ -1,20 +1,19 @@
 """A lock file that proves that a supervisor and all of its workers are gone.
 
-If a container is killed whole, its leases remain and are no longer renewed. From another machine a dead process looks
-like a lost connection, so the jobs stay leased until the leases pass. On the same machine a file lock tells the two
-apart: every process of the supervisor holds the lock, and the kernel releases it when the last of them has ended.
+If a whole container is killed, its leases stay in the database. From another machine, that looks like a lost
+connection, so its jobs stay leased until the leases expire. On the same machine, a file lock can tell the difference:
+every process of the supervisor holds it, and the kernel releases it when the last one has exited.
 
-    run_dir/lifeline-<id>     The parent makes the file and takes a shared lock. Each worker takes one too, before it
+    run_dir/lifeline-<id>     The parent creates the file and takes a shared lock. Each worker takes one too, before it
                               opens a session.
-    another supervisor        If it gets an exclusive lock, no process of the first one is left. It kills the programs
-                              that its handlers have left, closes its sessions and removes the file.
+    another supervisor        If it gets an exclusive lock, the first one has no process left. It kills that one's
+                              leftover subprocesses, closes its sessions and removes the file.
 
-Always true: in doubt a supervisor does not count as gone, and the lease decides. A file counts only if
+Always true: when in doubt, a supervisor is presumed alive, and the lease decides. A file is trusted only if
 
     it is on a local file system         network file systems can lose locks
-    it was made since this machine's     a disk may have been copied and started elsewhere
-    last start
-    its inode is the one noted in it     a directory may have been copied
+    it was created since the last boot   a disk may have been copied and started elsewhere
+    its inode is the one recorded in it  a directory may have been copied
 
 Process ids prove nothing here, because each container has its own. A worker that cannot lock the file opens no session:
 another supervisor is about to close the sessions of its parent.

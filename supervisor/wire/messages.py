@@ -3,17 +3,13 @@
     parent -> worker   Lanes, Foreign, NeedStates, Slots, Wake, Isolate, HandBack, CancelJob, Fence, Drain, Stop
     worker -> parent   Starting, CompanionWanted, Ready, Hungry, More, Isolated, LimitReached, Drained, BootFailed
 
-Every message must still be right if it arrives late. A later message replaces a
-pending one with the same `key`; several Wake or Lanes messages are merged into
-one (outgoing.py). So a reader that was stopped for an hour finds only a few
-messages.
+Every message must still be valid if it arrives late. A later message replaces a pending one with the same `key`, and
+Wake and Lanes messages are merged (outgoing.py). So a reader that was suspended for an hour finds only a few messages.
 
     encode(message) -> JSON bytes      decode(bytes) -> message, or Unreadable
 
-Always true: `decode` raises only `Unreadable`, whatever the bytes are, because the
-other side runs users' code and may write anything. Times are monotonic seconds of
-this machine. Times whose name ends in `_us` are microseconds since 1970 by the
-database's clock.
+Always true: `decode` raises only `Unreadable`, whatever the input, because a worker runs user code and may write
+anything. Times are monotonic seconds. Fields ending in `_us` are microseconds since 1970 on the database's clock.
 
 Elsewhere: how messages are sent (channel.py).
 """
@@ -58,12 +54,12 @@ class SetBack(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Wake:
-    """There may be work, so claim. The worker answers once, with Hungry or More."""
+    """Asks the worker to claim, because there may be jobs. It replies once, with Hungry or More."""
 
     queue: str | None = None  # the queue with work; None: any queue
     set_back: tuple[SetBack, ...] = ()
     all_back_to_us: int | None = None  # set the marks of all lanes back to this point: there were too many to list
-    job: int | None = None  # a job that was added alone
+    job: int | None = None  # the id of a job that was enqueued individually
     t: Literal["wake"] = "wake"
 
     @property
@@ -95,7 +91,9 @@ class Foreign:
 
 @dataclass(frozen=True, slots=True)
 class NeedStates:
-    """The needs that jobs have lacked lately, each with the time when it was closed; None if jobs may run."""
+    """The recently unavailable dependencies, each with the time at which it became unavailable, or None if
+    it is back.
+    """
 
     known: dict[str, int | None]
     t: Literal["needs"] = "needs"
@@ -107,7 +105,7 @@ class NeedStates:
 
 @dataclass(frozen=True, slots=True)
 class Slots:
-    """Run at most *count* jobs at a time. Jobs that run go on."""
+    """Run at most *count* jobs at a time. Running jobs are not affected."""
 
     count: int
     t: Literal["slots"] = "slots"
@@ -119,7 +117,7 @@ class Slots:
 
 @dataclass(frozen=True, slots=True)
 class Isolate:
-    """Wait until no job runs, *patience_s* at most, then run suspects alone for *spell_s*. The answer is Isolated."""
+    """Wait up to *patience_s* until no job runs, then run suspects alone for *spell_s*. The reply is Isolated."""
 
     patience_s: float
     spell_s: float
@@ -207,7 +205,7 @@ class CompanionWanted:
 
 @dataclass(frozen=True, slots=True)
 class Starting:
-    """The worker calls a start hook of the application, which may take *limit_s*; None: the last one has ended."""
+    """The worker is calling a start hook with the timeout *limit_s*. *hook* is None once all hooks have finished."""
 
     hook: str | None
     limit_s: float = 0.0
@@ -227,7 +225,7 @@ class Ready:
     kinds: tuple[str, ...]
     rss: int  # resident memory at the start, in bytes
     queues: tuple[str, ...] = ()  # the queues known by name, in the order of their numbers on the scoreboard
-    entries: tuple[CronEntry, ...] = ()  # cron entries
+    entries: tuple[CronEntry, ...] = ()  # schedules
     declared: dict[str, str] = field(default_factory=dict)  # for each kind, the job options of its handler, as JSON
     t: Literal["ready"] = "ready"
 
@@ -238,11 +236,11 @@ class Ready:
 
 @dataclass(frozen=True, slots=True)
 class Hungry:
-    """The last claim took fewer jobs than it could, because no more were due."""
+    """The last claim returned fewer jobs than requested, because no more were due."""
 
-    next_due_in_s: float | None  # until the earliest job that it saw and that is not due yet; None: it saw none
+    next_due_in_s: float | None  # seconds until the next job is due, or None if the claim saw none
     found: bool  # whether it took any jobs
-    blocked: bool = False  # whether due jobs wait for a permit of their queue
+    blocked: bool = False  # whether due jobs are blocked by a queue limit
     t: Literal["hungry"] = "hungry"
 
     @property
@@ -252,7 +250,7 @@ class Hungry:
 
 @dataclass(frozen=True, slots=True)
 class More:
-    """The last claim took as many jobs as it could, so another worker may find work too."""
+    """The last claim was full, so another worker may find jobs too."""
 
     t: Literal["more"] = "more"
 
@@ -308,7 +306,7 @@ class Drained:
 
 @dataclass(frozen=True, slots=True)
 class BootFailed:
-    """The handlers cannot be imported, or a start hook has failed. Only after the latter, another try may help."""
+    """The handlers cannot be imported, or a start hook has failed. Only the latter is worth retrying."""
 
     traceback: str
     reason: str = ""  # one line; empty if the traceback says it all
@@ -344,9 +342,9 @@ _decoded: dict[bytes, Wake] = {}
 
 
 def encode(message: Message) -> bytes:
-    """*message* as JSON. Characters that UTF-8 cannot encode, and infinite numbers, are replaced and never refused."""
+    """Encode *message* as JSON. Lone surrogates and infinite numbers are replaced instead of raising an error."""
     if isinstance(message, Wake) and message.plain:
-        # Cached, because this is by far the most frequent message, and a job waits for it.
+        # Cached, because this is by far the most frequent message, and it adds to a job's latency.
         known = _encoded.get(message.queue)
         if known is None:
             known = _dumped(message)

@@ -1,14 +1,14 @@
-"""The messages that wait to be sent, without those that later messages have replaced.
+"""The queue of messages waiting to be sent, in which later messages replace or merge with earlier ones.
 
     add --> control: in order, the latest message of each key     sent first
             lanes:   the latest state of each lane                sent second
             wake:    at most one, merged from all pending wakes   sent last
         --> next
 
-So a reader that is stopped costs its writer a bounded amount of memory, and finds one wake when it continues.
+So a suspended reader costs the writer a bounded amount of memory, and finds a single wake when it resumes.
 
-Always true: no wake is lost. A merged wake has the earliest point that any of them names for a lane. The only message
-that may be refused is a new CancelJob, and only while `MAX_CONTROL` control messages wait.
+Always true: no wake is lost. A merged wake sets each lane back to the earliest point of any of its parts. Only a new
+CancelJob can be rejected, and only while `MAX_CONTROL` control messages are pending.
 
 Elsewhere: the socket (channel.py); the messages (messages.py).
 """
@@ -112,7 +112,7 @@ class WakeSum:
 
 
 def merge_wakes(messages: list[Message]) -> Iterator[Message]:
-    """*messages* in their order, with one merged wake at the end instead of all wakes."""
+    """Yield *messages* in order, but merge all wakes into one at the end."""
     if len(messages) == 1:
         yield messages[0]
         return

@@ -1,13 +1,14 @@
-"""Finds the programs that a service, a worker or a run has started, wherever they are in the tree of processes.
+"""Finds the subprocesses of a supervisor, a worker or a run, wherever they are in the process tree.
 
-Each such program carries a number, its mark.
+Each subprocess carries a number, its *mark*:
 
     bit 62 | 30 bits of the supervisor's id | 10 bits: the number of the worker | 22 bits: a run; 0 for none
 
-Always true: a process without a mark gets no signal, and neither does the caller. One worker at a time has a number, so
-the parent ends the programs of a dead worker before it starts the next one.
+Always true: neither the caller nor an unmarked process is ever signalled. Worker numbers are reused, so the parent
+kills the subprocesses of a dead worker before it starts the replacement.
 
-Elsewhere: how a program carries it (runtime/platform/marks.py); who gets which mark (worker/leftovers/subprocesses.py).
+Elsewhere: how a process carries its mark (runtime/platform/marks.py); assigning marks
+(worker/leftovers/subprocesses.py).
 """
 
 import contextlib
@@ -36,7 +37,7 @@ def of_worker(parent: int, number: int) -> range:
 
 
 def share_through(service_dir: str) -> None:
-    """Name a directory that only the processes of this service use. Some systems need it for marks."""
+    """Set a directory that is private to this supervisor. Some platforms need it to store marks."""
     keep_notes_in(Path(service_dir, "programs"))
 
 

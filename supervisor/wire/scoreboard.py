@@ -1,19 +1,19 @@
-"""The scoreboard: shared memory in which each worker notes what it does. It outlives the worker.
+"""The scoreboard: shared memory in which a worker records the state of its jobs. It outlives the worker.
 
-The worker writes, and the parent reads. When a worker has died, the parent reads its scoreboard a last time: that shows
-which job may have killed the worker, and which jobs it only held. The parent writes to cache lines of its own: the
-lease, flags, and which unstarted jobs it withdraws. The parent keeps its decisions by job and token, not by entry,
-because the worker may have reused the entry for another run.
+The worker writes, and the parent reads. After a worker dies, its scoreboard shows which jobs were running and may have
+killed it, and which were only claimed. The parent writes to separate cache lines: the lease, flags, and withdrawals of
+unstarted jobs. It keys its decisions by job and token, not by entry, because the worker may have reused the entry for
+another run.
 
     parent: Scoreboard.create --as a Process argument--> worker
     worker: claim -> start -> return_ -> free        one entry per job
             claim -------------------> free          released unstarted
     parent: read() now and then; read() once more when the worker is dead
 
-Always true: an entry has one writer at a time. A run is on one entry only. The memory can neither shrink nor grow, so a
-read never faults. If a handler overwrites it, a read gives wrong values but never an exception.
+Always true: an entry has one writer at a time, and a run has one entry. The memory cannot shrink or grow, so a read
+never faults. If a handler overwrites it, a read returns wrong values but never raises.
 
-Elsewhere: the layout, the order of writes, and decoding (scoreboard_layout.py); what the parent makes of a dead
+Elsewhere: the layout, the order of writes, and decoding (scoreboard_layout.py); what the parent does with a dead
 worker's entries (parent/workers/crash_policy.py).
 """
 
@@ -78,7 +78,7 @@ _NAN: Final = math.nan
 _HELD: Final = re.compile(rb"[^\0]")
 _STARTED: Final = re.compile(rb"[^\0\1\3]")  # an unknown phase counts as started, as in `decode`
 VISIBLE_AFTER_S: Final = 0.05
-"""A withdrawn run that is not on the scoreboard as started after this time never starts."""
+"""If a withdrawn run is not shown as started after this time, it will never start."""
 
 
 class ScoreboardFull(RuntimeError):
@@ -182,11 +182,11 @@ class Scoreboard:
         return not token or token != words[word + 3] or words[withdrawal] != words[word + 2]
 
     def set_deadline(self, index: int, deadline_ns: int) -> None:
-        """Change what `start` has noted. It is one word, so any thread of the run may do this."""
+        """Change the deadline that `start` recorded. This is a single store, so any thread of the run may call it."""
         self._words[(HEADER + index * ENTRY + 48) >> 3] = deadline_ns
 
     def progress(self, index: int) -> None:
-        """Note that this run has stored the end of a step."""
+        """Record that this run has completed a step."""
         self._bytes[HEADER + index * ENTRY + FLAGS_AT] |= PROGRESSED
 
     def return_(
@@ -197,7 +197,7 @@ class Scoreboard:
         delay: float | None = None,
         reason: str | None = None,
     ) -> None:
-        """Note that the handler has ended with *event*. The database does not have the result yet."""
+        """Record that the handler has finished with *event*. The database does not have the outcome yet."""
         offset = HEADER + index * ENTRY
         word = offset >> 3
         sequence = self._sequence[index] + 2
@@ -234,7 +234,7 @@ class Scoreboard:
         return len(self._free)
 
     def tick(self) -> None:
-        """Note that the worker's event loop runs."""
+        """Record a heartbeat of the worker's event loop."""
         self._words[TICK] = monotonic_ns()
 
     def note_request(self) -> None:
@@ -287,9 +287,9 @@ class Scoreboard:
 
     @property
     def void_until(self) -> float:
-        """Jobs must not start if their claim was sent before this monotonic time (seconds).
+        """Jobs must not start if their claim was sent before this monotonic time, in seconds.
 
-        Read it after the claim's answer has arrived.
+        Read it after the claim's reply has arrived.
         """
         return self._words[VOID] / 1e9
 
@@ -307,9 +307,9 @@ class Scoreboard:
         self._words[FLAGS] = flags
 
     def mark_killed(self, index: int, *, cancelled: bool = False) -> None:
-        """Note the run for which the parent is about to kill the worker: its deadline passed, or it was *cancelled*.
+        """Record the run for which the parent is about to kill the worker, because it timed out or was *cancelled*.
 
-        This is the run that the parent last read at *index*, even if the entry has another run by now.
+        This is the run that the parent last read at *index*, even if the entry has been reused since.
         """
         self._killed[self._read[index]] = cancelled
 
@@ -325,11 +325,11 @@ class Scoreboard:
         self._words[mark + 1] = token
 
     def void_claims(self) -> None:
-        """Withdraw all jobs of claims whose answers the worker has not read yet."""
+        """Withdraw all jobs from claims whose replies the worker has not read yet."""
         self._words[VOID] = monotonic_ns()
 
     def read(self) -> ScoreboardSnapshot:
-        """What the worker does now, or did last. Each entry is consistent, unless `ScoreboardEntry.torn` is set."""
+        """Take a snapshot of the scoreboard. Each entry is consistent unless `ScoreboardEntry.torn` is set."""
         found = (self._entry(held.start()) for held in _HELD.finditer(self._phases.tobytes()))
         return self._snapshot([entry for entry in found if entry is not None])
 
@@ -339,11 +339,11 @@ class Scoreboard:
         return [entry for entry in found if entry is not None and entry.phase is Phase.STARTED]
 
     def mark(self, entry: ScoreboardEntry) -> int:
-        """The mark of the call in which this started run is."""
+        """The mark that identifies this started run's call in stack traces."""
         return self._words[((HEADER + entry.index * ENTRY) >> 3) + MARK]
 
     def read_header(self) -> ScoreboardSnapshot:
-        """The same without entries. This is cheap even if the worker holds many jobs."""
+        """Like `read`, but without the entries. This is cheap even if the worker holds many jobs."""
         return self._snapshot([])
 
     def _snapshot(self, entries: list[ScoreboardEntry]) -> ScoreboardSnapshot:

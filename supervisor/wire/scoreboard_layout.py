@@ -85,7 +85,7 @@ PID, SESSION, TICK, STATE, OWED, RUNNING, NEXT, ENDED, RSS, COUNTED = 8, 9, 10, 
 
 
 class Phase(IntEnum):
-    """How far the job of an entry has come."""
+    """The state of an entry's job."""
 
     FREE = 0
     CLAIMED = 1
@@ -94,7 +94,7 @@ class Phase(IntEnum):
 
 
 class WorkerState(IntEnum):
-    """The state that a worker notes for itself."""
+    """The state that a worker reports for itself."""
 
     STARTING = 0
     READY = 1
@@ -120,12 +120,12 @@ class ScoreboardEntry:
     error: str | None  # cut at 128 bytes
     reason: str | None  # cut at 8 bytes
     killed: bool  # the parent killed the worker because of this job: its deadline passed, or it was cancelled
-    torn: bool  # read during a write: final if the worker is dead; if it lives, read again before you act on it
-    queue: int = 0  # its number among the queues that Ready named, from 1; 0: another queue
-    progressed: bool = False  # this run has stored the end of a step
+    torn: bool  # read during a write; final if the worker is dead, otherwise read again before acting
+    queue: int = 0  # index in `Ready.queues`, from 1; 0 for any other queue
+    progressed: bool = False  # this run has completed a step
     cancelled: bool = False  # the parent killed the worker because this job was cancelled
     task: bool = False  # it has TaskRules (model/task_rules.py)
-    at_most_once: bool = False  # as these rules say
+    at_most_once: bool = False  # from its TaskRules
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +134,7 @@ class ScoreboardSnapshot:
 
     pid: int
     session: int
-    tick_ns: int  # when the worker's loop last turned
+    tick_ns: int  # the last heartbeat of the worker's event loop
     state: WorkerState
     owed_ns: int  # since when the worker has waited for the database; 0: it does not wait
     running: int
@@ -152,7 +152,7 @@ class ScoreboardSnapshot:
 
 
 class Glance(NamedTuple):
-    """What the phases of a scoreboard show."""
+    """A summary of a scoreboard, read without decoding its entries."""
 
     holds_jobs: bool
     claimed: int  # how many jobs have not started

@@ -1,4 +1,4 @@
-"""What a worker knows from its start."""
+"""The configuration that a worker receives at startup."""
 
 from dataclasses import dataclass
 from typing import Final

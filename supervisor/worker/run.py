@@ -1,4 +1,4 @@
-"""One claimed job in a worker, and the services that its handler can use.
+"""`Run`, the state of one claimed job in a worker.
 
     claimed -> (backlog) -> started -> returned -> settled
                    |            |
@@ -6,14 +6,14 @@
 
 Always true:
 
-* A run is identified by its job and its token, never by its job alone. If the lease of a run was lost, the same worker
-  may run the job again while the first run has not ended yet.
-* A run is asked to stop at most once, and the first reason counts.
-* A run whose lease was lost writes nothing more.
-* A run that its handler's own transaction has ended is not acknowledged again. If its job is gathered, what the
-  handler returns afterwards is stored by itself.
+* A run is identified by its job and its token. After a run has lost its lease, the same worker may start the job again
+  while the first run is still in progress.
+* A run is asked to stop at most once, and the first reason wins.
+* A run that has lost its lease writes nothing more.
+* A run that finished its job in the handler's own transaction is not acknowledged again. If a gather is waiting for the
+  job, the handler's return value is stored separately afterwards.
 
-Elsewhere: starting and stopping (executor.py); the writes (result_writer.py); what a handler can do with its Job
+Elsewhere: starting and stopping (executor.py); storing outcomes (result_writer.py); the methods of `Job`
 (job_services.py).
 """
 
@@ -59,9 +59,9 @@ log = get_logger("worker")
 
 
 class Renewal(NamedTuple):
-    """Progress gives a run so many *seconds* more, but not beyond *latest*, the end of its timeout (monotonic).
+    """A progress report moves the deadline to *seconds* from now, but not past *latest* (the timeout, monotonic).
 
-    While it is *paused*, its deadline may come nearer again (timeouts.py).
+    While *paused*, the deadline is provisional and may move earlier again (timeouts.py).
     """
 
     seconds: float
@@ -70,7 +70,7 @@ class Renewal(NamedTuple):
 
 
 class Run:
-    """A claimed job, from the answer to the claim until its result is stored."""
+    """A claimed job, from the claim's reply until its outcome is stored."""
 
     __slots__ = (
         "_batch_key",
@@ -115,67 +115,67 @@ class Run:
         self.entry = entry
         """The index of its entry on the scoreboard."""
         self.mark = -1
-        """Names its call in a stack while it runs (patches/stacks.py)."""
+        """Identifies the handler's call in stack traces (patches/stacks.py)."""
         self.handler: Handler[...] | None = None
         self.context: Job | None = None
         self.task: asyncio.Task[None] | None = None
         """The task of an `async def` handler, while it runs."""
         self.inner: asyncio.Task[Any] | None = None
-        """The task of an awaitable that a plain handler has returned, while it runs."""
+        """The task on the event loop that a synchronous handler's thread is waiting for."""
         self.timer: asyncio.TimerHandle | None = None
         self.together: list[Run] | None = None
-        """All runs of the same call, this one included; None if the handler is called for one job at a time."""
+        """All runs in the same batch, including this one. None unless the handler is a batch handler."""
         self._batch_key: str | None = None
         self.conn: Any = None
-        """The connection of its handler's transaction, while that is open."""
+        """The connection of the handler's open transaction."""
         self.ends_on: Any = None
-        """The connection of the transaction that is to end its job, while that is open. Also known in tests."""
+        """The connection of the open transaction that will finish the job. Also set in tests."""
         self.programs: Programs | None = None
-        """The programs that its handler has started. The first run of a call has those of the whole call."""
+        """The subprocesses that the handler has started. In a batch, the first run holds them all."""
         self.deadline = math.inf
         """When its timeout or its progress_timeout passes, whichever is first (monotonic)."""
         self.renewal: Renewal | None = None
-        """How progress moves its deadline; None if it does not, or no longer."""
+        """How progress reports extend the deadline, or None if they do not."""
         self.started = 0.0
         self.ended = 0.0
         self.outcome: Outcome | None = None
         self.result: str | None = None
-        """The result that its handler returned or set, as JSON; it is stored with the end of the job."""
+        """The result that the handler returned or set, as JSON. It is stored when the job finishes."""
         self.spent: int | None = None
         """How much of its key's rate limit it has used, if its handler has reported that."""
         self.leaves: Outcome | None = None
-        """How the run ends, whatever its handler does, because the job has begun to wait in a step."""
+        """Set when the job starts waiting in a step. This outcome overrides whatever the handler does."""
         self.root: Root | None = None
-        """Calls its handler as the root of its branches; None if the handler cannot ask for steps."""
+        """The root of the workflow's branches, which calls the handler. None if the handler cannot use steps."""
         self.handled: str | None = None
-        """The step whose error the handler has raised after it had acted on it. No retry can end otherwise."""
+        """The failed step whose error the handler acted on and then raised. A retry would end the same way."""
         self.ended_in_step = False
-        """Whether a transaction in its last step has committed that ended the job in release 0.3.0."""
+        """Whether its last step has committed a transaction that, in release 0.3.0, would have finished the job."""
         self.calls: StepCalls | None = None
-        """Which of its steps have really run; None while its handler has asked for no step.
+        """Which steps were executed rather than replayed. None until the handler requests a step.
 
-        Whatever runs steps sets it at the first one, sets its `replayed` if the job has stored steps, and notes each
-        call of a step's function, of its `find` and of a transaction's block.
+        The code that runs steps creates it at the first step, and sets `replayed` if the job has recorded steps. It
+        records each call of a step's function, of its `find`, and of a transaction block.
         """
         self.stop_reason: str | None = None
         """Why it was asked to stop: timeout, drain, recycle, cancel or lease; None if it was not."""
         self.stack = ""
-        """Where it was when its timeout or a cancel stopped it."""
+        """The handler's stack at the moment when a timeout or a cancellation stopped it."""
         self.lost = False
         """Whether its lease was lost; then its result is dropped."""
         self.finished = False
         """Whether its handler's own transaction has acknowledged it."""
         self.finishing = False
-        """Whether its handler's own transaction is just about to acknowledge it."""
+        """Whether the handler's own transaction is about to acknowledge it."""
         self.unsure = False
-        """Whether its result is in doubt: the answer to the statement that stored it was lost."""
+        """Whether its result is in doubt, because the reply to the statement that stored it was lost."""
         self.too_late = False
-        """Whether its handler returned a result only after its own transaction had ended the job without one."""
+        """Whether the handler returned a result after its own transaction had finished the job without one."""
         self.owes = False
-        """Whether its own transaction ends a gathered job whose result is to be stored afterwards."""
+        """Whether its own transaction finishes a gathered job, whose result must be stored afterwards."""
 
     def batch_key(self, handler: Handler[...]) -> str:
-        """A text that is equal for runs whose headers let them share a call of their *handler*."""
+        """A key derived from the headers. Runs can share a batch of *handler* only if their keys are equal."""
         if self._batch_key is None:
             self._batch_key = batch_key(self.job.headers, handler.batch_by, has_hook=bool(hooks().enqueues))
             if PROGRESS_HEADER in self.job.headers:
@@ -189,26 +189,26 @@ class Run:
 
     @property
     def task_rules(self) -> TaskRules | None:
-        """The rules of its handler, if it has started and is a task of another framework."""
+        """The handler's `TaskRules`, if the run has started and is a task of another framework."""
         return None if self.handler is None else self.handler.task_rules
 
     @property
     def at_most_once(self) -> bool:
-        """Whether it has started, and its job would never run again if it were cut short."""
+        """Whether the run has started, and its job would never run again after an interruption."""
         return (rules := self.task_rules) is not None and rules.at_most_once and bool(self.started)
 
     def ack(self) -> Ack:
         """The acknowledgement of this run, for the database."""
         job = self.job
-        tid = job.tid if self.calls is None else ""  # its first step moves the row
-        # The constructor of a named tuple takes three times as long.
+        tid = job.tid if self.calls is None else ""  # the first step updates the row, which changes its tid
+        # Three times as fast as the named tuple's constructor.
         return tuple.__new__(Ack, (job.id, job.token, (self.ended or time.monotonic()) - self.started, tid))
 
     @property
     def returns(self) -> Returns | None:
-        """How the result is written, or None if none is kept. The result of a gathered job is always kept.
+        """How to encode and keep the result, or None if it is not kept. A gathered job's result is always kept.
 
-        Raises InvalidResult if a gather has added the job, and its handler's return type has no JSON form.
+        Raises InvalidResult if this is a child job and its handler's return type cannot be encoded as JSON.
         """
         handler = self.handler
         if handler is None:
@@ -229,7 +229,7 @@ class Run:
 
     @property
     def _only_wanted(self) -> bool:
-        """Whether the result is kept only for a gather that has not added the job. Then the job never fails over it."""
+        """Whether the result is kept only for a gather of some other job. An invalid result is then no failure."""
         return self.handler is not None and self.handler.returns is None and PARENT_HEADER not in self.job.headers
 
     def set_result(self, value: object) -> None:
@@ -240,9 +240,9 @@ class Run:
         self.result = returns.encode(value)
 
     def returned(self, value: object) -> Outcome:
-        """The outcome of a handler that returned *value*, which is kept if the handler keeps results.
+        """Return the outcome for a handler that returned *value*, and keep the value if results are stored.
 
-        Raises InvalidResult, and what `check_whole` raises.
+        Raises InvalidResult, or CancelledError from `check_whole`.
         """
         if self.leaves is not None:
             return self.leaves
@@ -250,7 +250,7 @@ class Run:
             self.check_whole()
         handler = self.handler
         if (handler is not None and handler.returns is None and self.job.headers == "{}") or self.returns is None:
-            # The first test spares most jobs two calls. Only this worker knows what the history keeps of a workflow.
+            # The first condition is a fast path. `kept()` is used because only the worker knows `keep_payload`.
             return _SUCCESS if handler is None or handler.keep_payload is None else Outcome.kept()
         if self.finished and not self.owes:
             if value is not None and self.result is None:
@@ -272,23 +272,23 @@ class Run:
         return Outcome.kept()
 
     def check_whole(self) -> None:
-        """Raise CancelledError if programs of this run were ended, so that its work may be incomplete."""
+        """Raise CancelledError if the run's subprocesses were terminated, because its work may be incomplete."""
         programs = (self if self.together is None else self.together[0]).programs
         if programs is not None and programs.ended and not self.finished:
             raise asyncio.CancelledError(f"job {self.job.id} must stop, and its subprocesses were terminated")
 
     def lost_program(self, error: BaseException | None) -> bool:
-        """Whether a SIGTERM to all processes may be the cause of *error*. Then the run counts as stopped by a drain."""
+        """Whether a SIGTERM to all processes may have caused *error*. If so, mark the run as stopped by a drain."""
         if self.finished or not hit_by_sigterm(self, error):
             return False
         self.stop_reason = self.stop_reason or "drain"
         return True
 
     def kept(self) -> tuple[str | None, float]:
-        """The result to store, as JSON, and for how many seconds; (None, 0) if there is none to keep.
+        """The result to store, as JSON, and its retention in seconds. (None, 0) if there is nothing to store.
 
-        If the handler's own transaction ends a gathered job before its result is known, the text is empty, and the run
-        owes the result. Asked again afterwards, this returns the result, or the empty text if there will be none.
+        If the handler's own transaction finishes a gathered job before the result is known, this returns "" and sets
+        `owes`. A later call returns the result, or "" again if there will be none.
         """
         returns = self.returns
         if returns is None or self.handler is None:
@@ -305,25 +305,25 @@ class Run:
 
     @property
     def refused_step(self) -> Outcome | None:
-        """Why its job must not stay done, if a step was refused after the handler's transaction had ended the job."""
+        """The outcome that makes the job dead, if a step was rejected after the handler's transaction finished it."""
         if not self.finished or self.outcome is None or self.outcome.reason != "step":
             return None
         return replace(self.outcome, reason="committed")
 
     @property
     def still_owes(self) -> bool:
-        """Whether its job is done, and what `kept` returns is still to be stored."""
+        """Whether the job is done, but its result has yet to be stored."""
         return self.finished and self.owes
 
     def limit(self, timeout: float | None, progress_timeout: float | None) -> None:
-        """Set its deadline, from its start."""
+        """Set the deadline, counted from the start of the run."""
         self.deadline = math.inf if timeout is None else self.started + timeout
         if progress_timeout is not None:
             self.renewal = Renewal(progress_timeout, self.deadline)
             self.deadline = min(self.deadline, self.started + progress_timeout)
 
     def at_deadline(self, loop: asyncio.AbstractEventLoop, then: Callable[..., object], *args: object) -> None:
-        """Set its timer to call *then* at its deadline, however often progress moves that."""
+        """Set the timer to call *then* at the deadline, following the deadline if progress moves it."""
         awaited = self.deadline
         if self.renewal is not None and self.renewal.paused:
             awaited = min(awaited, time.monotonic() + _PAUSED_CHECK_S)
@@ -337,17 +337,17 @@ class Run:
         self.timer = loop.call_later(min(max(0.0, awaited - time.monotonic()), _FOR_EVER_S), reached)
 
     def stop(self, why: str) -> bool:
-        """Ask the handler to stop; False if that is no longer possible, or has happened before.
+        """Ask the handler to stop. Return False if it has already finished or already been asked.
 
-        An `async def` handler is cancelled. A plain handler sees it in `job.cancelled`. A call for several jobs is
-        cancelled when all of them must stop. The programs that the handler has started are ended.
+        An async handler is cancelled, and a synchronous handler sees `job.cancelled`. A batch is cancelled only when
+        all its jobs must stop. The handler's subprocesses are terminated.
         """
         if self.outcome is not None:
             return False
         is_first = self.stop_reason is None
         if is_first:
             if why in ("timeout", "cancel"):
-                self.stack = last_stack(self)  # first: the handler may leave that place as soon as it knows
+                self.stack = last_stack(self)  # capture it before the handler can react
             self.stop_reason = why
         if (rules := self.task_rules) is not None:
             rules.interrupt(*self.key, why)  # an earlier request may not have interrupted it
@@ -366,17 +366,17 @@ class Run:
 
     @property
     def all_stopped(self) -> bool:
-        """Whether all jobs of the call must stop."""
+        """Whether all jobs in the batch must stop."""
         if self.together is None:
             return self.stop_reason is not None
         return all(one.stop_reason is not None or one.outcome is not None for one in self.together)
 
     def wait_for(self, task: asyncio.Task[Any] | None) -> None:
-        """Note the task on the event loop that the thread of a plain handler waits for. Called on the loop."""
+        """Record the task that a synchronous handler's thread is waiting for. Called on the event loop."""
         self.inner = task
 
     def call(self, handler: Handler[...], arguments: dict[str, Any]) -> Any:
-        """Call *handler*, and return what it returns. That is an awaitable for an async one."""
+        """Call *handler* and return its value, which is an awaitable for an async handler."""
         if self.root is None or self.together is not None:
             return handler.fn(**arguments)
         if handler.is_async:
@@ -400,7 +400,7 @@ def _returns_nothing(handler: Handler[...]) -> bool:
 
 @lru_cache(1024)
 def _gathered_returns(handler: Handler[...]) -> Returns:
-    """How the result of a gathered job is written if its handler has no `result_for`."""
+    """How to store the result of a gathered job whose handler has no `result_for`."""
     return Returns(
         handler.kind, handler.fn, kept_s=GATHERED_FOR_S, max_bytes=MOST_BYTES, each=handler.batch is not None
     )

@@ -1,16 +1,15 @@
-"""Counts this worker's runs for the metrics, and writes the sums once per round trip.
+"""Accumulates the metrics of a worker's runs, and writes them to the metrics files once per round trip.
 
-    started     A run begins: this records how long it waited, and how long a wake-up took.
-    stored      The database has answered for a run: this records its outcome and duration.
-    succeeded   The same for many runs that have ended well.
-    flush       The sums go to the files, after each answer and before the runs leave the scoreboard.
+    started     A run starts: records its wait time and the wake-up latency.
+    stored      The database has stored a run: records its outcome and duration.
+    succeeded   The same for a batch of successes.
+    flush       Writes the sums, after each reply and before the runs leave the scoreboard.
     settled     The runs have left the scoreboard.
-    step_ended  The database has answered for a step. It is counted at once, because each has a round trip of its own.
+    step_ended  The database has stored a step. It is counted immediately, because each has its own round trip.
 
-A worker can be killed at any point, and every stored run must be counted exactly once. So the scoreboard shows how many
-runs this process has counted. When the process is dead, the parent compares that number with the files and counts the
-rest (parent/workers/crash_policy.py). Wait times and round trips of the last quarter of a second may be lost, because
-they are only samples.
+Every stored run must be counted exactly once, even if the worker is killed. So the scoreboard shows how many runs this
+process has counted. After its death, the parent compares that number with the files and counts the rest
+(parent/workers/crash_policy.py). Wait times and round trips are only samples, and the last 250 ms of them may be lost.
 
 Elsewhere: the metrics (metrics/counters.py).
 """
@@ -95,7 +94,7 @@ class RunMetrics:
             self._woken_at = time.monotonic()
 
     def found_nothing(self) -> None:
-        """Note that the claim after a wake-up found too few jobs, so no start belongs to that wake-up."""
+        """Record a short claim after a wake-up, so that no later start is attributed to that wake-up."""
         self._woken_at = 0.0
 
     def started(self, run: Run) -> None:
@@ -118,7 +117,7 @@ class RunMetrics:
         self._steps(kind, outcome).inc()
 
     def stored(self, run: Run, status: str, at: float) -> None:
-        """Record the end of *run*, which the database has stored. Its job is now *status*; *at* is monotonic."""
+        """Record the stored outcome of *run*. *status* is the job's new status, and *at* is a monotonic time."""
         job, outcome = run.job, run.outcome
         event = outcome.event if outcome is not None else JobEvent.RELEASED
         if run.started or status != "queued":
@@ -161,5 +160,5 @@ class RunMetrics:
             batched.flush()
 
     def settled(self) -> None:
-        """Note on the scoreboard how many runs are counted, after the flushed runs have left it."""
+        """Publish the number of counted runs on the scoreboard. Call it after the flushed runs have left it."""
         self._board.set_header(counted=self._counted)

@@ -1,13 +1,13 @@
-"""This worker's session: the database row to which all of its leases belong.
+"""The worker's session: the database row that holds the lease on all of its jobs.
 
-    none --open--> open --move (an answer was lost)-----> open, under a new id
+    none --open--> open --move (a reply was lost)-------> open, under a new id
                      |--a supervisor closed it (reaped)-> none: every lease is lost
                      '--close---------------------------> none: all results are stored
 
-Always true: an id is a random 63-bit number and is never used twice. The session is on the scoreboard before it is in
-the database, so the parent can close it after this worker's death. If the answer to opening or moving is lost, the
-worker sends the statement again with the same id. So no second session remains, and no jobs on it. Both the starting
-worker and the claim loop may open the session; only one is opened.
+Always true: an id is a random 63-bit number and is never reused. It is written to the scoreboard before the database,
+so the parent can close the session if this worker dies. If the reply to an open or a move is lost, the statement is
+retried with the same id, so no stray session is left holding jobs. Both the startup code and the claim loop may call
+`open`, but only one session is opened.
 
 Elsewhere: renewing it (parent/workers/leases.py; orphan.py once the parent is gone).
 """
@@ -45,7 +45,7 @@ class Session:
     def lease_until(self) -> float:
         """The monotonic time until which this worker certainly holds its leases."""
         renewed = self._board.lease_until_ns / 1e9
-        return renewed if renewed > self._own_until else self._own_until  # each job asks, and max() is slow
+        return renewed if renewed > self._own_until else self._own_until  # called for each job, and max() is slow
 
     def note_renewal(self, since: float) -> None:
         """Note that this worker itself renewed the session, with a statement sent at *since* (monotonic)."""
@@ -68,9 +68,9 @@ class Session:
             self.note_renewal(sent)
 
     async def move(self, held: Sequence[tuple[int, int]]) -> set[tuple[int, int]]:
-        """Open a new session, and move the leases of *held* to it, given as pairs of job id and token.
+        """Open a new session, and move the leases of *held*, a list of (job id, token), to it.
 
-        Jobs of a claim whose answer was lost stay with the old session, and a sweep frees them.
+        Jobs from a claim whose reply was lost stay with the old session, and a sweep releases them.
 
         Returns:
             The pairs that were moved. The others have lost their leases.

@@ -1,8 +1,8 @@
-"""What the runs of one worker share: transactions, the store of steps, traces, hooks and time limits.
+"""The services that all runs of a worker share: transactions, the step store, traces, hooks and timeouts.
 
 Always true: this module imports the workflow engine only for types.
 
-Elsewhere: what the `Job` of one run does with these (job_services.py).
+Elsewhere: how a run's `Job` uses them (job_services.py).
 """
 
 from __future__ import annotations
@@ -32,13 +32,13 @@ class SharedServices:
     """The services that all runs of a worker share. It is also the workflow engine's `Host`.
 
     Attributes:
-        report: Takes the progress of a run, to store it soon.
+        report: Queues a run's progress for storing.
         steps: Where steps are stored.
         traces: Makes the spans of runs and steps.
         hooks: The hooks of the application.
-        time_limits: Ends steps that ignore their time limits, and renews those of runs.
-        rehearsal: Whether the runs are rehearsals.
-        outer_blocks: The `atomic()` blocks of a test or a rehearsal around the runs. Steps may write in these.
+        time_limits: Enforces the timeouts of steps, and extends deadlines on progress.
+        rehearsal: Whether the runs are dry runs.
+        outer_blocks: The `atomic()` blocks that a test or a dry run has opened. Steps may write inside these.
     """
 
     transactions: Transactions
@@ -63,7 +63,7 @@ class SharedServices:
         return StepCommit(run, self.transactions.on(lend), note)
 
     def in_its_thread(self, function: Callable[..., Any], around: Callable[..., Any]) -> Callable[..., Any] | None:
-        """If *function* is `sync_to_async(plain)`: one like it that calls `around(plain)`."""
+        """If *function* is `sync_to_async(plain)`, return an equivalent wrapper that calls `around(plain)`."""
         return sync_to_async.surrounded(function, around)
 
     def span(self, what: str, name: str, number: int) -> AbstractContextManager[None]:
@@ -71,12 +71,12 @@ class SharedServices:
         return self.traces.step(what, name, number)
 
     def kill_after(self, run: HostedRun, deadline: float) -> AbstractContextManager[None]:
-        """A block that must not outlast *deadline* by the handler's `kill_after`."""
+        """A block that gets the worker killed if it overruns *deadline* by the handler's `kill_after`."""
         assert isinstance(run, Run)
         return self.time_limits.until(run, deadline)
 
     def thread_ends(self) -> None:
-        """Give Django's connections of this thread back."""
+        """Release this thread's Django connections."""
         give_back_connections()
 
     def open_connections(self) -> set[object]:

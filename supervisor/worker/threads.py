@@ -1,11 +1,11 @@
-"""Threads for plain `def` handlers: one per running job, started when first needed and then kept.
+"""The thread pool for synchronous handlers: one thread per running job, started on demand and then reused.
 
-    reserve   makes sure that there is a thread for one more call, or raises NoThread
-    submit    passes a call to a thread; the event loop learns of its end
-    on_idle   is called in a thread that has had no call for a moment, once until its next call
+    reserve   ensures that a thread is available for one more call, or raises NoThread
+    submit    passes a call to a thread, which notifies the event loop when it returns
+    on_idle   is called once in a thread each time it has been idle for a while
 
-Always true: after NoThread, the call never runs. concurrent.futures cannot promise that: it queues a call before it
-starts the thread. If the thread cannot start, the caller gets an error, but the call may still run later.
+Always true: after NoThread, the call never runs. concurrent.futures cannot guarantee that, because it queues a call
+before it starts the thread. If the thread fails to start, the caller gets an error, but the call may still run later.
 
 The threads are daemons, so a handler that never returns does not keep the process alive.
 """

@@ -1,11 +1,11 @@
-"""The time limits that change while a job runs: those of its steps, and the one that progress renews.
+"""Manages the timeouts that change while a job runs: those of its steps, and its `progress_timeout`.
 
-    job.progress()   --> the run's deadline moves, unless it has passed
-    a wait for us    --> the time does not count for `progress_timeout`
-    a step's limit   --> an async function is cancelled; a plain one sees `job.cancelled` (durable/calls/step.py)
-    kill_after later --> the function still runs: the parent kills the worker, as after the job's own timeout
+    job.progress()           --> the run's deadline is extended, unless it has passed
+    waiting for the worker   --> the time does not count towards `progress_timeout`
+    a step's timeout         --> async: cancelled; synchronous: sees `job.cancelled` (durable/calls/step.py)
+    kill_after later         --> if the function is still running, the parent kills the worker
 
-Always true: the scoreboard has the earliest of a run's limits, so a function that blocks the event loop is ended too.
+Always true: the scoreboard holds a run's earliest deadline, so it is enforced even if the event loop is blocked.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.run import Run
 
 _LONGEST_PAUSE_S: Final = 60.0
-"""A longer wait counts again. So a worker is still killed if a handler blocks its event loop during a pause."""
+"""Pauses are capped, so that a worker is still killed if a handler blocks its event loop during one."""
 
 
 @dataclass(slots=True)
 class _Pause:
-    """The waits of one call that are open, and the seconds that it will have left for progress after them."""
+    """A paused `progress_timeout`: the seconds that remain on it, and the number of waits in progress."""
 
     left_s: float
     waits: int = 0
 
 
 class RunTimeouts:
-    """The limits of one worker. Any thread may use it. Without a *board*, nothing is killed."""
+    """The timeouts of one worker's runs. Thread-safe. Without a *board*, nothing is killed."""
 
     def __init__(self, board: Scoreboard | None = None, kill_after_s: float = 0.0) -> None:
         self._board = board
@@ -60,19 +60,19 @@ class RunTimeouts:
                     del self._open[run]
 
     def renew(self, reporting: Run) -> None:
-        """Move the deadlines of all runs of a call, because one of them has made progress."""
+        """Extend the deadline of *reporting*, and of the other runs in its batch, after a progress report."""
         with self._lock:
             if reporting.renewal is not None:
                 self._allow(reporting, reporting.renewal.seconds)
 
     def extend(self, run: Run, seconds: float) -> None:
-        """Give the call of *run* so many *seconds* more for its next progress, because it has to wait that long."""
+        """Add *seconds* to the progress deadline of *run* and its batch, to cover a wait of that length."""
         with self._lock:
             pause = self._pauses.get(_first_of_call(run))
             self._allow(run, seconds + (run.deadline - time.monotonic() if pause is None else pause.left_s))
 
     def paused(self, run: Run) -> AbstractContextManager[None]:
-        """A block in which *run* waits for the worker and cannot report progress. Only its `timeout` goes on."""
+        """Suspend `progress_timeout` in a block in which *run* waits for the worker. Its `timeout` keeps running."""
         return nullcontext() if run.renewal is None else self._pausing(_first_of_call(run))
 
     @contextmanager
@@ -92,7 +92,7 @@ class RunTimeouts:
                     self._allow(run, pause.left_s)
 
     def _allow(self, member: Run, seconds: float) -> None:
-        """Give the call of *member* so many *seconds* for its next progress, from now or from the end of its pause."""
+        """Set the progress deadline of *member* and its batch to *seconds* from now, or from the end of a pause."""
         now, pause = time.monotonic(), self._pauses.get(_first_of_call(member))
         if pause is not None:
             pause.left_s, seconds = seconds, seconds + _LONGEST_PAUSE_S
@@ -104,12 +104,14 @@ class RunTimeouts:
                 self._tell(run)
 
     def end_renewal(self, run: Run) -> None:
-        """Call this before another job gets the entry of *run*: a thread that it has left may still report progress."""
+        """Call this before the run's scoreboard entry is reused, because a leftover thread may still report
+        progress.
+        """
         with self._lock:
             run.renewal = None
 
     def _tell(self, run: Run) -> None:
-        if self._board is None or run.handler is None or run.outcome is not None:  # its entry may be another job's
+        if self._board is None or run.handler is None or run.outcome is not None:  # the entry may have been reused
             return
         first, own = min([run.deadline, *self._open.get(run, ())]), run.handler.own_kill_after
         kill_at = first + (self._kill_after_s if own is None else own)

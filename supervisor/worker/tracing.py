@@ -85,7 +85,7 @@ class Traces:
         return NO_SPAN
 
     def step(self, what: str, name: str, number: int) -> AbstractContextManager[None]:
-        """A block whose span is a child of the current one: *what* (step, find, transaction) runs in it, for a step."""
+        """A child span around part of a step. *what* is "step", "find" or "transaction"."""
         return _UNTRACED
 
     def stop(self, patience_s: float) -> None:
@@ -336,7 +336,7 @@ def _add_error(span: Span, error: BaseException) -> str:
 
 
 def _sender(headers: str) -> Any:
-    """The trace context in a job's headers; an empty one if there is none or it is malformed."""
+    """Extract the producer's trace context from a job's headers. It is empty if missing or malformed."""
     from opentelemetry.context import Context
     from opentelemetry.trace.propagation.tracecontext import TraceContextTextMapPropagator
 

@@ -1,11 +1,11 @@
-"""The transactions that a handler opens through its Job: each ends with a statement of ours, in the same commit.
+"""The transactions that a handler opens through its `Job`. Each commits together with a final statement of ours.
 
-    job.transaction()        the handler's writes, and the end of the job
-    batch.transaction()      the handler's writes, and the end of all jobs of the call
-    any of these in a step   the handler's writes, and the end of a step
+    job.transaction()        the handler's writes, and the completion of the job
+    batch.transaction()      the handler's writes, and the completion of all jobs in the batch
+    any of these in a step   the handler's writes, and the completion of the step
 
-Always true: if the run no longer holds its job, the last statement says so, and everything is rolled back (LeaseLost).
-Waiting for a connection or a statement in here ends at the run's deadline, so the process need not be killed.
+Always true: if the run has lost its lease, the final statement detects it, and everything is rolled back (LeaseLost).
+Waits for a connection or a statement end at the run's deadline, so the process need not be killed.
 
 Elsewhere: the pools (db/connections/handler_pools.py); steps (durable/calls/transaction.py).
 """
@@ -56,14 +56,14 @@ class OfLibrary:
     """Lends the connection of a library such as Django, which begins and ends the transaction itself.
 
     Attributes:
-        of_test: In a test, what lends that same connection inside of the library's transaction.
+        of_test: In a test, the provider that lends the same connection inside the library's transaction.
     """
 
     lend: Lend
     of_test: Connections | None
 
     def connection(self) -> NoReturn:
-        """Fail: such transactions are sync."""
+        """Raise RuntimeError, because these transactions are synchronous."""
         raise RuntimeError(
             "this transaction is synchronous: enter it with `with`, and in an async handler do so through sync_to_async"
         )
@@ -85,13 +85,13 @@ class OfLibrary:
 
 @dataclass(frozen=True, slots=True)
 class Transactions:
-    """What these transactions need from the worker.
+    """The worker's resources that handler transactions need.
 
     Attributes:
         pools: Where connections are borrowed.
-        keep: What the history keeps of done jobs.
+        keep: How much the history keeps of done jobs.
         session: Returns the worker's current session.
-        step_ended: Called when a step that is a transaction has ended: with its run, its kind, and done or failed.
+        step_ended: Called when a transactional step finishes, with its run, its kind, and "done" or "failed".
         limits: Pauses the `progress_timeout` of a run while it waits for a connection.
     """
 
@@ -103,7 +103,7 @@ class Transactions:
     limits: RunTimeouts = field(default_factory=RunTimeouts)
 
     def on(self, lend: Lend | None) -> Transactions:
-        """The same, on the connection of *lend* if that is given."""
+        """Return a copy that uses the connection of *lend*, or this object if *lend* is None."""
         if lend is None:
             return self
         return replace(self, pools=OfLibrary(lend, None if isinstance(self.pools, HandlerPools) else self.pools))
@@ -145,7 +145,7 @@ class HandlerTransaction:
                 of, last = self._transactions, self._checked_last()
                 if costs := self._costs():
                     await note_spent(self._conn, of.schema, of.session(), costs)
-                accepted = commits_too(self._conn)  # unless an answer says otherwise
+                accepted = commits_too(self._conn)  # assume a commit until the reply arrives
                 accepted = await send_last(self._conn, of.schema, last)
                 if not accepted:
                     raise LeaseLost(self._run.job.id)
@@ -188,7 +188,7 @@ class HandlerTransaction:
                 of, last = self._transactions, self._checked_last()
                 if costs := self._costs():
                     note_spent_sync(self._conn, of.schema, of.session(), costs)
-                accepted = commits_too(self._conn)  # unless an answer says otherwise
+                accepted = commits_too(self._conn)  # assume a commit until the reply arrives
                 accepted = send_last_sync(self._conn, of.schema, last)
                 if not accepted:
                     raise LeaseLost(self._run.job.id)
@@ -208,21 +208,21 @@ class HandlerTransaction:
         raise NotImplementedError
 
     def _costs(self) -> list[Cost]:
-        """What is to be stored before the last statement."""
+        """The reported costs to store before the last statement."""
         return []
 
     def _ending(self, well: bool) -> None:
-        """The block has ended, *well* or with an error."""
+        """Called when the block exits. *well* is false if it raised."""
 
     def _committed(self) -> None:
-        """The commit was confirmed."""
+        """Called when the commit is confirmed."""
 
     def _ended(self, accepted: bool) -> None:
-        """The transaction is over. *accepted*: its commit was sent, and no answer has said that the job is lost."""
+        """Called last. *accepted* means that the commit was sent, and no reply has reported a lost lease."""
 
 
 class StepCommit(HandlerTransaction):
-    """Its last statement stores the step that *note* returns."""
+    """A transaction whose last statement stores the step that *note* returns."""
 
     was_sent = False
 
@@ -243,7 +243,7 @@ class StepCommit(HandlerTransaction):
 
 
 class FinishingTransaction(HandlerTransaction):
-    """Its last statement acknowledges the jobs of *runs*, which are in the same call."""
+    """A transaction whose last statement acknowledges the jobs of *runs*: a single run, or one batch."""
 
     def __init__(self, runs: Sequence[Run], transactions: Transactions) -> None:
         super().__init__(runs[0], transactions)

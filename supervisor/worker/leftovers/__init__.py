@@ -1,1 +1,1 @@
-"""What a job could leave behind in its worker, or share with other jobs by accident. Each module has one such thing."""
+"""Cleans up the process state that a job could leave behind in its worker, or accidentally share with other jobs."""

@@ -1,11 +1,10 @@
-"""Goes back to the worker's directory when the jobs that have changed it have ended.
+"""Restores the worker's working directory after the jobs that changed it have finished.
 
-Python's audit event `os.chdir` tells which job changes it. But an audit hook is called for all events, such as each
-`id()`, and cannot be removed: `copy.deepcopy` then takes up to twice as long. So a worker only looks at its directory
-after each run, until it finds another one. That first change counts for all jobs that were running. From then on the
-worker listens.
+The audit event `os.chdir` identifies the job that changes it. But an audit hook cannot be removed and is called for
+every event, including each `id()`, which makes `copy.deepcopy` up to twice as slow. So a worker at first only checks
+its directory after each run. It attributes the first change to all running jobs, and only then installs the hook.
 
-Always true: the worker does not go back while a job runs that has changed the directory.
+Always true: the directory is not restored while a job that changed it is still running.
 """
 
 import contextvars
@@ -33,11 +32,11 @@ class Directory:
         self._repeats = LogThrottle(60.0)
 
     def adopt(self) -> None:
-        """Make the present directory the one to go back to."""
+        """Make the current directory the one to restore."""
         self._home = _current()
 
     def run_ended(self, ended: Any, running: Collection[Any]) -> None:
-        """Go back, unless one of the runs in *running* may need the new directory. Call it before another starts."""
+        """Restore the directory unless a run in *running* may need the new one. Call it before another run starts."""
         if not self._listens and _current() != self._home:
             self._changed([ended, *running], _current())
             self._listen()
@@ -47,7 +46,7 @@ class Directory:
             self._needing.intersection_update(running)
             if not self._needing:
                 try:
-                    contextvars.Context().run(os.chdir, self._home)  # in the name of no job
+                    contextvars.Context().run(os.chdir, self._home)  # not attributed to any job
                 except OSError as error:
                     log.error("directory.not_restored", **ended.log_fields(), reason=repr(error))
 

@@ -1,14 +1,14 @@
-"""Makes a fork of a worker an ordinary process. Handlers fork through `multiprocessing`, or with `os.fork`.
+"""Turns a fork of a worker into an ordinary process. Handlers fork through `multiprocessing` or `os.fork`.
 
-    signals      of the worker have their usual effect again, and the worker does not hear of them
-    descriptors  of the worker lead to /dev/null: its channel, connections, lifeline and event loop
+    signals      get their default behaviour back, and no longer wake the worker
+    descriptors  of the worker point to /dev/null: its channel, connections, lifeline and event loop
     scoreboard   is unmapped
     connections  of Django and SQLAlchemy are forgotten, so that the fork opens its own
 
 The descriptors are not closed, because objects in the fork still have their numbers and may use or close them.
 
-Always true: the worker's signals are blocked from before the fork until its handlers are gone, so a `terminate()` right
-after the start reaches only the fork. A fork that leaves the handler exits; it never ends a job or claims one.
+Always true: signals are blocked from before the fork until the child has reset their handlers, so an immediate
+`terminate()` affects only the child. A fork that returns from the handler exits, and never finishes or claims a job.
 """
 
 import contextlib
@@ -28,7 +28,7 @@ from supervisor.runtime.platform import this_process
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.frameworks import forget_connections
 
-# By name: Windows lacks some, and imports this module for `supervisor.testing`.
+# Looked up by name, because Windows lacks some of them and imports this module for `supervisor.testing`.
 _SIGNALS: Final = [one for one in signal.Signals if one.name in ("SIGINT", "SIGTERM", "SIGHUP", "SIGUSR1", "SIGUSR2")]
 
 inside = False
@@ -43,14 +43,14 @@ def descriptors() -> set[int]:
 
 
 def keep_from_forks(fds: Iterable[int]) -> None:
-    """Let no fork and no program get *fds*."""
+    """Keep forks and subprocesses from inheriting *fds*."""
     for fd, status in _open(fds):
         _own[fd] = status
         os.set_inheritable(fd, False)
 
 
 def ignore_signals() -> None:
-    """Survive signals to the process group, such as Ctrl-C. The application keeps all but SIGINT and SIGTERM."""
+    """Ignore signals to the process group, such as Ctrl-C. The application's handlers stay, except for SIGINT."""
     for number in _SIGNALS:
         if number == signal.SIGINT or (number != signal.SIGTERM and not this_process.handles(number)):
             signal.signal(number, _ignore)
@@ -62,20 +62,20 @@ def has_own_handler(number: int) -> bool:
 
 
 def _ignore(*_: object) -> None:
-    """Programs would inherit SIG_IGN."""
+    """Do nothing. Unlike SIG_IGN, this is not inherited by subprocesses."""
 
 
 def prepare(board: Scoreboard) -> None:
-    """Clean every later fork of this worker."""
+    """Register the cleanup that runs in every later fork of this worker."""
     for fd, status in _open(descriptors()):
-        if stat.S_ISFIFO(status.st_mode):  # pipes to the helpers of `multiprocessing`, which end when all are closed
+        if stat.S_ISFIFO(status.st_mode):  # pipes to `multiprocessing` helpers, which exit once all are closed
             os.set_inheritable(fd, False)
     os.set_inheritable(board.fault_fd(), False)
     os.register_at_fork(before=_block, after_in_parent=_unblock, after_in_child=lambda: _clean(board))
 
 
 def leave(error: BaseException | None) -> NoReturn:
-    """End a fork that has left the handler, as Python ends a program that has returned or has raised *error*."""
+    """Exit a fork that has returned from the handler or raised *error*, as Python would exit a script."""
     code: object = error.code if isinstance(error, SystemExit) else None if error is None else 1
     try:
         if error is not None and not isinstance(error, SystemExit):
@@ -106,7 +106,7 @@ def _unblock() -> None:
 def _clean(board: Scoreboard) -> None:
     global inside
     try:
-        if inside:  # a fork of a fork: what it inherits is the handler's own
+        if inside:  # a fork of a fork inherits only the handler's own state
             return
         inside = True
         signal.set_wakeup_fd(-1)

@@ -1,16 +1,16 @@
-"""Ends the programs that a run has started when the run is stopped, and all others when the worker ends.
+"""Terminates a run's subprocesses ("programs") when the run is stopped, and all others when the worker exits.
 
-    a run starts a program --> it has the run's mark, and so have its children (wire/program_marks.py)
-    the run is stopped     --> SIGTERM, and SIGKILL a moment later; the run ends only when they are gone
-    the worker ends        --> the same for all marks of the worker; after a death, the parent kills them
+    a run starts a subprocess --> it and its descendants carry the run's mark (wire/program_marks.py)
+    the run is stopped        --> SIGTERM, and SIGKILL shortly after; the run finishes only when they have exited
+    the worker exits          --> the same for all marks of the worker; if it crashes, the parent kills them
 
-What a library starts from C has the worker's mark. So have the processes of pools: other jobs may use them too, and a
-pool does not survive their death.
+Processes that a library starts from C carry the worker's mark. So do the processes of pools, because other jobs may use
+them too, and a pool does not survive their death.
 
-The parent sends no SIGTERM to a worker that runs jobs. If one comes, it was probably sent to the whole process group or
-cgroup, and has ended programs too. So a run that may have used one, and fails after that, counts as interrupted.
+The parent never sends SIGTERM to a worker that is running jobs. So a SIGTERM probably went to the whole process group
+or cgroup, and terminated subprocesses too. A run that may have used one and then fails counts as interrupted.
 
-Elsewhere: how a program gets its mark (patches/programs.py); programs that are meant to stay (model/outlive.py).
+Elsewhere: how a subprocess is marked (patches/programs.py); subprocesses that should survive (model/outlive.py).
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ GRACE_S: Final = 1.0
 SHORT_GRACE_S: Final = 0.25
 """The same at the deadline of a drain."""
 SIGNAL_SPREAD_S: Final = 0.1
-"""How much later than a program its worker may get a signal that is sent to all."""
+"""How long after a subprocess its worker may receive a signal that was sent to all processes."""
 _LOOK_EVERY_S: Final = 0.05
 
 logger = log.get_logger("worker")
@@ -70,7 +70,7 @@ class _Marks(starts.Marks):
         self._noting = threading.Lock()
         self._runs = itertools.count()
         self.shared = False
-        """Whether a program was started that any job may use."""
+        """Whether a subprocess was started that any job may use."""
 
     def was_ended(self, pid: int) -> bool:
         run = calling_run()
@@ -103,17 +103,17 @@ _got_sigterm = False
 
 
 class Programs:
-    """The programs of one run."""
+    """The subprocesses of one run."""
 
     def __init__(self, new_mark: Callable[[], int]) -> None:
         self._new_mark = new_mark
         self.marks = [new_mark()]
         self.ended: list[int] = []
-        """The pids of those that were told to end."""
+        """The pids of the subprocesses that were sent SIGTERM."""
         self._endings: list[Future[None]] = []
 
     def end(self, run: StartingRun) -> None:
-        """Begin to end those that run now. The handler may start further ones, to clean up."""
+        """Start terminating the current subprocesses. The handler may still start new ones, to clean up."""
         mark = self.marks[-1]
         self.marks.append(self._new_mark())
         pids = program_marks.marked(range(mark, mark + 1))
@@ -125,8 +125,8 @@ class Programs:
             logger.info("programs.ended", **run.log_fields(), pids=pids[:20], reason=run.stop_reason)
 
     def detach(self, kind: str, *, every: bool = False) -> None:
-        """Let go of *every* program, or of each that leads a session of its own: the handler has left a daemon."""
-        if _marks is None or not isinstance(_marks.way, LimitMarks):  # elsewhere every program leads one
+        """Unmark subprocesses that should outlive the worker: daemons in their own session, or all with *every*."""
+        if _marks is None or not isinstance(_marks.way, LimitMarks):  # elsewhere, each has its own session
             return
         pids = program_marks.marked(range(self.marks[-1], self.marks[-1] + 1))
         for pid in pids:
@@ -136,10 +136,10 @@ class Programs:
                     _marks.way.take(_marks.none, pid)
 
     async def gone(self, run: StartingRun) -> None:
-        """End the rest, because the handler has returned. Returns when all have ended."""
+        """Terminate the remaining subprocesses after the handler has returned, and wait until all have exited."""
         self.end(run)
         await asyncio.gather(*map(asyncio.wrap_future, self._endings))
-        for mark in self.marks:  # a program may have been just starting when the others were told
+        for mark in self.marks:  # catch subprocesses that were just starting when SIGTERM was sent
             program_marks.kill(range(mark, mark + 1))
 
 
@@ -150,7 +150,7 @@ def calling_run() -> StartingRun | None:
 
 
 def follow(marks: range) -> None:
-    """Give *marks* to the programs that this worker starts from now on."""
+    """Use *marks* for the subprocesses that this worker starts from now on."""
     global _marks
     found = _Marks(marks)
     try:
@@ -167,14 +167,14 @@ def follow(marks: range) -> None:
 
 
 def use_loop(loop: asyncio.AbstractEventLoop) -> None:
-    """Let *loop* wait for the programs of stopped runs."""
+    """Use *loop* to wait for the subprocesses of stopped runs."""
     global _loop
     _loop = loop
     starts.wrap_loop(loop)
 
 
 def note_sigterm() -> None:
-    """Note a SIGTERM at once, before the event loop's handler gets its turn: a run may fail from it sooner."""
+    """Record SIGTERM immediately, because a run may fail from it before the event loop's signal handler runs."""
     of_loop = signal.getsignal(signal.SIGTERM)
 
     def note(number: int, frame: Any) -> None:
@@ -188,21 +188,21 @@ def note_sigterm() -> None:
 
 
 def sigterm_may_follow(run: StartingRun, error: BaseException | None) -> bool:
-    """Whether *error* may be the first sign of a SIGTERM to all processes, so that it is too early to judge it."""
+    """Whether *error* may be the first sign of a SIGTERM to all processes, so it is too early to classify it."""
     first = run is (run.together or (run,))[0]  # the jobs of a batch are judged one after the other
     own = first and (run.programs is not None or isinstance(error, BrokenExecutor))
     return own and _loop is not None and not _got_sigterm and run.stop_reason is None
 
 
 def hit_by_sigterm(run: StartingRun, error: BaseException | None) -> bool:
-    """Whether a SIGTERM to all processes may have ended a program that *run* has used. A thread may wait to know."""
+    """Whether a SIGTERM to all processes may have killed a subprocess of *run*. May sleep briefly in a thread."""
     if asyncio._get_running_loop() is None and sigterm_may_follow(run, error):
         time.sleep(SIGNAL_SPREAD_S)
     return _got_sigterm and (_marks is None or _marks.shared or (run.together or (run,))[0].programs is not None)
 
 
 def end_all(grace_s: float) -> None:
-    """End the programs of this worker, which is about to exit."""
+    """Terminate all subprocesses of this worker, which is about to exit."""
     if _marks is None or not (pids := program_marks.marked(_marks.all)):
         return
     program_marks.send(pids, signal.SIGTERM)
@@ -217,7 +217,7 @@ async def _until_gone(marks: range, grace_s: float) -> None:
 
 
 def _waits(marks: range, grace_s: float) -> Iterator[None]:
-    """Yield for as long as programs with *marks* run. After *grace_s*, kill them."""
+    """Yield while subprocesses with *marks* are running. After *grace_s*, kill them."""
     deadline = time.monotonic() + grace_s
     while program_marks.marked(marks):
         if time.monotonic() >= deadline:

@@ -1,1 +1,1 @@
-"""From a new process to a worker that may take jobs: preload.py, then boot.py, start_hooks.py and patch_probes.py."""
+"""A worker's startup, in this order: preload.py, boot.py, start_hooks.py and patch_probes.py."""

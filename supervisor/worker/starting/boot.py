@@ -1,6 +1,6 @@
-"""A worker process before and after its event loop: from the fork to the loop, and from the loop's end to the exit.
+"""Sets up a worker process after the fork, runs its event loop, and exits.
 
-Always true: the process ends by os._exit with an exit code of runtime/exit_codes.py, even if handlers left threads
+Always true: the process exits through os._exit with a code from runtime/exit_codes.py, even if handlers left threads
 behind.
 
 Elsewhere: importing the handlers (preload.py); what the loop runs (main.py).
@@ -68,7 +68,7 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, sta
         forks.keep_from_forks([sock.fileno(), stack_socket.fileno(), *hold_on(settings.run_dir, config.parent)])
         forks.prepare(board)
         program_marks.share_through(config.metrics_dir)
-        if marks := program_marks.of_worker(config.parent, config.number):  # none is left beside 1024 workers
+        if marks := program_marks.of_worker(config.parent, config.number):  # only the first 1024 workers have marks
             subprocesses.follow(marks)
         preload = sys.modules.get("supervisor.worker.starting.preload")
         if preload is None:
@@ -96,7 +96,7 @@ def _exit_if_failed(config: WorkerConfig, board: Scoreboard) -> Iterator[None]:
     except BaseException:
         try:
             logger.error("worker.failed", slot=config.number, traceback=traceback.format_exc())
-            board.set_header(state=WorkerState.DRAINED)  # its jobs are not to blame
+            board.set_header(state=WorkerState.DRAINED)  # so that its jobs are not charged with a crash
         finally:
             _exit(exit_codes.SOFTWARE)
 
@@ -117,7 +117,7 @@ def _run_loop(
 ) -> NoReturn:
     before = forks.descriptors()
     loop = uvloop.new_event_loop()
-    loop.call_soon(lambda: forks.keep_from_forks(forks.descriptors() - before))  # it opens some only when it runs
+    loop.call_soon(lambda: forks.keep_from_forks(forks.descriptors() - before))  # some open only once the loop runs
     subprocesses.use_loop(loop)
     needs_main = any(needs_main_thread(config.settings, handler) for handler in handlers.values())
     main_thread = MainThread(loop) if needs_main else None
@@ -129,12 +129,12 @@ def _run_loop(
         nonlocal code
         with _exit_if_failed(config, board):
             asyncio.set_event_loop(loop)
-            # Python 3.14 does not list a task that was made in another thread than the one that runs it.
+            # Create the task here: Python 3.14 does not list a task created outside the thread that runs it.
             code = _run_until_done(loop, loop.create_task(worker.main(), context=context))
 
     def leave() -> NoReturn:
         with _exit_if_failed(config, board):
-            if threading.current_thread() is threading.main_thread():  # otherwise a handler still has it
+            if threading.current_thread() is threading.main_thread():  # otherwise a handler occupies that thread
                 exit_functions.run(max(_LEAST_EXIT_S, worker.left_s - subprocesses.GRACE_S))
             subprocesses.end_all(min(subprocesses.GRACE_S, max(subprocesses.SHORT_GRACE_S, worker.left_s)))
         _exit(code)

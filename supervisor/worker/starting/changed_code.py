@@ -1,9 +1,9 @@
-"""Tells when a worker that imports the handlers itself finds other files than the service's first worker did.
+"""Warns when a worker that imports the handlers itself finds that their files have changed since the first worker.
 
-    the first worker   imports the handlers, and records the time and size of each file that this has loaded
-    each later worker  compares the files with the record before its import, which may fail
+    the first worker   imports the handlers, and records the modification time and size of each loaded file
+    each later worker  compares the files with the record first, because its import may fail
 
-Always true: the record appears whole, and is never replaced. No worker fails for lack of it.
+Always true: the record is created atomically and never replaced. A missing record never makes a worker fail.
 """
 
 import contextlib
@@ -24,7 +24,7 @@ logger = get_logger("worker")
 
 @contextlib.contextmanager
 def watching(service_dir: str) -> Iterator[None]:
-    """The block imports the handlers. Warn if their files have changed, or record them if this is the first import."""
+    """Wrap the import of the handlers. Warn if their files have changed, or record them on the first import."""
     record, before = Path(service_dir, _RECORD_NAME), set(sys.modules)
     with _optional():
         known = json.loads(record.read_bytes()) if record.exists() else {}
@@ -53,7 +53,7 @@ def _record(record: Path, stamps: dict[str, list[int] | None]) -> None:
 def _files(modules: set[str]) -> Iterator[str]:
     for name in modules:
         with contextlib.suppress(AttributeError):  # it has no file
-            file = object.__getattribute__(sys.modules.get(name), "__file__")  # this wakes no lazy module
+            file = object.__getattribute__(sys.modules.get(name), "__file__")  # does not load a lazy module
             if isinstance(file, str):
                 yield file
 

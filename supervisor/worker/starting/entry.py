@@ -1,6 +1,6 @@
-"""The function that the parent names for a new worker.
+"""The entry point of a worker process.
 
-Always true: the import of this module loads none of the code that runs jobs. The parent would only start later for it.
+Always true: importing this module loads none of the code that runs jobs, which would slow the parent's startup.
 """
 
 import socket

@@ -1,19 +1,19 @@
-"""Finds what an import has left open and what a fork would break.
+"""Detects resources that an import has left open and that a fork would break.
 
     before = BeforeImport.take()    before the handlers are imported
     found = hazards(before)         after the import
 
-A fork copies only the memory of a process. Two processes that share a connection read each other's answers. A thread
+A fork copies only the memory of a process. Two processes that share a connection read each other's replies. A thread
 exists only in the process that started it. An event loop's descriptors, a file's position and a child process also
 belong to one process. So `hazards` finds the descriptors, threads and child processes that the import has added.
 
-It leaves out what processes can share: files that are only written, a socket that gets no answer (syslog), threads that
-a library itself ends before each fork (OpenBLAS), and the helper process of `multiprocessing`.
+It ignores what is safe to share: write-only files, send-only sockets (syslog), threads that a library stops before each
+fork (OpenBLAS), and the resource tracker of `multiprocessing`.
 
-Always true: what the import has closed again is not found, even if closing takes a moment. A check changes nothing that
-is open: no file position, no lock, no connection.
+Always true: a resource that the import has closed is not reported, even if closing takes a moment. The check does not
+disturb any file position, lock or connection.
 
-Elsewhere: what happens then (preload.py, parent/workers/fork_server.py).
+Elsewhere: what happens to the findings (preload.py, parent/workers/fork_server.py).
 """
 
 from __future__ import annotations
@@ -57,7 +57,7 @@ class HazardRole(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Hazard:
-    """One thing that is open. A child process has a `pid`."""
+    """One open resource. `pid` is set for a child process."""
 
     what: str
     role: HazardRole
@@ -79,10 +79,10 @@ class BeforeImport:
 
 
 def hazards(before: BeforeImport, exit_functions: Iterable[str] = (), settle_s: float = SETTLE_S) -> list[Hazard]:
-    """What was opened after *before* and would break in a fork.
+    """Return the resources opened since *before* that would break in a fork.
 
-    *exit_functions* are the places that have called `atexit.register`. Libraries flush their buffers there, which is
-    right in each worker. The application may remove what its import has made, while other workers still use it.
+    *exit_functions* are the call sites of `atexit.register`. Libraries use it to flush buffers, which is correct in
+    each worker. But the application might delete something that its import created and that other workers still use.
     """
     deadline, is_last = time.monotonic() + settle_s, False
     while True:
@@ -101,12 +101,12 @@ def hazards(before: BeforeImport, exit_functions: Iterable[str] = (), settle_s: 
 
 
 def of_application(places: Iterable[str]) -> list[str]:
-    """Those of the *places* in the source that are in no library."""
+    """Filter the source locations *places* down to those outside libraries."""
     return [place for place in places if not _LIBRARIES.search(place)]
 
 
 def breaks_fork_server() -> bool:
-    """Whether new sockets do not block. Since Python 3.14, the fork server cannot be spoken to then."""
+    """Whether new sockets are non-blocking, which breaks communication with the fork server since Python 3.14."""
     with socket.socket(socket.AF_UNIX) as new:
         return not os.get_blocking(new.fileno()) and sys.version_info >= (3, 14)
 
@@ -118,7 +118,7 @@ def needs_one_process(found: Iterable[Hazard]) -> bool:
 
 
 def described(found: Iterable[Hazard]) -> list[str]:
-    """One line for each sort of thing that is open."""
+    """One line for each distinct hazard, with its count."""
     lines = [what if count == 1 else f"{count} x {what}" for what, count in Counter(one.what for one in found).items()]
     return lines if len(lines) <= _MOST_SHOWN else [*lines[:_MOST_SHOWN], f"and {len(lines) - _MOST_SHOWN} more"]
 
@@ -144,7 +144,7 @@ def _open_files(before: BeforeImport) -> Iterator[Hazard]:
 
 
 def _kind(fd: int, target: str, mapped: frozenset[str]) -> tuple[str, HazardRole] | None:
-    """What a descriptor is, in words, with its role; None if processes can share it."""
+    """A description of the descriptor and its role, or None if processes can share it."""
     status = os.fstat(fd)
     if stat.S_ISSOCK(status.st_mode):
         return _socket(fd)
@@ -181,7 +181,7 @@ def _socket(fd: int) -> tuple[str, HazardRole] | None:
             return f"server at {local}", HazardRole.SERVER
     if family == socket.AF_UNIX:
         if kind == socket.SOCK_DGRAM and peer and not local:
-            return None  # it has no address for an answer: syslog
+            return None  # unbound, so it cannot receive replies: syslog
         return (f"unix connection to {peer}", HazardRole.CLIENT) if peer else ("socket pair", HazardRole.PART)
     if family in (socket.AF_INET, socket.AF_INET6):
         if kind == socket.SOCK_DGRAM:
@@ -211,7 +211,7 @@ def _threads(before: BeforeImport) -> Iterator[Hazard]:
 
 
 def _native_threads(before: BeforeImport) -> list[Hazard]:
-    """Threads that Python does not know. Numeric libraries end theirs before each fork, so fork once and look again."""
+    """Find threads unknown to Python. Numeric libraries stop theirs before a fork, so fork once and check again."""
     if set(this_process.threads()) <= before.tasks:
         return []
     with warnings.catch_warnings():

@@ -1,4 +1,4 @@
-"""What a spare process does until it becomes a worker.
+"""The entry point of a spare process, which waits to become a worker.
 
 Elsewhere: why there are spares, and who starts them (parent/workers/spare.py).
 """

@@ -1,4 +1,4 @@
-"""Finds the one patch of gevent that a worker cannot run with: plain handlers and the log need real threads."""
+"""Detects gevent's patch of `threading`. A worker needs real threads for synchronous handlers and for logging."""
 
 import sys
 from collections.abc import Iterator
@@ -20,7 +20,7 @@ def problem() -> str | None:
 
 @contextmanager
 def declined() -> Iterator[None]:
-    """Let a `patch_all` that includes threads do nothing in this block, which imports code of the web server."""
+    """Suppress any `patch_all` that includes threads. Use this block to import a web server's code."""
     events = import_module("gevent.events") if find_spec("gevent") else None
 
     def decline(event: object) -> None:

@@ -1,6 +1,6 @@
-"""Imports the code of a worker while the garbage collector is off, and hides it from later collections.
+"""Imports the worker's own code with the garbage collector disabled, and freezes the resulting objects.
 
-What these imports make stays until the process ends, so a search for garbage in it would only delay the first job.
+They live until the process exits, so scanning them for garbage would only delay the first job.
 """
 
 import gc

@@ -1,4 +1,4 @@
-"""Tries the patches of this worker, when the application has set up its libraries and no job has run yet."""
+"""Checks that the worker's patches work, after the application has set up its libraries and before the first job."""
 
 import asyncio
 import inspect
@@ -14,8 +14,8 @@ log = get_logger("worker")
 
 
 async def probe_patches() -> None:
-    """Name each applied patch that does not work. The worker goes on: most jobs need none of them."""
-    for earlier in (namesake, worker_processes):  # they have acted before this process had its settings
+    """Log each applied patch that does not work. The worker continues, because most jobs need none of them."""
+    for earlier in (namesake, worker_processes):  # these took effect before the settings were loaded
         earlier.patch.apply()
     for patch in patches.applied:
         try:
@@ -28,7 +28,7 @@ async def probe_patches() -> None:
 
 
 def probe(patch: patches.Patch) -> None:
-    """Do that for a patch of a command that runs handlers without a worker. Its probe must be a plain function."""
+    """Check one patch, for a command that runs handlers without a worker. Its probe must be synchronous."""
     try:
         if patch.on and not patch.works():
             _report(patch)

@@ -1,19 +1,19 @@
 """Imports the handlers in the fork server, before it forks the first worker.
 
-Then workers share the memory of these modules, and a new worker starts in milliseconds. That only works if the import
-leaves nothing open: with a shared connection, one job could read the answer meant for another.
+Workers then share the memory of these modules, and start in milliseconds. That only works if the import leaves nothing
+open: on a shared connection, one job could read the reply meant for another.
 
     import the handlers --nothing is open----> fork workers, which have the handlers
                         '--a pool, a thread--> report it; the parent replaces this fork server by one that imports only
-                                               the service's own code, and whose workers import the handlers themselves
+                                               the supervisor's code, and whose workers import the handlers themselves
 
 A spare process (from_spare.py) imports this module too. It always imports the handlers later, as a worker.
 
-If the handlers cannot be imported, the service must stop with the traceback. Python's fork server would lose the error,
-or die. So this module keeps the error, and the first worker reports it.
+If the handlers cannot be imported, the supervisor must stop with the traceback. Python's fork server would lose the
+error or die, so this module keeps the error and the first worker reports it.
 
-Always true: the import of this module succeeds whatever the handlers do. No worker runs a job with a client that was
-opened before its fork, unless a Celery application expects that.
+Always true: importing this module succeeds whatever the handlers do. No worker runs a job with a client that was opened
+before its fork, unless a Celery application expects that.
 
 Elsewhere: what cannot be shared (fork_hazards.py), and Celery's exceptions (sharing.py); replacing the fork server
 (parent/workers/fork_server.py); files that have changed since the start (changed_code.py); when the workflow
@@ -71,8 +71,8 @@ from supervisor.worker.starting.sharing import Sharing, end_with_main_thread
 _in_spare = multiprocessing.parent_process() is not None
 
 # systemd, a shell or a closing terminal may signal the whole process group. The parent handles that, and workers set
-# their own signal handlers. If the fork server died of the signal, every worker would look dead. A spare has them
-# blocked.
+# their own signal handlers. If the signal killed the fork server, every worker would look dead. A spare already has
+# these signals blocked.
 for _number in () if _in_spare else (signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2):
     signal.signal(_number, signal.SIG_IGN)
 
@@ -103,7 +103,7 @@ def _import_here(after_each: Callable[[str], None] = lambda _: None) -> None:
     """Import the handlers in this process, and keep the error if that fails."""
     global failure
     if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(line_buffering=True)  # a worker may be killed: what handlers print would be lost
+        sys.stdout.reconfigure(line_buffering=True)  # or output would be lost if the worker is killed
     leave_root_logger()
     this_worker.imports_handlers = True
     try:
@@ -172,13 +172,13 @@ def _end_children(found: list[Hazard]) -> None:
     for pid in (one.pid for one in found):
         if pid is not None:
             with contextlib.suppress(ProcessLookupError):
-                os.kill(pid, signal.SIGKILL)  # they have inherited that SIGTERM is ignored
+                os.kill(pid, signal.SIGKILL)  # they inherited SIG_IGN for SIGTERM
 
 
 def adopt_handlers(board: Scoreboard, *, is_companion: bool = False) -> None:
-    """Import the handlers in this worker, unless the fork server has done it. Set up logging and metrics first.
+    """Import the handlers in this worker, unless the fork server has done so. Set up logging and metrics first.
 
-    The worker has no job yet, so SIGTERM ends it during the import. If that fails, `failure` is set.
+    The worker has no job yet, so SIGTERM exits it during the import. If the import fails, `failure` is set.
     """
     if replaced:
         os._exit(exit_codes.OK)  # the parent has already replaced the fork server and this worker
@@ -188,7 +188,7 @@ def adopt_handlers(board: Scoreboard, *, is_companion: bool = False) -> None:
     )
     exit_functions.adopt(of_application(exit_functions.places()) if leaves_exit else ())
     usual = "forkserver" if compatibility.is_kept("start_method") else None
-    multiprocessing.set_start_method(_start_method or usual, force=True)  # the start of a worker has set our own
+    multiprocessing.set_start_method(_start_method or usual, force=True)  # undo the method used to start us
     if not _later:
         legacy_overrides.renew_seeds()
         return

@@ -1,8 +1,8 @@
 """Names of the environment variables and files that the parent and the fork server share.
 
-The parent sets the variables before it has threads. Later facts go through files in the directory of the metrics. One
-is the fork server's report of what is open after the import, written before the first fork. The other tells the next
-fork server to leave the import to its workers.
+The parent sets the variables before it starts any threads. Later information goes through files in the metrics
+directory. REPORT_NAME is the fork server's report of open resources, written before its first fork. LATER_NAME tells
+the next fork server to leave the import to its workers.
 """
 
 import signal
@@ -14,12 +14,12 @@ LIBRARIES_VARIABLE: Final = "_SUPERVISOR_LIBRARIES"
 LEVEL_VARIABLE: Final = "_SUPERVISOR_LOG_LEVEL"
 METRICS_VARIABLE: Final = "_SUPERVISOR_METRICS_DIR"
 DJANGO_VARIABLE: Final = "_SUPERVISOR_DJANGO_SETTINGS"
-"""What a custom manage.py has changed (django/launcher.py)."""
+"""The settings that a custom manage.py has changed (django/launcher.py)."""
 REPORT_NAME: Final = "open-after-import.json"
 LATER_NAME: Final = "import-after-fork"
 ENGINE_NAME: Final = "needs-workflow-engine"
-"""Exists if the handlers need the workflow engine. A fork server or spare that does not import them learns it here."""
-# By name: Windows lacks some, and commands import this module there.
+"""Exists if the handlers need the workflow engine. Read by fork servers and spares that do not import the handlers."""
+# Looked up by name, because Windows lacks some of them and commands import this module there.
 HELD_SIGNALS: Final = [
     one for one in signal.Signals if one.name in ("SIGINT", "SIGTERM", "SIGHUP", "SIGUSR1", "SIGUSR2")
 ]

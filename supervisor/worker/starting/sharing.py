@@ -1,11 +1,11 @@
-"""Decides whether workers may be forks of a fork server in which the import has left something open.
+"""Decides whether workers may be forked even though importing the handlers has left resources open.
 
-Native handlers allow only a server. A Celery application is written for a pool that forks whatever is open, and it
-expects `worker_init` once. So these are allowed too:
+With native handlers, only a listening server is allowed. A Celery application is written for a pool that forks
+regardless of what is open, and expects `worker_init` once. So these are allowed too:
 
-    with only Celery's tasks       all that the import has left, except a connection to a database
-    beside native handlers         the threads and servers from the import of the application that `--celery` names
-    in both cases                  all that receivers of Celery's first signals leave
+    with only Celery tasks         anything that the import has left open, except a database connection
+    alongside native handlers      threads and servers from the import of the `--celery` application
+    in both cases                  anything that the receivers of Celery's startup signals leave open
 
 Elsewhere: finding what is open (fork_hazards.py); what happens otherwise (preload.py).
 """
@@ -37,7 +37,7 @@ _PORT: Final = re.compile(r"(?::|port=)(\d+)")
 
 
 class Sharing:
-    """The decision for one import, which has begun after *before*."""
+    """The decision for one import. *before* is the state of the process before that import."""
 
     def __init__(self, before: BeforeImport) -> None:
         self._before = before
@@ -65,7 +65,7 @@ class Sharing:
         if self._early is None:
             return (found := self._open(SETTLE_S)), self._allows(found)
         found = self._open(0.0)
-        if not self._early and not found:  # it has closed just now, but the signals were not sent
+        if not self._early and not found:  # closed just now, but too late for the signals to be sent
             found = [Hazard("something that closed late", HazardRole.PART)]
         return found, self._early and not breaks_fork_server()
 
@@ -87,14 +87,14 @@ class Sharing:
 
 
 def _is_to_database(hazard: Hazard) -> bool:
-    """Drivers of databases do not notice a fork, unlike clients of Redis. Only the address shows them."""
+    """Guess from the address whether *hazard* is a database connection. Unlike Redis clients, these ignore forks."""
     ports = {*_DATABASE_PORTS, *_PORT.findall(os.environ.get("SUPERVISOR_DATABASE_URL", ""))}
     is_to_port = hazard.what.startswith(TCP_CONNECTION) and hazard.what.rpartition(":")[2] in ports
     return is_to_port or ".s.PGSQL." in hazard.what or hazard.what.endswith(("mysql.sock", "mysqld.sock"))
 
 
 def end_with_main_thread() -> None:
-    """End the fork server when it is no longer used. Python would wait for ever for a thread that is no daemon."""
+    """Make the fork server exit when its main thread ends. Python would wait forever for non-daemon threads."""
 
     def end() -> None:
         threading.main_thread().join()

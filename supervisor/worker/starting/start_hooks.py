@@ -1,10 +1,10 @@
-"""Calls the start hooks of the application in a new worker, and tells the parent which one runs.
+"""Calls the application's start hooks in a new worker, and tells the parent which hook is running.
 
-The worker has no job yet and does nothing else, so plain functions may block the event loop.
+The worker has no jobs yet, so synchronous hooks may block the event loop.
 
-Always true: a drain ends the hooks, also one that blocks the loop.
+Always true: a drain interrupts the hooks, even one that blocks the loop.
 
-Elsewhere: their order and their values (hooks.py); their time limit (parent/workers/stuck_workers.py).
+Elsewhere: their order and values (worker/hooks.py); their timeout (parent/workers/stuck_workers.py).
 """
 
 import asyncio
@@ -26,11 +26,11 @@ logger = get_logger("worker")
 
 
 class _Leave(BaseException):
-    """Ends a plain start hook, because the worker has to leave."""
+    """Interrupts a synchronous start hook, because the worker has to exit."""
 
 
 class StartHooks:
-    """The start of one worker. *heed_sigterm* gives SIGTERM back to the event loop; None: no hook blocks that."""
+    """Runs the start hooks. *heed_sigterm* restores the loop's SIGTERM handler; None if hooks run off the loop."""
 
     def __init__(self, running: RunningHooks, heed_sigterm: Callable[[], None] | None) -> None:
         self._running = running
@@ -39,7 +39,7 @@ class StartHooks:
         self._ended = False
 
     async def call(self, send: Callable[[Message], object]) -> str | None:
-        """Call them. Return why the worker has to drain now: "start_hook" if one has failed, or "signal"."""
+        """Call the hooks. Return a reason to drain ("start_hook" after a failure, or "signal"), or None."""
         found = hooks()
         try:
             async with asyncio.timeout(None) as self._limit:
@@ -68,13 +68,13 @@ class StartHooks:
         return None
 
     def end(self) -> None:
-        """A drain has begun."""
+        """Interrupt the hooks, because a drain has begun."""
         self._ended = True
         if self._limit is not None:
             self._limit.reschedule(0.0)
 
     async def _call_plain(self, call: Callable[[], Any]) -> Any:
-        """Call a plain start hook. The event loop stands still meanwhile, so SIGTERM must end it directly."""
+        """Call a synchronous start hook. It blocks the event loop, so SIGTERM must interrupt it directly."""
 
         def leave(*_: object) -> None:
             raise _Leave
