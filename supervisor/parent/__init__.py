@@ -1,2 +1,3 @@
-"""The parent process: it owns the LISTEN connection and the leases, watches the workers, puts back the jobs of dead
-ones, and keeps the tables small. It runs no user code."""
+"""The parent process. It listens for notifications, renews leases, monitors the workers, recovers the jobs of dead
+workers, and maintains the tables. It runs no user code.
+"""

@@ -1,15 +1,14 @@
-"""Runs the background tasks of the parent, and restarts those that fail. The log calls such a task a *part*.
+"""Runs the parent's background tasks, and restarts those that fail. Logs and metrics call such a task a *part*.
 
-    start --> works until it is cancelled
-               |-- returns: the settings leave it nothing to do; the other parts go on
-               '-- raises:  logged with its traceback, counted, and started again after a pause that grows
+    start --> runs until it is cancelled
+                  |-- returns: the settings disable it; the other tasks continue
+                  '-- raises:  logged with its traceback, counted, and restarted with backoff
 
-If a part fails again and again, the service loses what this part does, but jobs still run. At night, a service that
-runs jobs without vacuuming is worth more than one that has stopped.
+A task that keeps failing does not stop the supervisor: running jobs without vacuuming is better than not running them.
 
-Always true: no part can end the service or another part.
+Always true: no task can stop the supervisor or another task.
 
-Elsewhere: one round of a part, and its errors (periodic.py).
+Elsewhere: error handling for a single iteration of a task (periodic.py).
 """
 
 import asyncio
@@ -23,7 +22,7 @@ from supervisor.runtime.pauses import Pauses
 
 _FIRST_PAUSE_S: Final = 0.5
 LONGEST_PAUSE_S: Final = 30.0
-_CALM_S: Final = 60.0  # after a part has worked for this long, its next restart has the shortest pause
+_CALM_S: Final = 60.0  # running for this long resets the task's restart backoff
 
 log = get_logger("parent")
 
@@ -40,8 +39,8 @@ class BackgroundTasks:
         """Run *work* until `stop`.
 
         Args:
-            name: The name of the part in the log and in the error counter.
-            longest_pause_s: The longest pause before a restart: for this long the service can do without the part.
+            name: The task's name in the log and in the error counter.
+            longest_pause_s: The maximum restart delay: how long the supervisor can do without the task.
         """
         self._tasks.append(asyncio.get_running_loop().create_task(self._keep(name, work, longest_pause_s), name=name))
 

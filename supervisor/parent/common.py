@@ -1,6 +1,6 @@
-"""What the groups of a service share: settings, connections, clock and health.
+"""State shared by the parent's components (*groups*): settings, connections, clock and health.
 
-Always true: nothing here depends on a group. If one group learns something that the others need, it writes it here.
+Always true: nothing here depends on a group. A group stores here whatever the other groups need to know.
 """
 
 import secrets
@@ -22,11 +22,7 @@ _LEAST_PATIENCE_S: Final = 0.5
 
 
 class Common:
-    """The shared objects of one service.
-
-    Args:
-        database_url: Leads to the database with the queue.
-    """
+    """The shared objects of one supervisor. *database_url* is the URL of the queue's database."""
 
     def __init__(self, settings: Settings, database_url: str) -> None:
         self.settings = settings
@@ -40,7 +36,7 @@ class Common:
         self.health = HealthState()
         self.clock = DbClock()
         self.links = SharedLinks(lambda: self.new_link("pg-supervisor parent"), most=MOST_LINKS)
-        # A renewal that gets no answer must be tried again, over a new connection, well within the lease.
+        # A renewal that hangs must be retried on a new connection, well before the lease expires.
         patience_s = max(_LEAST_PATIENCE_S, settings.lease_s / 10)
         self.lease_link = PriorityLink(
             self.new_link("pg-supervisor leases", patience_s=patience_s), self.links, patience_s=patience_s

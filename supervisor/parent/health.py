@@ -1,15 +1,15 @@
-"""The health of a service: whether its event loop runs, whether jobs can run, and if not, why.
+"""Tracks the supervisor's liveness and readiness, and the reasons why it is not ready.
 
     parent's loop --tick, facts--> HealthState <--read by-- /livez, /readyz
 
-runtime/lateness.py records when each part of the service last succeeded. If a part in LIMITS has failed for longer than
-its limit, the service is not ready: without these parts, some or all jobs do not run. Housekeeping (vacuum, index
-rebuilds, figures of the database) does not affect readiness, since it has metrics and alerts.
+runtime/lateness.py records when each background task (*part*) last succeeded. Jobs depend on the parts in LIMITS, so
+the supervisor is not ready if one has been failing for longer than its limit. Maintenance (vacuum, index rebuilds,
+database statistics) does not affect readiness, since it has metrics and alerts.
 
-No part affects liveness. A part waits for the database, which a restart would not bring back, or for a worker, which
-the parent replaces by itself.
+No part affects liveness, because a restart would not help. A part waits either for the database, or for a worker, which
+the parent replaces anyway.
 
-Always true: no answer contains a name, an address or any text from outside. A service without jobs is ready.
+Always true: no response contains a name, an address or any external text. An idle supervisor is ready.
 
 Elsewhere: the HTTP server (supervisor/runtime/health_server.py); the modules of parent/ set the facts.
 """
@@ -35,14 +35,14 @@ class ServiceState(StrEnum):
 
 
 class Degraded(StrEnum):
-    """What does not work as it should. The service goes on, but with some of these it is not ready."""
+    """Ways in which a running supervisor can be degraded. Some of them make it not ready."""
 
     POLLING = "polling"  # no notifications arrive: jobs start later
     DATABASE_UNREACHABLE = "database_unreachable"
     BOOT_FAILED = "boot_failed"
     FENCED = "fenced"  # leases were not renewed in time: running jobs were stopped before the leases expired
     SCHEMA_NEWER = "schema_newer"  # a later release has migrated the schema; this release can still work with it
-    NO_WORKER = "no_worker"  # the service has started, but no worker is ready
+    NO_WORKER = "no_worker"  # the supervisor has started, but no worker is ready
     LATE = "late"  # a part that jobs need has failed for longer than its limit
     DRAINING = "draining"
 
@@ -80,8 +80,9 @@ class HealthFacts:
 
 
 class HealthState:
-    """Facts about the service. Any thread may read them. Only the parent's loop writes, and it replaces them as a
-    whole."""
+    """The supervisor's health. Any thread may read it. Only the parent's loop writes, and it replaces `facts`
+    atomically.
+    """
 
     def __init__(self, *, now: Callable[[], float] = time.monotonic) -> None:
         self._now = now
@@ -92,7 +93,7 @@ class HealthState:
         self.beat_problem = ""
         """Why Celery's beat does not work in this supervisor. Empty if it does, or is not needed."""
         self.lateness = Lateness(LIMITS, now=now)
-        """When each part of the service last succeeded."""
+        """When each background task last succeeded."""
 
     def tick(self) -> None:
         """Note that the parent's loop runs. Call this about once a second."""
@@ -109,15 +110,14 @@ class HealthState:
         self._facts = replace(self._facts, workers_ready=ready, workers_total=total)
 
     def set_degraded(self, what: Degraded, on: bool, *, why: str = "") -> None:
-        """Note that *what* does not work, or works again. *why* gives the cause of DATABASE_UNREACHABLE, if it is
-        known."""
+        """Set or clear the condition *what*. *why* is the cause of DATABASE_UNREACHABLE, if known."""
         facts = self._facts
         degraded = facts.degraded | {what} if on else facts.degraded - {what}
         unreachable = why if what is Degraded.DATABASE_UNREACHABLE else facts.unreachable
         self._facts = replace(facts, degraded=degraded, unreachable=unreachable)
 
     def degraded(self) -> frozenset[Degraded]:
-        """Return everything that does not work as it should."""
+        """Return all current degraded conditions."""
         facts = self._facts
         if facts.state is ServiceState.DRAINING:
             return facts.degraded | {Degraded.DRAINING}

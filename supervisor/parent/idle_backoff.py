@@ -1,15 +1,14 @@
-"""Lets the parts of a supervisor look less often while there is no work.
+"""Slows down the parent's periodic queries while the supervisor is idle (*at rest*).
 
     awake --no work for AWAKE_S, and notifications arrive--> at rest --any sign of work--> awake
 
-Some parts of a supervisor look for something again and again. At rest they wait longer between two looks. They miss
-nothing by that: new work is announced by a notification or by a worker, or it falls due at a known time. The remaining
-looks only find what was lost on the way.
+Longer intervals miss nothing, because new work is announced by a notification or a worker, or is due at a known time.
+The remaining queries are only a safety net for lost announcements.
 
 Always true: a sign of work ends every long wait at once.
 
-Elsewhere: who waits this way (parent/maintenance, parent/reporting/metrics_refresh.py). The poll for jobs does not: its
-interval is a setting (parent/dispatch/poller.py).
+Elsewhere: its users (parent/maintenance, parent/reporting/metrics_refresh.py). The poll for jobs does not slow down,
+because its interval is a setting (parent/dispatch/poller.py).
 """
 
 import asyncio
@@ -23,11 +22,7 @@ AWAKE_S: Final = 10.0
 
 
 class IdleBackoff:
-    """Knows whether there is work.
-
-    Args:
-        listening: Whether notifications arrive.
-    """
+    """Tracks whether the supervisor is idle. *listening* returns whether notifications arrive."""
 
     def __init__(self, *, listening: Callable[[], bool], now: Callable[[], float] = time.monotonic) -> None:
         self._listening = listening
@@ -41,16 +36,16 @@ class IdleBackoff:
         return self._listening() and self._now() - self._worked_at >= AWAKE_S
 
     def work(self) -> None:
-        """Note that there is work, or that there may be."""
+        """Record possible activity, and end all long waits."""
         self._worked_at = self._now()
         for event in self._waiting:
             event.set()
         self._waiting.clear()
 
     async def wait(self, event: asyncio.Event, seconds: float, at_rest_s: float) -> None:
-        """Wait until *event* is set, for *seconds* at most.
+        """Wait until *event* is set, for at most *seconds*.
 
-        At rest wait for *at_rest_s* at most, if that is longer. A sign of work then sets *event*, which ends the wait.
+        When idle, wait up to *at_rest_s* instead, if that is longer. Any activity then sets *event*.
         """
         await wait_at_most(event, seconds)
         if event.is_set() or at_rest_s <= seconds or not self.resting:

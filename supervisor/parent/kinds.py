@@ -1,16 +1,15 @@
-"""Tells the other services which kinds this one has handlers for, and learns which kinds only they have.
+"""Registers this supervisor's job kinds in the database, and learns the *foreign* kinds, which only others handle.
 
     a worker is ready --> store its kinds, with the options that their handlers declare
-                          (again at each renewal interval, and when another service announces new kinds)
-                            '--> the answer names the foreign kinds: only other services have handlers for them
-    a kind is new to all services --> call back the jobs that were put back because no service had a handler
+                          (again at each renewal interval, and when another supervisor announces new kinds)
+                      '--> the reply lists the foreign kinds
+    a kind is new to all supervisors --> *call back* (make due) the jobs that were postponed for lack of a handler
 
-The declared options apply to jobs that are added by the name of their kind, from any language. Jobs of foreign kinds
-are left to the services that have handlers for them.
+The declared options apply to jobs that are enqueued by the name of their kind, from any language. Jobs of foreign kinds
+are left to the supervisors that have handlers for them.
 
-Always true: a kind is foreign only while another service declares it. A kind that no service declares is foreign to
-none, so some worker claims its jobs and reports them. Workers claim nothing until the database was asked which kinds
-are foreign.
+Always true: a kind is foreign only while another supervisor declares it. A kind that nobody declares is not foreign, so
+some worker claims its jobs and reports them. Workers claim nothing before the first query for the foreign kinds.
 
 Elsewhere: which declaration counts (db/schema/functions/025_kinds.sql); cron entries (features/cron/parent.py);
 claims (worker/claim_order.py).
@@ -29,7 +28,7 @@ from supervisor.runtime.log import get_logger
 from supervisor.runtime.pauses import wait_at_most
 from supervisor.settings import Settings
 
-# Within this time the services without the new kinds learn of them. After it they leave the called-back jobs alone.
+# Time for other supervisors to learn of new kinds, so that they do not claim the jobs that are called back.
 _ANNOUNCED_S: Final = 0.2
 _AGAIN_S: Final = 1.0
 
@@ -37,7 +36,7 @@ log = get_logger("parent")
 
 
 class Kinds:
-    """The kinds of one service, and those that are foreign to it."""
+    """The kinds of one supervisor, and those that are foreign to it."""
 
     def __init__(self, link: Caller, settings: Settings, *, periodic: Periodic) -> None:
         self._link = link
@@ -52,39 +51,39 @@ class Kinds:
         self._kinds: Mapping[str, str] | None = None
         self._waiting: list[Callable[[], object]] = []
         self._now = asyncio.Event()
-        self._new = False  # whether some of the kinds were new to all services
-        self._unfollowed_since: float | None = time.monotonic()  # jobs may have ended before their when_dead was stored
+        self._new = False  # whether any kind was new to all supervisors
+        self._unfollowed_since: float | None = time.monotonic()  # jobs may have died before when_dead was stored
         self.stored = asyncio.Event()
         """Set once the kinds are stored in the database."""
         self.known = False
         """Whether the database was asked for the foreign kinds. If that failed, no kind counts as foreign."""
         self.foreign: tuple[str, ...] = ()
-        """Kinds that only other running services have handlers for."""
+        """Kinds that only other running supervisors have handlers for."""
 
     def declare(self, kinds: Mapping[str, str]) -> None:
-        """Take over what the workers run: each kind with its options as JSON text."""
+        """Set the kinds that the workers handle, each with its options as JSON text."""
         if self._kinds != kinds:
             self._kinds = dict(kinds)
             self._now.set()
 
     def once_known(self, call: Callable[[], object]) -> None:
-        """Call *call* after the first try to store the kinds, from when on workers claim."""
+        """Call *call* after the first attempt to store the kinds, which is when workers start claiming."""
         if self.known:
             call()
         else:
             self._waiting.append(call)
 
     def end_waits(self) -> None:
-        """Make the calls of `once_known` now."""
+        """Run the pending callbacks of `once_known` now."""
         while self._waiting:
             self._waiting.pop(0)()
 
     def ask(self) -> None:
-        """Ask for the foreign kinds again: another service has announced kinds that may be new."""
+        """Refresh the foreign kinds, because another supervisor has announced kinds that may be new."""
         self._now.set()
 
     def forget(self) -> None:
-        """Declare no kinds any more: the workers take no more jobs."""
+        """Stop declaring kinds, because the workers no longer claim jobs."""
         self._kinds = None
 
     async def run(self) -> None:

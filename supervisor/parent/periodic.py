@@ -1,8 +1,8 @@
-"""Runs the recurring work of the parent so that no error ends its loops.
+"""Runs the parent's periodic work, and handles its errors so that no loop ever stops.
 
-If the database cannot be reached, this is logged when it begins, then once a minute, and when the database is back.
-Each failed round is counted under the name of its part. The health page shows the outage until some work succeeds
-again. A fault in our own code is logged with its traceback. The loop goes on in every case.
+A database outage is logged when it begins, once a minute while it lasts, and when it ends. The health endpoint shows it
+until any work succeeds again. Each failed iteration is counted under its task's name. A bug in our own code is logged
+with its traceback.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ log = get_logger("parent")
 
 
 class Periodic:
-    """Runs the work that the parent does again and again."""
+    """Runs periodic work, and tracks whether the database is reachable."""
 
     def __init__(self, health: HealthState) -> None:
         self._health = health
@@ -61,9 +61,9 @@ class Periodic:
         soon: asyncio.Event | None = None,
         wait: Callable[[asyncio.Event, float], Awaitable[None]] | None = None,
     ) -> None:
-        """Do *work* about every so many *seconds* until cancelled, and at once when *soon* is set.
+        """Run *work* at intervals of about *seconds* until cancelled, and immediately when *soon* is set.
 
-        *wait* replaces the wait between two rounds and may take longer.
+        *wait* replaces the wait between iterations, and may take longer.
         """
         soon = soon or asyncio.Event()
         while True:
@@ -73,7 +73,7 @@ class Periodic:
             await (wait or wait_at_most)(soon, seconds * random.uniform(0.9, 1.1))
 
     def database_away(self, reason: str) -> None:
-        """Note that the database cannot be reached. The log says so when that begins, and once a minute."""
+        """Record a database outage, and log it when it begins and then once a minute."""
         # Many people may be able to read the health page, so it names no host and no role.
         self.unreachable = reason
         why = LOGIN_REFUSED if reason.startswith(LOGIN_REFUSED) else ""

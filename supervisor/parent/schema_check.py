@@ -1,6 +1,6 @@
-"""What a service does first: wait for its database, and check that the schema fits.
+"""The first step of startup: wait for the database, and check that its schema is compatible.
 
-Elsewhere: which schema fits (db/schema/migrate.py).
+Elsewhere: which schema versions are compatible (db/schema/migrate.py).
 """
 
 import asyncio

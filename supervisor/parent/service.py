@@ -1,12 +1,13 @@
-"""The parent process: it starts its five groups and stops them in order.
+"""The parent process's lifecycle: it starts five groups of components, and shuts them down in order.
 
     common --> workers --> dispatch --> maintenance --> features --> reporting      each is built from those before it
+
     serve health --> check the schema --> start the groups --> start workers --> ready --> drain --> exit
 
-Always true: no handler runs here. Nothing here waits for a worker, a slow log reader or a scrape, and nothing waits for
-the database without a time limit.
+Always true: no handler runs here. The event loop never blocks on a worker, a slow log reader or a scrape, and every
+database call has a timeout.
 
-Elsewhere: what all groups use (common.py); signals (shutdown_signals.py); the last statements (shutdown_cleanup.py).
+Elsewhere: shared state (common.py); signals (shutdown_signals.py); final statements at shutdown (shutdown_cleanup.py).
 """
 
 import asyncio
@@ -50,11 +51,7 @@ log = get_logger("parent")
 
 
 class Parent:
-    """One supervisor service.
-
-    Args:
-        database_url: Leads to the database with the queue.
-    """
+    """The parent process of one supervisor. *database_url* is the URL of the queue's database."""
 
     def __init__(self, settings: Settings, database_url: str) -> None:
         self._settings = settings
@@ -66,9 +63,9 @@ class Parent:
         self._reporting = Reporting(self._common, self._workers, self._dispatch, self._features)
         self._groups = (self._workers, self._dispatch, self._maintenance, self._features, self._reporting)
         self.on_ready: Callbacks[[]] = Callbacks()
-        """Called once, when every worker takes jobs."""
+        """Called once, when all workers are ready to claim jobs."""
         self.refusal: SupervisorError | None = None
-        """Why this service cannot run jobs, if it has ended for that reason."""
+        """The error that prevented this supervisor from running jobs, if it stopped for that reason."""
         self._begun = False
         self._background = BackgroundTasks()
         self._requests = ShutdownSignals(settings.drain_timeout_s)
@@ -89,7 +86,7 @@ class Parent:
         self._requests.leave(reason)
 
     async def run(self, systemd: Systemd | None = None) -> int:
-        """Serve until a signal or `leave` stops the service, and report to *systemd*. Returns the exit code."""
+        """Run until a signal or `leave` stops the supervisor, reporting to *systemd*. Returns the exit code."""
         systemd = systemd or Systemd()
         self.on_ready.add(systemd.ready)
         with systemd.reporting(self._common.health, self._requests.exit, self._settings.drain_timeout_s):
@@ -100,7 +97,7 @@ class Parent:
         self._requests.listen()
         self._reporting.serve()
         if self._workers.dashboard is not None:
-            self._workers.dashboard.start()  # first: people need it most when the rest does not start
+            self._workers.dashboard.start()  # first: it is most useful when the rest fails to start
         self._reporting.say_state(ServiceState.STARTING)
         log.info("supervisor.starting", pid=os.getpid(), version=VERSION, **self._settings.chosen())
         if is_short():
@@ -133,7 +130,7 @@ class Parent:
         self._begun = True
         for group in self._groups:
             group.start()
-        if not self._requests.drain.is_set():  # a drain may have been requested while the database was away
+        if not self._requests.drain.is_set():  # a drain may have been requested while waiting for the database
             self._workers.fill()
             await self._until_ready_or_drain(started)
         if self._settings.until_idle_s is not None:
@@ -152,7 +149,7 @@ class Parent:
         while not drain.is_set() and len(fleet.ready()) < self._settings.processes:
             self._changed.clear()
             await self._changed.wait()
-        # Jobs that are added by name must get the options of their handlers as soon as this service is ready.
+        # Once the supervisor is ready, jobs enqueued by name must get their handlers' options.
         if not drain.is_set():
             await wait_at_most(self._common.kinds.stored, _KINDS_STORED_S)
         self._common.kinds.end_waits()
@@ -206,7 +203,7 @@ class Parent:
         return exit_codes.CUT if workers.fleet.cut or not whole else exit_codes.OK
 
     def _drain_asked(self) -> None:
-        self._reporting.say_state(ServiceState.DRAINING)  # at once, so that no more requests are sent here
+        self._reporting.say_state(ServiceState.DRAINING)  # at once, so that readiness checks fail
         self._common.kinds.forget()
         self._features.draining()
         self._maintenance.draining()

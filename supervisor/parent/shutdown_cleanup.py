@@ -1,13 +1,14 @@
-"""The last statements of a stop. They share one time limit.
+"""The final database statements of a shutdown, which share one deadline.
 
-    the workers are gone --> put back the jobs they held --> release their jobs that are on no scoreboard
+    the workers have exited --> requeue the jobs they held --> release their jobs that are on no scoreboard
         --> delete the supervisor's row, store the last counts --> close the connections
 
-Always true: if the database does not answer, the stop waits for it only once, however many statements remain. No
-statement is sent after the time limit. If jobs may still be `running` then, the log says so and the exit code is not 0.
-Each of these statements may be sent twice without harm.
+Always true: a shutdown waits for an unresponsive database only once, however many statements remain. No statement is
+sent after the deadline. If jobs may still be `running` then, that is logged and the exit code is not 0.
 
-Elsewhere: the length of the time limit (supervisor/runtime/stop_budget.py); the stop itself (service.py).
+All of these statements are idempotent.
+
+Elsewhere: the time budget (supervisor/runtime/stop_budget.py); the shutdown sequence (service.py).
 """
 
 import asyncio
@@ -34,7 +35,7 @@ class Closing(Protocol):
 
 
 class ShutdownCleanup:
-    """The end of one stop. After *lease_s* seconds other supervisors take over the jobs that were not put back."""
+    """The last phase of a shutdown. Other supervisors recover any jobs that it leaves, after *lease_s* seconds."""
 
     def __init__(self, lease_s: float) -> None:
         self._lease_s = lease_s
@@ -46,19 +47,18 @@ class ShutdownCleanup:
             self._until = at + stop_budget.SETTLE_S
 
     def stays(self) -> None:
-        """Reset the time limit. The service was drained and stays, and its later stop has a time limit of its own."""
+        """Clear the deadline. The supervisor kept running after its drain, so its exit gets a new one."""
         self._until = None
 
     @property
     def left_s(self) -> float:
-        """The seconds that the database may still take."""
+        """The seconds left until the deadline."""
         return max(0.0, (self._until or 0.0) - time.monotonic())
 
     async def put_back(
         self, settled: Callable[[float], Awaitable[bool]], leftovers: Callable[[], Awaitable[None]]
     ) -> bool:
-        """Wait until the jobs of ended workers are put back, then release *leftovers*. Returns whether no job is
-        left."""
+        """Wait for the recovery of exited workers, then release *leftovers*. Returns whether both succeeded."""
         reason = ""
         if not await settled(self.left_s):
             reason = "the database did not answer"
@@ -79,7 +79,7 @@ class ShutdownCleanup:
         return not reason
 
     async def send(self, what: str, statement: Callable[[], Awaitable[None]], did: str) -> None:
-        """Send one of the last statements, if time is left. If it fails, log the event *what* and what it *did*."""
+        """Send a final statement, if time is left. On failure, log the event *what* with the field *did*."""
         try:
             await self._in_time(statement)
         except _FAILED as error:
@@ -100,8 +100,7 @@ class ShutdownCleanup:
                 await asyncio.sleep(_PAUSE_S)
 
     async def hang_up(self, links: Sequence[Closing]) -> None:
-        """Close the connections. If a statement still waits for a silent database, its connection ends with the
-        process."""
+        """Close the connections. One that is stuck on an unresponsive database is left to close at process exit."""
         closing = [asyncio.get_running_loop().create_task(link.close()) for link in links]
         await asyncio.wait(closing, timeout=min(stop_budget.HANG_UP_S, self.left_s + 0.1))
 

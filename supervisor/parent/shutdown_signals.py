@@ -1,14 +1,14 @@
-"""The requests to stop a service: to drain, to exit, and to hurry.
+"""Handles signals and other requests to drain or exit.
 
     SIGTERM, SIGINT      drain, then exit; a second signal moves the drain deadline to now
     SIGUSR1              drain and stay, so that a preStop hook can wait for the drain
     SIGHUP               exit if a terminal was closed; otherwise ignored
-    leave                as SIGTERM: the service has nothing left to do, or the process that owns it is gone
+    leave                as SIGTERM: the supervisor has nothing left to do, or the process that owns it is gone
     no worker can run    exit with the code for this failure
 
-Always true: a request is never taken back. If the service is process 1 of a container, a second signal within a few
-seconds counts as the same stop. `docker compose up` sends two signals if it removes a surplus replica while it replaces
-the database.
+Always true: a request cannot be withdrawn. If the supervisor is PID 1 of a container, a second signal within a few
+seconds is ignored, because `docker compose up` sends two when it removes a surplus replica while it replaces the
+database.
 """
 
 import asyncio
@@ -26,7 +26,7 @@ log = get_logger("parent")
 
 
 class ShutdownSignals:
-    """The requests to one service. *drain_timeout_s* is the time that running jobs have to end."""
+    """The shutdown requests of one supervisor. *drain_timeout_s* is how long running jobs have to finish."""
 
     def __init__(self, drain_timeout_s: float) -> None:
         self._drain_timeout_s = drain_timeout_s
@@ -50,14 +50,14 @@ class ShutdownSignals:
         loop.add_signal_handler(signal.SIGHUP, self._hangup)
 
     def leave(self, reason: str) -> None:
-        """Drain, then exit, unless the service stops already."""
+        """Drain, then exit, unless the supervisor is already stopping."""
         if not self.exit.is_set():
             log.info("supervisor.stopping", reason=reason, drain_timeout_s=self._drain_timeout_s)
             self._begin_drain()
             self.exit.set()
 
     def fail(self, code: int) -> None:
-        """End the service with *code*, because no worker can run here."""
+        """Exit with *code*, because no worker can run here."""
         self.failed = code
         self._begin_drain()
         self.exit.set()
@@ -81,7 +81,7 @@ class ShutdownSignals:
             log.info("supervisor.draining", signal="SIGUSR1", did="the process keeps running until SIGTERM")
 
     def _hangup(self) -> None:
-        """Stop if a terminal was closed. A script sends SIGHUP to reload, and that must not end the service."""
+        """Stop if a terminal was closed. Scripts send SIGHUP to reload, which must not stop the supervisor."""
         if os.isatty(0) or os.isatty(2):
             self._stop(signal.SIGHUP)
         else:

@@ -1,12 +1,12 @@
-"""Ends the service when there has been nothing to do for a while: `supervisor run --until-idle 10s`.
+"""Implements `supervisor run --until-idle 10s`: exit after a period without work.
 
-    a worker holds a job, or a claim found one --> the time starts again
-    the time has passed --look once more--> nothing is due --> drain and exit
+    a worker holds a job, or a claim found one --> the idle period restarts
+    the period has passed --poll once more--> nothing is due --> drain and exit
 
-What a worker can claim counts, and nothing else does. So a job does not count while it is not due, waits at a gate or
-for a permit, is in a paused queue, or is of a kind that only others run.
+Only jobs that a worker can claim count as work. That excludes jobs that are not due, blocked, held back by a
+concurrency limit, in a paused queue, or of a foreign kind.
 
-Always true: a service that cannot run jobs, for example because the database is away, is not idle.
+Always true: a supervisor that cannot run jobs, for example during a database outage, is not idle.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ _ANSWER_S: Final = 0.5
 
 
 class UntilIdle:
-    """Calls *leave* with the reason when the service has been idle for *idle_s*."""
+    """Calls *leave* with the reason when the supervisor has been idle for *idle_s*."""
 
     def __init__(
         self, common: Common, workers: Workers, dispatch: Dispatch, idle_s: float, leave: Callable[[str], None]
@@ -39,7 +39,7 @@ class UntilIdle:
         self._fleet.on_hungry.add(lambda _, message: self._looked(message))
 
     async def run(self) -> None:
-        """Look until the service is idle or this is cancelled."""
+        """Check until the supervisor is idle or this task is cancelled."""
         self._worked()
         while True:
             await asyncio.sleep(min(_LOOK_EVERY_S, self._idle_s))
@@ -65,12 +65,12 @@ class UntilIdle:
         )
 
     async def _nothing_is_due(self) -> bool:
-        """Look at the tables once more: a notification may have been lost, or not have arrived yet."""
+        """Poll once more, because a notification may have been lost or delayed."""
         worked_at, looked_at = self._worked_at, time.monotonic()
         self._poller.look_now()
         while self._poller.looked_at < looked_at:
             if self._busy():
                 return False
             await asyncio.sleep(_LOOK_EVERY_S / 10)
-        await asyncio.sleep(_ANSWER_S)  # a worker that the look has woken claims its jobs
+        await asyncio.sleep(_ANSWER_S)  # let a worker that the poll has woken claim its jobs
         return self._worked_at == worked_at and not self._busy()

@@ -1,1 +1,1 @@
-"""Decides when workers look for jobs: notifications, the poll, and what each worker may claim."""
+"""Decides when workers claim jobs, and from which lanes, based on notifications and polling."""

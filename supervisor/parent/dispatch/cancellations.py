@@ -1,13 +1,13 @@
-"""Stops running jobs that an operator has cancelled. With force, it kills the worker of a job that does not stop.
+"""Stops running jobs that an operator has cancelled. A forced cancellation kills the worker if the job does not stop.
 
     notification -------------------------.
     LISTEN is active again, or polling:   +--> tell the worker --force, and the handler still runs at kill_at--> kill it
     ask the database ---------------------'
 
-Always true: before a worker is killed, its scoreboard names the job that this is for. So this job ends as cancelled,
-and the jobs that ran beside it are queued again, uncharged. If the job or its handler has ended in the meantime, no
-worker is killed. A job that has missed its deadline is stopped in the same way. But its worker is not killed while
-another job of the same batch may go on: the call was not asked to stop then.
+Always true: before a worker is killed, the cancelled job is marked on its scoreboard. Recovery then cancels that job,
+and requeues the worker's other jobs without a charge. No worker is killed if the job or its handler has finished in the
+meantime. A job that has missed its deadline is stopped in the same way, except that its worker is not killed while
+another job of the same batch may continue, because the handler call was not asked to stop.
 
 Elsewhere: the command itself (functions/080_job_commands.sql); how a handler is stopped (worker/run.py); the recovery
 (parent/workers/crash_policy.py).
@@ -37,7 +37,7 @@ log = get_logger("parent")
 
 
 class _Doom(NamedTuple):
-    """A run for which a worker is to be killed: by an operator's word, or because it is *overdue*."""
+    """A run whose worker is to be killed, because of a forced cancellation or because the run is *overdue*."""
 
     job_id: int
     token: int
@@ -66,22 +66,22 @@ class Cancellations:
         self._periodic = periodic
         self._workers = workers
         self._health = health
-        self._doomed: dict[_Doom, tuple[WorkerProcess, float]] = {}  # its worker, and when to kill that
+        self._doomed: dict[_Doom, tuple[WorkerProcess, float]] = {}  # the worker, and when to kill it
         self._some = asyncio.Event()
         self._ask = asyncio.Event()
 
     def heard(self, job_id: int, session: int, token: int, kill_s: float | None = None, overdue: bool = False) -> None:
-        """Act on a notification: this run was cancelled. Its worker is killed after *kill_s* seconds; None: never."""
+        """Handle the notification that a run was cancelled. Kill its worker after *kill_s* seconds, unless None."""
         for worker in self._workers():
             if session in worker.sessions():
                 self._tell(worker, _Doom(job_id, token, overdue), kill_s)
 
     def look_now(self) -> None:
-        """Ask the database soon: notifications may have been lost, or may be lost from now on."""
+        """Query the database soon, because notifications may have been lost or may stop arriving."""
         self._ask.set()
 
     async def run(self) -> None:
-        """Kill each worker when its time has come, until cancelled."""
+        """Kill workers as their grace periods expire, until cancelled."""
         while True:
             await self._some.wait()
             self._some.clear()
@@ -141,7 +141,7 @@ class Cancellations:
             del self._doomed[doom]
             return
         if entry.phase is not Phase.STARTED:
-            return  # the worker is handing it back
+            return  # the worker is releasing the job
         del self._doomed[doom]
         worker.board.mark_killed(entry.index, cancelled=True)
         log.warning(
@@ -159,18 +159,18 @@ class Cancellations:
 
 
 def _may_kill(worker: WorkerProcess, doom: _Doom) -> bool:
-    """False while the run goes on beside other Celery tasks."""
+    """Return False while the worker is also running other Celery tasks."""
     entries = _started(worker, [doom[:2]])
     return not entries or worker.may_kill_for(entries, "cancel")
 
 
 def _started(worker: WorkerProcess, runs: Container[tuple[int, int]]) -> list[ScoreboardEntry]:
-    """Return the entries of those *runs* that go on in *worker*."""
+    """Return the scoreboard entries of those *runs* that are in progress in *worker*."""
     return [entry for entry in worker.board.started() if (entry.job_id, entry.token) in runs] if worker.alive else []
 
 
 def _beside_others(worker: WorkerProcess, runs: Container[tuple[int, int]]) -> list[tuple[int, int]]:
-    """Return the runs of those calls in *worker* that also have a run which is not among *runs*."""
+    """Return the runs in *worker* that share a handler call (a batch) with a run that is not in *runs*."""
     started = worker.board.started() if worker.alive else []
     calls = {(entry.job_id, entry.token): worker.board.mark(entry) for entry in started}
     going_on = {mark for run, mark in calls.items() if run not in runs}

@@ -1,12 +1,12 @@
-"""The group that decides when workers look for jobs.
+"""Wires up the dispatch group, which decides when workers claim jobs.
 
-    listening --> notifications --> waker --> an idle worker                      a job was added
+    listening --> notifications --> waker --> an idle worker                      a job was enqueued
     poller, due times, a worker that claimed all it could take --> waker          without a notification
     lanes, own_marks        where workers start to read
     cancellations           running jobs that an operator has cancelled
-    heartbeat, throttle     whether this service wants notifications
+    heartbeat, throttle     whether this supervisor wants notifications
 
-Elsewhere: the workers (parent/workers); how lost jobs are found again (parent/maintenance/sweeper.py).
+Elsewhere: the workers (parent/workers); recovery of lost jobs (parent/maintenance/sweeper.py).
 """
 
 import time
@@ -33,12 +33,12 @@ from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.notify_throttle import NotifyThrottle
 from supervisor.wire.messages import Foreign, HandBack, Hungry, Ready, Wake
 
-_JOBS_IN_FLOOD_S: Final = 0.002  # only a worker with room is woken, so busy ones still claim by the batch
+_JOBS_IN_FLOOD_S: Final = 0.002  # only hungry workers are woken, so busy ones still claim in batches
 _GATES_IN_FLOOD_S: Final = 0.05
 
 
 class Dispatch:
-    """Decides for one service when its workers look for jobs."""
+    """The dispatch components of one supervisor."""
 
     def __init__(self, common: Common, workers: Workers) -> None:
         settings, links, periodic = common.settings, common.links, common.periodic
@@ -112,7 +112,7 @@ class Dispatch:
         workers.on_idle.add(self.heartbeat.worker_idle)
         common.kinds.on_foreign.add(self._foreign_known)
 
-    # ---- from start to stop
+    # ---- lifecycle
 
     def start(self) -> None:
         """Start to listen, to poll, and to write the heartbeat."""
@@ -134,13 +134,13 @@ class Dispatch:
         self.waker.close()
         await self._background.stop()
 
-    # ---- what the tables say
+    # ---- lanes and wake-ups
 
     async def learn(self, lanes: Mapping[Lane, Mark]) -> bool:
-        """Take over the table `lane`, which a tick has read.
+        """Update the known lanes from the table `lane`, as read by a maintenance tick.
 
         Returns:
-            Whether the table has lanes that no notification had named.
+            Whether the table has lanes that no notification had announced.
 
         Raises:
             What Link.call does.
@@ -155,15 +155,15 @@ class Dispatch:
         new_lanes = lanes.keys() - self.lanes.known.keys()
         self.lanes.refresh(self._own_marks.for_workers())
         if new_lanes:
-            self.poller.look_now()  # no notification named these lanes, so none has announced their jobs
+            self.poller.look_now()  # nothing announced these lanes, so no worker was woken for their jobs
         return bool(new_lanes)
 
     def _claimants(self) -> list[WorkerProcess]:
-        """The workers that may be woken: none before the foreign kinds are known, since a wake can name a lane."""
+        """The workers that may be woken. Empty until the foreign kinds are known, as a wake can name a lane."""
         return self._workers.fleet.ready() if self._common.kinds.known else []
 
     def _foreign_known(self) -> None:
-        # Before they learn lanes: otherwise they would claim jobs of foreign kinds.
+        # Send the foreign kinds before the lanes, or workers would claim jobs of those kinds.
         for worker in self._workers.fleet.living():
             worker.tell(Foreign(self._common.kinds.foreign))
         self._own_marks.forget()
@@ -172,15 +172,16 @@ class Dispatch:
             self._let_claim(worker)
 
     def _look_in_flood(self) -> None:
-        """Look for what notifications would have told of: jobs, and notes for the gates."""
+        """Poll for jobs and timers while notifications are throttled."""
         self.waker.wake(Wake(), "flood")
         if (now := time.monotonic()) - self._gates_seen_at >= _GATES_IN_FLOOD_S:
             self._gates_seen_at = now
             self.notifications.on_gates(self._common.clock.now())
 
     def jobs_admitted(self) -> None:
-        """Wake a worker for jobs that this supervisor has admitted, unless a notification will. If they waited for a
-        poll, their keys would lose that time."""
+        """Wake a worker for jobs that this supervisor has admitted, unless a notification will. Waiting for the next
+        poll would delay every later job with the same key.
+        """
         if self._throttle.paused or not self._common.health.listening:
             self.waker.wake(Wake(), "poll")
 
@@ -190,7 +191,7 @@ class Dispatch:
             worker.tell(HandBack(queue))
 
     def wake_for_queue(self, queue: str) -> None:
-        """Wake a worker for *queue*, which may run more jobs than before."""
+        """Wake a worker because *queue* was resumed or its limits were raised."""
         self.waker.wake(Wake(queue), "settings")
 
     # ---- messages from workers
@@ -204,9 +205,9 @@ class Dispatch:
             self._let_claim(worker)
 
     def _let_claim(self, worker: WorkerProcess) -> None:
-        """Tell *worker* the lanes. It knows the foreign kinds already."""
+        """Send *worker* the lanes and wake it. It must already know the foreign kinds."""
         self.lanes.introduce(worker)
-        self._workers.suspects.fresh(worker)  # before it looks for ordinary jobs
+        self._workers.suspects.fresh(worker)  # before it claims ordinary jobs
         worker.wake(Wake())
 
     def _worker_hungry(self, worker: WorkerProcess, message: Hungry) -> None:

@@ -1,13 +1,12 @@
-"""Keeps this supervisor's own row in the database: that it runs, what it does, and whether it wants notifications.
+"""Writes this supervisor's heartbeat row: its state, its workers, and whether it wants notifications.
 
-A supervisor wants notifications if some worker was idle within the last half minute or so, and if they do not arrive
-too fast (supervisor/runtime/notify_throttle.py). If no supervisor wants any, enqueueing sends none at all. A job that
-was committed just before the row asked for notifications sent none either, so the poller looks at the queue right after
-the row is written.
+A supervisor wants notifications if a worker was idle within about the last half minute, and notifications are not being
+throttled (supervisor/runtime/notify_throttle.py). If no supervisor wants them, enqueueing sends none. A job committed
+just before notifications were turned on sent none, so the poller runs right after that write.
 
-Always true: recovery never reads this row. People and enqueueing do.
+Always true: recovery never reads this row. Only enqueueing and status reports do.
 
-Elsewhere: the row (`parent_beat` in db/queries/parent.sql); what it is good for (functions/020_wake.sql).
+Elsewhere: the row (`parent_beat` in db/queries/parent.sql); its use in enqueueing (functions/020_wake.sql).
 """
 
 import asyncio
@@ -36,12 +35,12 @@ _AGAIN_S: Final = 0.05
 
 
 class Heartbeat:
-    """Writes the row regularly.
+    """Writes the heartbeat row periodically.
 
     Args:
-        throttle: Says whether notifications arrive too fast.
-        on_wanted: Called when notifications were switched on. Jobs that were added before may have sent none.
-        slots: Keeps what an operator has set for the workers.
+        throttle: Reports whether notifications are throttled.
+        on_wanted: Called when notifications are turned on. Jobs enqueued earlier may have sent none.
+        slots: Receives the worker concurrency that an operator has set.
     """
 
     def __init__(
@@ -78,7 +77,7 @@ class Heartbeat:
         """Whether the row was written at least once."""
 
     def beat_now(self) -> None:
-        """Write the row at once: something has changed that people or producers must see."""
+        """Write the row immediately, after a change that operators or producers must see."""
         self._now.set()
 
     def name_handlers(self, digest: str) -> None:
@@ -88,7 +87,7 @@ class Heartbeat:
             self._now.set()
 
     def worker_idle(self) -> None:
-        """Note that some worker has nothing to do."""
+        """Record that a worker is idle, and turn on notifications if they are off."""
         self._idle_at = time.monotonic()
         if self._settings.wake and not self._wanted and not self._throttle.paused:
             self._now.set()
@@ -105,7 +104,7 @@ class Heartbeat:
             self._now.clear()
 
     async def _beat_to_its_end(self) -> bool:
-        """A statement that is cancelled may still run on the server, and bring the row back after `gone`."""
+        """Write the row, shielded: a cancelled statement may still run, and recreate the row after `gone`."""
         self._beating = asyncio.create_task(self._periodic.run(self._beat, "beat"))
         return await (asyncio.shield(self._beating) if self.written else self._beating)
 
@@ -135,7 +134,7 @@ class Heartbeat:
                         **self._of_celery_beat(),
                         "slots": self._slots.count,
                         "slots_set": self._slots_set,
-                        "journal": "0.4",  # the form of steps that its workers read (`journal_release` in SQL)
+                        "journal": "0.4",  # the step format that its workers read (`journal_release` in SQL)
                         "keys": ring.ids if (ring := keyring()) else (),
                         "handlers": self._handlers,
                         "queues": [queue.name for queue in settings.queues],
@@ -151,7 +150,7 @@ class Heartbeat:
         if slots_set != self._slots_set:
             self._slots_set = slots_set
             self._slots.set(slots_set)
-            self._now.set()  # people wait for the answer
+            self._now.set()  # an operator is waiting for confirmation
         sent = time.monotonic()
         now = await self._link.call(lambda conn: parent_sql.now(conn, settings.schema_))
         self._clock.observe(now, sent, time.monotonic())
@@ -164,7 +163,7 @@ class Heartbeat:
         return {"celery_beat": {"problem": problem, "for_s": round(self._health.lateness.trying()[BEAT_PART])}}
 
     async def gone(self) -> None:
-        """Delete the row, after a write that is under way."""
+        """Delete the row, once any write in progress has finished."""
         if self._beating is not None and not self._beating.done():
             await self._beating
         await self._link.call(lambda conn: parent_sql.gone(conn, self._settings.schema_, parent=self._parent))

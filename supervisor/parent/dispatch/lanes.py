@@ -1,10 +1,10 @@
-"""The lanes of this queue and their published marks, as this parent knows them and sends them to its workers.
+"""Caches the lanes and their published marks, and sends changes to the workers.
 
-Each tick reads them from the table `lane`. If a queue is used for the first time, the notification names its lanes, so
-that its first job need not wait for the tick.
+Each maintenance tick reads them from the table `lane`. Notifications also announce new lanes, so that the first job of
+a new queue need not wait for a tick.
 
-Always true: workers get no lanes before the foreign kinds are known. Otherwise they would claim jobs that other
-services should run.
+Always true: workers receive no lanes until the foreign kinds are known. Otherwise they would claim jobs that other
+supervisors should run.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -29,7 +29,7 @@ class KnownLanes:
         self._kinds = kinds
         self.known: dict[Lane, Mark] = {}
         self.announced: set[Lane] = set()
-        """Lanes that a notification has named and that are not in the table `lane` yet."""
+        """Lanes announced by a notification that are not in the table `lane` yet."""
 
     def of_queue(self, queue: str) -> list[Lane]:
         """The known lanes of *queue*."""
@@ -40,14 +40,14 @@ class KnownLanes:
         worker.tell(_message(self.known.items(), ()))
 
     def announce(self, lanes: Iterable[Lane]) -> None:
-        """Take over the lanes that a notification has named."""
+        """Add the lanes from a notification, and send the new ones to the workers."""
         new = [lane for lane in lanes if lane not in self.known]
         self.known.update((lane, Mark()) for lane in new)
         self.announced.update(new)
         self._send([(lane, Mark()) for lane in new], ())
 
     def refresh(self, stored: Mapping[Lane, Mark]) -> None:
-        """Take over the content of the table `lane`."""
+        """Update the cache from the table `lane`, and send the changes to the workers."""
         self.announced.difference_update(stored)
         changed = [(lane, mark) for lane, mark in stored.items() if self.known.get(lane) != mark]
         gone = [lane for lane in self.known if lane not in stored and lane not in self.announced]

@@ -1,4 +1,4 @@
-"""Knows whether notifications arrive, and shows it in the log, the metrics and on the health page.
+"""Tracks whether notifications arrive, and reports that in the log, the metrics and the health endpoints.
 
 Elsewhere: the connection (db/connections/listener.py); what a notification means (notifications.py).
 """
@@ -13,17 +13,17 @@ from supervisor.parent.health import Degraded, HealthState
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
 
-# A pooler usually stays in place, so the warning is repeated at growing intervals, in seconds from least to most.
+# Minimum and maximum seconds between warnings. The interval grows because a pooler is usually permanent.
 _DEAF_AGAIN_S: Final = (600.0, 86_400.0)
 
 log = get_logger("parent")
 
 
 class ListenStatus:
-    """The state of LISTEN, and its loop.
+    """Runs the LISTEN loop and tracks its state.
 
     Args:
-        url: The address of the queue. If the settings have one for LISTEN, that is used to listen.
+        url: The URL of the queue's database. A LISTEN URL in the settings takes precedence.
         on_notice: Called with the text of each notification.
         on_listening: Called each time LISTEN is active again. Notifications may have been missed until then.
         on_lost: Called when LISTEN is lost.
@@ -72,7 +72,7 @@ class ListenStatus:
         self._set(True)
         self._deaf_again_s = self._deaf_silent_until = 0.0
         log.info("listener.listening")
-        # Notifications of jobs that were enqueued in the meantime are lost: look for these jobs now.
+        # Notifications sent in the meantime are lost, so poll for their jobs now.
         self._on_listening()
 
     def _lost(self, reason: str) -> None:

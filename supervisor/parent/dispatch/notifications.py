@@ -1,18 +1,18 @@
-"""Reads notifications and passes each one to the part that acts on it.
+"""Parses notifications and routes each one to the component that handles it.
 
-    the LISTEN connection --> heard --job-------> waker: one worker looks for it
+    the LISTEN connection --> heard --job-------> waker, which wakes one worker
                                     --cancel----> cancellations
                                     --settings--> parent/features.py
-                                    --kinds-----> parent/kinds.py, which asks for the kinds of other services
+                                    --kinds-----> parent/kinds.py, which reads the kinds of other supervisors
                                     --gate------> parent/maintenance/timers.py
                                     --look------> parent/reporting/running_jobs.py
                                     --stack-----> parent/features.py
                                     --slots-----> heartbeat, which learns the slots of the workers
 
-Always true: a notification that cannot be read is counted and ignored, because any client of the database can send one.
+Always true: a malformed notification is counted and ignored, because any client of the database can send one.
 
-The throttle exists because commits that notify wait for each other. A job that was added after the last notification
-had arrived has waited for none, so it does not count there.
+Notifications are throttled because commits that notify block each other. A job enqueued after the previous notification
+arrived cannot have been blocked by it, so it does not count towards the throttle.
 
 Elsewhere: the connection (db/connections/listener.py); who sends them (db/schema/functions/020_wake.sql).
 """
@@ -72,13 +72,13 @@ class Notifications:
         self.is_paused: Callable[[str], bool] = lambda _: False
         """Tells whether a queue is paused. Its new jobs then wake no worker."""
         self.on_gates: Callbacks[[float]] = Callbacks()
-        """Called when jobs at gates must be checked, with the time of the note about them (epoch seconds)."""
+        """Called with a timer's time (epoch seconds) when blocked jobs must be checked."""
         self.on_look: Callbacks[[float]] = Callbacks()
-        """Called when a person watches what workers run, with the seconds for which this is valid."""
+        """Called when someone is viewing the running jobs, with the number of seconds to keep reporting them."""
         self.on_settings: Callbacks[[str, dict[str, Any]]] = Callbacks()
         """Called with a queue and its new settings."""
         self.on_stack: Callbacks[[int]] = Callbacks()
-        """Called with the id of a job when somebody asks where it is."""
+        """Called with a job's id when its stack trace is requested."""
 
     def heard(self, payload: str) -> None:
         """Act on one notification of the schema's channel."""
@@ -96,9 +96,9 @@ class Notifications:
         metrics().notices.inc()  # last, since a job may be waiting
 
     def _act_on(self, message: dict[str, Any]) -> None:
-        # Older releases get these notifications too. They take "look", "stack", "kinds", "schedules" and "slots" for
-        # the cancellation of no job, and "gate" for a job of a queue without a name. Anything that is added here must
-        # be as harmless to them.
+        # Older releases receive these notifications too. They treat "look", "stack", "kinds", "schedules" and "slots"
+        # as the cancellation of a nonexistent job, and "gate" as a job in an unnamed queue. New types of notification
+        # must be just as harmless to them.
         if "look" in message:
             self.on_look(float(message["look"]))
         elif "stack" in message:

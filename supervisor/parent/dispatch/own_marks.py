@@ -1,11 +1,11 @@
-"""Higher marks for the workers of this service, for lanes where jobs of foreign kinds wait.
+"""Computes higher lane marks for this supervisor's workers, so that they skip jobs of foreign kinds.
 
-A published mark is for all services: it stays before the first waiting job, whichever service runs that. If a worker
-started to read there, it would read through all jobs that wait for another service. So the parent reads past them for
-its workers, and sends them higher marks. Such a mark is where the first job begins that is not foreign.
+A published mark is shared by all supervisors, so it stays before the first waiting job of any kind. A worker that
+started there would scan every job that is waiting for another supervisor. Instead, the parent scans them once, and
+sends its workers a mark at the first job that is not foreign.
 
-Always true: the higher marks belong to the present foreign kinds. If a job appears below one, the next look finds it,
-because it starts at the published mark again. These looks take a fiftieth of the time at most.
+Always true: the higher marks match the current foreign kinds. A job that appears below one is found by the next scan,
+which starts at the published mark again. These scans take at most 2% of the time.
 
 Elsewhere: which kinds are foreign (parent/kinds.py); published marks (parent/maintenance/sweeper.py); marks of workers
 (worker/claim_order.py).
@@ -26,7 +26,7 @@ _WORTH_MS: Final = 1.0
 
 
 class OwnMarks:
-    """The marks of one service."""
+    """The lane marks of one supervisor."""
 
     def __init__(self, link: Caller, schema: str, *, kinds: Kinds) -> None:
         self._link = link
@@ -36,18 +36,18 @@ class OwnMarks:
         self.published: Mapping[Lane, Mark] = {}
         """The published marks, as the last tick has read them."""
         self.higher: dict[Lane, Mark] = {}
-        """The higher marks of lanes where it takes long to read on from the published mark."""
+        """The higher marks, for lanes where a scan from the published mark is slow."""
 
     def for_workers(self) -> dict[Lane, Mark]:
         """Return the marks that workers should use."""
         return {lane: max(mark, self.higher.get(lane, mark)) for lane, mark in self.published.items()}
 
     def forget(self) -> None:
-        """Drop the higher marks: other kinds are foreign now."""
+        """Drop the higher marks, because the foreign kinds have changed."""
         self.higher, self._next_at = {}, 0.0
 
     async def look(self) -> None:
-        """Find the higher marks, if there are foreign kinds and it is time. Raises what Link.call does."""
+        """Recompute the higher marks, if there are foreign kinds and a scan is due. Raises what Link.call does."""
         foreign, began = self._kinds.foreign, time.monotonic()
         if not foreign or began < self._next_at:
             return

@@ -1,11 +1,11 @@
-"""Looks for due jobs regularly, whether or not notifications arrive.
+"""Polls for due jobs, whether or not notifications arrive.
 
     each poll interval, with jitter (shorter without LISTEN)      -+
-    LISTEN is active (again), or notifications were switched on   -+--> look --> wake one worker, note next due times
-    the table has a lane that no notification has named           -+
+    LISTEN is active (again), or notifications were switched on   -+--> poll --> wake one worker, record due times
+    the table has a lane that no notification has announced       -+
 
-Always true: if a look meets only busy workers, it is remembered for the next one that reports itself hungry. The claim
-that this worker has under way may be older than the jobs that the look was for.
+Always true: if all workers are busy during a poll, the next worker to become hungry is woken. Its current claim may
+have started before the jobs in question were committed.
 
 Elsewhere: which worker is woken (waker.py); the statement (functions/070_sweep.sql, low_water).
 """
@@ -35,7 +35,7 @@ _LOOKBACK_S: Final = 1.0
 
 
 class Poller:
-    """The poll of one service."""
+    """The poll loop of one supervisor."""
 
     def __init__(
         self,
@@ -63,14 +63,14 @@ class Poller:
         self._own_marks = own_marks
         self._now = asyncio.Event()
         self.looked_at = 0.0
-        """When the last look that succeeded began, in monotonic seconds."""
+        """When the last successful poll started, in monotonic seconds."""
 
     def look_now(self) -> None:
-        """Look at once. If a look is under way, look once more after it."""
+        """Poll immediately, or right after the poll that is in progress."""
         self._now.set()
 
     async def run(self) -> None:
-        """Look until cancelled."""
+        """Poll until cancelled."""
         while True:
             settings = self._settings
             every = settings.poll_every_s if self._health.listening else settings.poll_without_listen_s
@@ -86,7 +86,7 @@ class Poller:
         if not any(worker.hungry for worker in self._fleet.ready()):
             self._waker.wake(Wake(), "poll")
             return
-        # The next tick adds lanes to the table that a notification has named since the last one.
+        # Include announced lanes, which are not in the table until the next tick.
         named = {**dict.fromkeys(self._lanes.announced, Mark()), **self._own_marks.higher}
         waters = await self._link.call(
             lambda conn: parent_sql.low_water_of_all(

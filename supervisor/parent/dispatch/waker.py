@@ -1,19 +1,19 @@
-"""Decides which worker looks for jobs, and when.
+"""Decides which worker is woken to claim jobs, and when. A worker is *hungry* if it has room and waits for a wake.
 
     notification --due now--> wake one hungry worker          (if none is hungry: the next one that becomes hungry)
                  --due later--> heap of due times --timer--> wake one
     worker sends More ----------> wake another                (all are busy within log N steps)
     worker sends Hungry(next) --> heap of due times
-    poll -----------------------> look once for all workers   (finds jobs of lost notifications)
-    jobs wait for a permit of their queue --> half a second later, wake one: the worker that freed a permit may have
-                                              been busy, on another node, or dead
+    poll -----------------------> one query for all workers   (finds jobs whose notification was lost)
+    queue at its concurrency limit --> wake one after 0.5 s   (the worker that freed a permit may be busy,
+                                                               on another machine, or dead)
 
-Always true: a worker has at most one wake that it has not answered. If it does not answer within 100 ms, another worker
-is woken, so the job does not wait for it. If a notification finds no hungry worker, it is remembered until there is
-one. The heap is bounded: the poll finds what does not fit. If jobs lie behind the marks, each worker that is woken
-learns where, until one of these workers has found no more.
+Always true: a worker has at most one unanswered wake. If it does not answer within 100 ms, another worker is woken. A
+wake that finds no hungry worker is kept until there is one. The heap is bounded, and the poll finds the jobs that do
+not fit. If jobs were committed behind the lane marks, each woken worker is told how far back to read (a *set-back*),
+until one of those workers runs out of jobs.
 
-Elsewhere: what notifications say (notifications.py); marks (worker/claim_order.py).
+Elsewhere: the content of notifications (notifications.py); lane marks (worker/claim_order.py).
 """
 
 import asyncio
@@ -32,8 +32,8 @@ from supervisor.wire.messages import SetBack, Wake
 _ANSWER_S: Final = 0.1
 _MOST_DUE: Final = 1000
 _AT_ONCE_S: Final = 0.001
-_COARSE_S: Final = 0.002  # the loop's timers may be a millisecond off, so a thread sleeps for the rest
-_ON_ITS_WAY_S: Final = 0.0004  # about so long passes from a timer to the claim
+_COARSE_S: Final = 0.002  # loop timers can be 1 ms off, so a thread sleeps for this final stretch
+_ON_ITS_WAY_S: Final = 0.0004  # approximate latency from the timer to the claim
 _BLOCKED_S: Final = 0.5
 _LATE_COMMIT_S: Final = 0.2
 _FAR_S: Final = 3600.0
@@ -50,7 +50,7 @@ class Wakeable(Protocol):
         """How many jobs it runs."""
 
     def wake(self, message: Wake) -> None:
-        """Tell it to look for jobs."""
+        """Tell it to claim jobs."""
 
 
 class Waker:
@@ -71,8 +71,8 @@ class Waker:
         self._clock = clock
         self._blocked: asyncio.TimerHandle | None = None
         self._unserved: Wake | None = None
-        self._behind = Wake()  # where jobs were last added behind the marks
-        self._sent_back: list[Wakeable] = []  # the workers that know of it; empty once one has found no more
+        self._behind = Wake()  # the latest wake with set-backs
+        self._sent_back: list[Wakeable] = []  # workers that received it; cleared when one runs out of jobs
         self._due: list[float] = []
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
@@ -82,13 +82,14 @@ class Waker:
     # ---- jobs
 
     def job(self, queue: str, lanes: Iterable[Lane], at: float, name: int | None = None) -> None:
-        """Note a job that was added to *queue* in one of *lanes*, due at *at* (epoch seconds of the database's
-        clock). *name* is its id if it was added alone."""
+        """Wake a worker, now or later, for a job enqueued in one of *lanes*. *at* is its due time in epoch seconds on
+        the database's clock. *name* is its id, if it was enqueued alone.
+        """
         due_in = at - self._clock.now()
         if due_in > _AT_ONCE_S:
             self.due_in(due_in)
             return
-        # If a job was committed long after its time stamp, it lies behind the marks. Say how far back to read.
+        # A job committed long after its timestamp is behind the lane marks. Tell the worker how far back to read.
         set_back: tuple[SetBack, ...] = ()
         if due_in < -_LATE_COMMIT_S:
             at_us = int(at * 1e6) - 1
@@ -96,9 +97,9 @@ class Waker:
         self.wake(Wake(queue, set_back, job=name), "notice")
 
     def due_in(self, seconds: float) -> None:
-        """Note that a job will be due in so many seconds."""
+        """Schedule a wake for a job that is due in *seconds*."""
         if seconds > _FAR_S:
-            return  # a poll finds it long before
+            return  # a poll will see it long before it is due
         due = time.monotonic() + max(0.0, seconds)
         if len(self._due) >= _MOST_DUE:
             if due >= max(self._due):
@@ -118,7 +119,7 @@ class Waker:
         self._timer = asyncio.get_running_loop().call_later(remaining(self._timer_at - _COARSE_S), self._near)
 
     def _near(self) -> None:
-        """Ring on time. A slow rate_key never makes up for a late start: at 50 a second, a millisecond is 5%."""
+        """Sleep precisely until the due time. A rate_key never makes up for lateness: at 50/s, 1 ms costs 5%."""
         self._timer = None
         at = self._timer_at - _ON_ITS_WAY_S
         if remaining(at):
@@ -179,11 +180,11 @@ class Waker:
             self.wake(message, "no_answer")
 
     def hungry(self, worker: Wakeable, next_s: float | None, blocked: bool = False) -> None:
-        """Note that *worker* has looked and has room for more jobs.
+        """Record that *worker* has claimed, and still has room for more jobs.
 
         Args:
             next_s: Seconds until the next job is due, if there is one.
-            blocked: Whether it found jobs that wait for a permit of their queue.
+            blocked: Whether it found jobs that are held back by their queue's concurrency limit.
         """
         worker.woken_at = 0.0
         worker.hungry = True
@@ -203,7 +204,7 @@ class Waker:
         self.wake(Wake(), "place")
 
     def more(self, worker: Wakeable) -> None:
-        """Note that *worker* claimed all it can take: there may be more jobs."""
+        """Wake another worker, because *worker* claimed all it could take and there may be more jobs."""
         worker.woken_at = 0.0
         worker.hungry = False
         self.wake_if_any(Wake(), "more")
@@ -222,7 +223,7 @@ class Waker:
 
 
 def _both(first: Wake, second: Wake) -> Wake:
-    """Return one wake for two. It has the set-backs of both, or one for all lanes if these are more than a hundred."""
+    """Merge two wakes. More than 100 set-backs are collapsed into a single one for all lanes."""
     points: dict[tuple[str, int], int] = {}
     for queue, priority, at_us in (*first.set_back, *second.set_back):
         key = (queue, priority)

@@ -1,1 +1,1 @@
-"""Keeps the queue's tables right: sweeps, timers, retention, vacuums, rebuilt indexes."""
+"""Maintains the queue's tables: sweeps, timers, retention, vacuums and index rebuilds."""

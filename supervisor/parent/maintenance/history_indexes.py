@@ -1,4 +1,4 @@
-"""Indexes each day of the history by kind and by queue once it is over, so that no acknowledgement pays for that.
+"""Indexes each daily history partition by kind and queue once its day is over, to keep acknowledgements cheap.
 
 Always true: filters find the same jobs without these indexes, only more slowly.
 
@@ -18,7 +18,7 @@ from supervisor.parent.periodic import Periodic
 from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings
 
-_SOON_S: Final = 60.0  # also after the start, so that days whose time is over are dropped first
+_SOON_S: Final = 60.0  # also the initial delay, so that expired partitions are dropped first
 _EVERY_S: Final = 3600.0
 
 log = get_logger("tender")
@@ -33,7 +33,7 @@ async def run(link: Caller, own: Callable[[], Link], settings: Settings, periodi
 
 
 async def index_days(link: Caller, own: Callable[[], Link], schema: str) -> None:
-    """Index the days that are over, each in a transaction. *own* makes a connection for that, as it may take long."""
+    """Index past days, one per transaction. *own* creates a dedicated connection, since a build can be slow."""
     if not await link.call(partial(retention_sql.lacks_index, schema=schema)):
         return
     builder, began = own(), time.monotonic()

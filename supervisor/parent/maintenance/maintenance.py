@@ -1,12 +1,12 @@
-"""The group that keeps the queue's tables right.
+"""Wires up the maintenance group, which repairs and cleans up the queue's tables.
 
-    sweeper     jobs of lost workers, jobs out of sight: one tick every SUPERVISOR_REAP_EVERY_S
-    retention   rows whose time is over
-    history_indexes     indexes for each day of the history, once it is over
-    timers      blocked jobs that may run now, and jobs whose deadline has passed
-    vacuum, reindex     tables and indexes that have grown
+    sweeper             recovers jobs of lost workers and jobs that claims missed, every SUPERVISOR_REAP_EVERY_S
+    retention           deletes expired rows
+    history_indexes     indexes each day of the history, once it is over
+    timers              admits blocked jobs, and enforces deadlines
+    vacuum, reindex     remove bloat from tables and indexes
 
-Elsewhere: the group dispatch uses what a tick has read too (parent/dispatch/dispatch.py, learn).
+Elsewhere: dispatch also uses the lanes that each sweeper tick reads (parent/dispatch/dispatch.py, learn).
 """
 
 import asyncio
@@ -25,12 +25,12 @@ from supervisor.parent.maintenance.timers import TimerRunner
 from supervisor.parent.maintenance.vacuum import TIMEOUT_S, Vacuum
 from supervisor.parent.workers.workers import Workers
 
-# If a claim was under way when its worker died, it commits a moment later. So the sweeper looks again after it.
+# A claim that was in flight when its worker died commits a moment later, so sweep again after these delays.
 _LATE_CLAIM_S: Final = (0.05, 0.2)
 
 
 class Maintenance:
-    """Keeps the tables right for one service."""
+    """The maintenance components of one supervisor."""
 
     def __init__(self, common: Common, workers: Workers, dispatch: Dispatch) -> None:
         settings, links, periodic, idle = common.settings, common.links, common.periodic, common.idle
@@ -84,7 +84,7 @@ class Maintenance:
         self._soon.set()
 
     def draining(self) -> None:
-        """Note that the service drains: start nothing that takes long."""
+        """Stop index rebuilds, because the supervisor is draining."""
         self._reindexer.stop()
 
     async def stop(self) -> None:

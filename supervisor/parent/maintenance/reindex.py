@@ -1,26 +1,24 @@
-"""Rebuilds indexes of the queue's tables that have grown far beyond what their rows need. The service runs on
-meanwhile.
+"""Rebuilds bloated indexes of the queue's tables, while jobs keep running.
 
-    every six times SUPERVISOR_WATCH_EVERY_S, each supervisor by itself:
+    every 6 x SUPERVISOR_WATCH_EVERY_S, in each supervisor:
+    check sizes and statistics --nothing to do--> next check
+      '--> open a connection; one supervisor becomes the leader (the others wait for their next check)
+             '--> drop leftovers of earlier rebuilds --> wait until nothing blocks --> reindex concurrently
+                  at most one index per check              '--> still blocked after 30 s: next check
 
-    look (sizes, statistics) --nothing to do--> the next look
-      '--> open a connection; one supervisor of the cluster leads (the others: the next look)
-             '--> drop what an earlier rebuild left --> wait until nothing hinders a rebuild --> reindex concurrently
-                    at most one index per look            '--> still hindered after half a minute: the next look
+A concurrent rebuild blocks no claims, but it waits for the table's writers and readers, and for every older snapshot in
+the database. The table is not vacuumed meanwhile, so a rebuild does not start while such a transaction is old. Each
+wait has a timeout, and so has the whole rebuild. If a migration or a manual vacuum needs a conflicting lock, the
+rebuild is cancelled within a second or two.
 
-A concurrent rebuild blocks no claims, but it waits: for writers of the table, for every older snapshot of the database,
-and for readers of the table. Meanwhile the table is not vacuumed. So a rebuild does not start while such a transaction
-is old. Each wait has a limit, and so has the whole rebuild. If a migration or a manual vacuum needs a lock that the
-rebuild excludes, the rebuild gives way: it ends within a second or two.
+The table `rebuild` stores each index's last result for all supervisors. The delay before the next attempt doubles if
+the rebuild failed, did not shrink the index, or was soon needed again.
 
-The table `rebuild` stores the result for each index, for all later supervisors. The next try comes after twice the last
-wait if the rebuild failed, if the index came out as large as before, or if it was bloated again at once.
+Always true: a drain cancels a rebuild instead of waiting for it. At most one rebuild runs in the cluster. Only indexes
+of our own tables are touched, and only leftovers that are named after one of them.
 
-Always true: a drain does not wait for a rebuild but ends it. At most one rebuild runs in the cluster. Only indexes of
-our own tables are touched, and only leftovers that are named after one of them.
-
-Elsewhere: what is done with that connection (reindex_round.py); when an index may be tried (reindex_policy.py); the
-statements (db/queries/reindex.py); how the waste is estimated (db/queries/database_health.sql).
+Elsewhere: the leader's work (reindex_round.py); when an index may be rebuilt (reindex_policy.py); the statements
+(db/queries/reindex.py); the bloat estimate (db/queries/database_health.sql).
 """
 
 import asyncio
@@ -45,7 +43,7 @@ from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
 
 EVERY: Final = 6
-"""Intervals of the metrics refresh between two looks. The statistics of tables are read as often."""
+"""Metrics refresh intervals between two checks. Table statistics are read at the same rate."""
 _AT_REST: Final = 2.5
 _SHARE: Final = 0.5
 _REFUSED_S: Final = 3600.0
@@ -64,10 +62,8 @@ log = get_logger("rebuild")
 
 
 class Reindexer:
-    """Looks for bloated indexes for one supervisor, and rebuilds them.
-
-    Args:
-        address: Leads to the database. If SUPERVISOR_LISTEN_DATABASE_URL is set, that is used instead.
+    """Finds and rebuilds bloated indexes. *address* is the database's URL, unless SUPERVISOR_LISTEN_DATABASE_URL is
+    set.
     """
 
     def __init__(
@@ -100,7 +96,7 @@ class Reindexer:
             metrics().rebuilds.labels(outcome)  # starts at 0, so that the first one counts as an increase
 
     async def run(self) -> None:
-        """Look until cancelled."""
+        """Check periodically until cancelled."""
         while True:
             self._soon.clear()
             await self._idle.wait(self._soon, self._every_s * random.uniform(0.9, 1.1), self._every_s * _AT_REST)
@@ -112,7 +108,7 @@ class Reindexer:
             except asyncio.CancelledError:
                 task = asyncio.current_task()
                 if task is None or task.cancelling():
-                    raise  # else stop() has cancelled only the look
+                    raise  # otherwise stop() cancelled only this check
 
     def stop(self) -> None:
         """Cancel a running rebuild, and start no more."""
@@ -121,8 +117,7 @@ class Reindexer:
             self._looking.cancel()
 
     async def look(self) -> None:
-        """Look once, and rebuild what needs it. Raises DatabaseUnavailable or DatabaseError of the shared
-        connection."""
+        """Check once, and rebuild an index if needed. Raises the errors of the shared connection."""
         left, chosen = await self._link.call(self._wanted)
         if not left and chosen is None:
             return
@@ -170,8 +165,7 @@ class Reindexer:
     async def _wanted(
         self, conn: ServiceConnection
     ) -> tuple[list[tuple[IndexFigures, str]], tuple[IndexFigures, Past | None] | None]:
-        """Return what earlier rebuilds left behind, and the index to rebuild: the one that wastes most of those that
-        may be tried."""
+        """Return the leftovers of earlier rebuilds, and the most bloated index that is eligible for a rebuild."""
         found = await reindex_sql.state(conn, self._schema)
         left = [(index, of) for index, of in found.left if self._may_try(index.table)]
         fat = [
@@ -189,7 +183,7 @@ class Reindexer:
         return left, None if chosen is None else (chosen, past.get(chosen.name))
 
     async def _lead(self, round_: ReindexRound) -> None:
-        left, chosen = await self._wanted(round_.conn)  # read again: another supervisor may have led until now
+        left, chosen = await self._wanted(round_.conn)  # again: another leader may have just finished
         for index, _ in left:
             await round_.clear(index)
         if chosen is not None:

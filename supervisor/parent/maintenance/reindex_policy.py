@@ -1,10 +1,10 @@
-"""Decides whether an index may be rebuilt, what a rebuild would have to wait for, and when it may be tried again.
+"""Decides whether an index may be rebuilt, what would block the rebuild, and when to try again.
 
-    last rebuild            next try
+    last rebuild            next attempt
     none                    at once
     done                    after an hour; twice the last wait if it was needed again soon after that wait
-    came out as large       after a day, and so on
-    failed                  after 10 min, and so on; a rebuild whose supervisor was killed has failed too
+    did not shrink it       after a day, with the same backoff
+    failed                  after 10 min, doubling on each failure; includes a supervisor killed during the rebuild
 
 Elsewhere: the rebuild itself (reindex.py).
 """
@@ -21,10 +21,7 @@ _LONGEST_WAIT_S: Final = {"failed": 24 * _HOUR_S, "done": 7 * 24 * _HOUR_S, "vai
 
 
 def hinders(one: Obstacle, old_s: float, unknown: set[str]) -> bool:
-    """Whether a rebuild would wait for *one*.
-
-    *unknown* are the transactions of unknown age that were there at the first look.
-    """
+    """Whether a rebuild would wait for *one*. *unknown* holds the transactions of unknown age from the first check."""
     if one.kind != "transaction":
         return True
     return one.key in unknown if one.age_s is None else one.age_s >= old_s

@@ -1,12 +1,12 @@
-"""What the leading supervisor does in one round: it drops leftovers of earlier rebuilds, and rebuilds one index.
+"""One round of the leading supervisor: drop the leftovers of earlier rebuilds, then rebuild one index.
 
-    allowed (server, role) --> nothing hinders it --> note the start --> rebuild, watch for waiters --> note the end
-      '--> RebuildRefused        '--> Hindered                             '--> GaveWay
+    allowed (server, role) --> nothing blocks it --> record start --> rebuild, watch for waiters --> record result
+         '--> RebuildRefused        '--> Hindered                             '--> GaveWay
 
-Always true: no rebuild starts if it would have to wait, as far as that is visible. Notes are written over another
-connection than the rebuild, because that one may be gone by then.
+Always true: no rebuild starts if it would visibly have to wait. Results are recorded over a separate connection,
+because the rebuild's own connection may be lost by then.
 
-Elsewhere: who leads, which index is chosen, what is logged (reindex.py).
+Elsewhere: leader election, the choice of index, and logging (reindex.py).
 """
 
 import asyncio
@@ -27,18 +27,18 @@ from supervisor.parent.maintenance.reindex_policy import hinders, next_wait, pro
 from supervisor.runtime.log import get_logger
 
 T = TypeVar("T")
-_BROUGHT: Final = 0.75  # of the size before: if the index is larger than this, the rebuild was in vain
+_BROUGHT: Final = 0.75  # a rebuild was ineffective if the index keeps more than this share of its size
 
 log = get_logger("rebuild")
 
 
 @dataclass(frozen=True, slots=True)
 class RebuildLimits:
-    """How careful a rebuild is.
+    """The timeouts of a rebuild.
 
     Attributes:
         old_s: A rebuild does not start while a transaction of at least this age runs.
-        patience_s: How long to wait until nothing hinders the rebuild.
+        patience_s: How long to wait for obstacles to go away.
         step_s: The pause between two checks, before the rebuild and while it runs.
         lock_s: The longest wait for one transaction.
         work_s: The longest rebuild. Its table is not vacuumed in that time.
@@ -60,7 +60,7 @@ class RebuildRefused(Exception):
 
 
 class Hindered(Exception):
-    """Something that a rebuild would wait for does not end."""
+    """A transaction or other obstacle that would block the rebuild did not go away in time."""
 
     def __init__(self, index: str, by: Obstacle) -> None:
         super().__init__(index, by)
@@ -68,7 +68,7 @@ class Hindered(Exception):
 
 
 class GaveWay(Exception):
-    """Another session waited for the rebuild, so the rebuild was ended."""
+    """The rebuild was cancelled because it was blocking another session."""
 
 
 class ReindexRound:
@@ -81,7 +81,7 @@ class ReindexRound:
         self._limits = limits
 
     async def clear(self, index: IndexFigures) -> None:
-        """Drop what a failed rebuild left behind, since each insert has to write it. Raises what `reindex_sql` does."""
+        """Drop an index left by a failed rebuild, since it slows every insert. Raises what `reindex_sql` does."""
         await self._begin(index, drops=True)
         await self._minding(index, reindex_sql.drop(self.conn, self._schema, index.name))
         log.info("rebuild.cleared", index=index.name, bytes=index.bytes, reason="a failed rebuild had left it behind")
@@ -94,7 +94,7 @@ class ReindexRound:
             GaveWay, DatabaseUnavailable, DatabaseError: the rebuild failed and may have left something behind.
         """
         await self._begin(index, drops=False)
-        # Noted first: if this process is killed in the middle, the rebuild counts as failed.
+        # Record the start first, so that the rebuild counts as failed if this process is killed.
         again_s = next_wait(before, "failed")
         await self._note(index, "begun", again_s)
         log.info("rebuild.begun", index=index.name, bytes=index.bytes, unneeded_bytes=index.gain_bytes)
@@ -117,7 +117,7 @@ class ReindexRound:
         )
 
     async def _begin(self, index: IndexFigures, *, drops: bool) -> None:
-        """Check that the work is allowed, and wait until nothing hinders it. Raises RebuildRefused or Hindered."""
+        """Check the privileges, and wait until nothing would block the work. Raises RebuildRefused or Hindered."""
         found = await reindex_sql.rights(self.conn, self._schema, index.table)
         if found is not None and (why := problem(found, index, self._schema, drops=drops)) is not None:
             raise RebuildRefused(*why, index.table)

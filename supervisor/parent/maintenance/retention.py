@@ -1,13 +1,13 @@
-"""Removes rows whose time is over, and makes and drops the partitions of the history.
+"""Deletes expired rows, and creates and drops the partitions of the history.
 
-    each minute --> one statement tries a few rows of every chore
-                      '-- those with more to do, or all if it fails --> take turns, a piece each, until they are done
+    each minute --> one statement deletes a few rows for every chore
+                      '-- chores with more to do (all, if it fails) --> take turns, one batch each, until done
     each hour   --> partitions
 
-Always true: a chore that fails or has much to do holds up no other. One supervisor at a time does a chore, and the
-others try again a minute later.
+Always true: a failing or long chore delays no other chore. Only one supervisor at a time runs a chore, and the others
+try again a minute later.
 
-Elsewhere: the size and pace of pieces (db/chores.py); what each chore removes (db/schema/functions/091_retention.sql).
+Elsewhere: batch size and pacing (db/chores.py); what each chore deletes (db/schema/functions/091_retention.sql).
 """
 
 import asyncio
@@ -79,7 +79,7 @@ class Retention:
             lambda conn, size: retention_sql.prune(conn, schema, [chore.name], keep=keep, limit=size),
             partial(retention_sql.set_dead_aside, schema=schema, keep=keep) if chore.name == "dead" else None,
         )
-        chore.did(count, more=2 * count >= chore.size)  # some rows of a full piece may have been locked
+        chore.did(count, more=2 * count >= chore.size)  # a batch can be short because rows were locked
 
     async def _tend_partitions(self) -> None:
         schema, keep_s = self._schema, max(self._keep["done"].values())

@@ -1,24 +1,24 @@
-"""Keeps the queue's tables right, whatever happens to producers and workers.
+"""Reaps expired leases, recovers jobs that claims have missed, and publishes lane marks.
 
-Each tick first checks the leases (functions/040_session.sql). If no supervisor has checked them for half a lease, then
-all supervisors stood still, or the database did. Every lease that has expired in that time is given its whole length
-again. Then one supervisor goes on. It gets a transaction-level lock, which the others try and do not wait for:
+Each tick first checks the leases (functions/040_session.sql). If no supervisor has checked them for half a lease, all
+supervisors or the database must have been stalled, so every lease that expired in that time is extended by its full
+length. The one supervisor that gets a transaction-level lock (the others do not wait for it) then continues:
 
     reap        close sessions whose leases were not renewed
     discover    find lanes that were never announced
     low water   find where the unclaimed rows of each lane begin
-    sweep       repair what lies behind the low water of ten seconds ago: late commits, rolled-back claims, jobs of
-                closed sessions. The rest of a lane is swept for 1/50 of the time, and at once after a session was
-                reaped. Of the jobs that wait there, a tick reads one piece, and the next ticks go on.
-    publish     raise a lane's mark if reading from it costs more than a millisecond. Lower it if so many jobs lie
-                behind it that one batch cannot move them, such as the jobs of a long import
+    sweep       repair the range from the low-water mark of ten seconds ago to the current one: late commits,
+                rolled-back claims, jobs of closed sessions. A *full sweep* covers the rest of each lane. It takes
+                2% of the time, starts at once after a reap, and reads the waiting jobs one batch per tick.
+    publish     raise a lane's mark if reading from it costs more than a millisecond. Lower it if more jobs are
+                behind it than one batch can move, such as after a long import.
 
-Always true: only a lease that had expired at the check counts as lost, so a worker loses no lease if the machine is
-suspended between two steps. A supervisor never reaps its own living workers. A published mark is always a low-water
-mark that was computed before. If the lock, the connection or the process is lost in the middle, nothing else is,
-because each tick is one transaction. That has one time limit, so no statement of it is sent once for each lane.
+Always true: only a lease that had already expired at the check is reaped, so suspending the machine between two steps
+costs no worker its lease. A supervisor never reaps its own living workers. A published mark is always a previously
+computed low-water mark. Each tick is one transaction, so losing the lock, the connection or the process midway is
+harmless. The transaction has a single timeout, so it never sends one statement per lane.
 
-The longest delay of a job that no notification announced, once it is its lane's turn:
+The maximum delay of a job that no notification announced, once it is its lane's turn:
 
     stamped less than 250 ms before its commit       250 ms
     otherwise                                        two ticks, and until workers read the lane from its mark
@@ -27,7 +27,7 @@ The longest delay of a job that no notification announced, once it is its lane's
     every worker is idle                             the poll's period in addition, since a sweep wakes no worker
     there was no work for a while                    up to REST_S instead of one tick
 
-At rest, an expired lease of another supervisor is still reaped at once: the tick asks when the next lease expires.
+An idle supervisor still reaps other supervisors' leases promptly, because each tick reads when the next one expires.
 
 Elsewhere: the statements (db/queries/parent.py); what workers do with marks (worker/claim_order.py).
 """
@@ -59,7 +59,7 @@ _DUTY: Final = 50
 _PUBLISH_MS: Final = 1.0
 _LIMIT: Final = 1000
 _PIECE: Final = 50_000
-"""How many jobs above their marks a tick reads, in all lanes together."""
+"""The maximum number of jobs above the lane marks that a tick reads, over all lanes."""
 _LONGEST_FULL_GAP_S: Final = 60.0
 
 log = get_logger("tender")
@@ -84,13 +84,13 @@ class TickReport:
     suspects_due: bool = False
     lanes: dict[Lane, Mark] = field(default_factory=dict)
     rested: bool = False
-    """Whether the service was at rest, so that `lapse_s` was read."""
+    """Whether the supervisor was idle. Only then is `lapse_s` read."""
     lapse_s: float | None = None
     """Seconds until the next lease of another supervisor expires if it is not renewed. None if there is none."""
 
     @property
     def next_in_s(self) -> float:
-        """At rest, the longest time until the next tick; otherwise 0."""
+        """When idle, the maximum time until the next tick; otherwise 0."""
         if not self.rested:
             return 0.0
         return REST_S if self.lapse_s is None else min(REST_S, max(0.0, self.lapse_s) + _LAPSED_S)
@@ -102,7 +102,7 @@ class TickReport:
 
 
 class Sweeper:
-    """Keeps the tables right for one supervisor, whose id is *parent*.
+    """Runs the sweeps of the supervisor whose id is *parent*.
 
     Args:
         resting: Whether there has been no work for a while.
@@ -131,19 +131,19 @@ class Sweeper:
         self._gone = gone
         self._schema = settings.schema_
         self._past: dict[Lane, deque[tuple[float, Mark]]] = {}
-        self._unswept: dict[Lane, Mark] = {}  # where the full sweep goes on
+        self._unswept: dict[Lane, Mark] = {}  # where the full sweep resumes
         self._piece = _PIECE
         self._full_took = 0.0
         self._next_discover = 0.0
         self._next_full = 0.0
 
     async def tick(self) -> TickReport:
-        """Do one round. Raises DatabaseUnavailable or DatabaseError; the next tick starts anew."""
+        """Run one tick. Raises DatabaseUnavailable or DatabaseError; the next tick then starts over."""
         try:
             looked_at = await self._link.call(lambda conn: parent_sql.look(conn, self._schema))
             report = await self._link.call(lambda conn: in_transaction(conn, lambda conn: self._tend(conn, looked_at)))
         except DatabaseUnavailable:
-            # The transaction may have undone the repairs of a full sweep, so the next one must come soon.
+            # The rollback may have undone the repairs of a full sweep, so run the next one soon.
             self._next_full = min(self._next_full, time.monotonic() + RECENT_S)
             raise
         if report.reaped or report.ended:
@@ -194,10 +194,10 @@ class Sweeper:
         full = now >= self._next_full
         started = time.monotonic()
         if full:
-            self._next_full = started + _LONGEST_FULL_GAP_S  # counts even if this sweep runs into its time limit
+            self._next_full = started + _LONGEST_FULL_GAP_S  # applies even if this sweep times out
             if not self._unswept:
                 self._unswept, self._full_took = {water.lane: water.mark for water in waters}, 0.0
-        piece, self._piece = self._piece, self._piece // 4  # it stays smaller if a statement runs into its time limit
+        piece, self._piece = self._piece, self._piece // 4  # stays smaller if a statement times out
         above, cuts = await self._next_piece(conn, piece)
         again = [*(found for water in waters for found in self._ranges(water, now, full)), *above]
         while again:
@@ -235,7 +235,7 @@ class Sweeper:
                 break
         self._piece = min(_PIECE, 2 * piece + 1) if above else piece
         if again:
-            # There is more than fits one transaction: commit this part, and let the next tick go on.
+            # Too much for one transaction: commit this part, and continue in the next tick.
             self._next_full = 0.0
         elif full or above:
             self._unswept = cuts
@@ -248,7 +248,7 @@ class Sweeper:
     async def _publish(
         self, conn: Connection, waters: Sequence[parent_sql.LowWater], lanes: Mapping[Lane, Mark]
     ) -> dict[Lane, Mark]:
-        """Publish and return the marks that are worth it. *lanes* has those that are published now."""
+        """Publish and return the marks that are worth updating. *lanes* holds the currently published marks."""
         ages = bool(self._settings.ageing_s) and any(water.due for water in waters)
         clock = await parent_sql.now(conn, self._schema) if ages else 0.0
         marks = {}
@@ -263,10 +263,10 @@ class Sweeper:
         return marks
 
     async def _next_piece(self, conn: Connection, jobs: int) -> tuple[list[parent_sql.SweepRange], dict[Lane, Mark]]:
-        """The ranges of the next so many *jobs* of the full sweep, and where that goes on afterwards.
+        """Return the ranges for the next *jobs* jobs of the full sweep, and the positions at which it resumes.
 
-        Above its mark no job is out of sight, but a closed session may still hold some. A lane's last range ends where
-        the jobs at gates begin, because no worker can have claimed these.
+        Claims see every job above the mark, but a closed session may still hold some. A lane's last range ends where
+        the parked jobs begin, because no worker can have claimed those.
         """
         if not (starts := self._unswept):
             return [], {}
@@ -277,8 +277,8 @@ class Sweeper:
     def _tells_age(self, water: parent_sql.LowWater, published: Mark, clock: float) -> bool:
         """Whether to publish the mark so that workers see how old the lane's first job is (worker/claim_order.py).
 
-        This is so once the job has waited for the ageing time, and then after each tenth of it. So a young lane never
-        looks like an old one.
+        It is published once the job has waited for the ageing time, and then whenever it has advanced by a tenth of
+        that time. So a lane of recent jobs never looks old.
         """
         ageing_s, mark_s = self._settings.ageing_s, epoch_us(water.mark.at) / 1e6
         aged = water.due and mark_s <= clock - ageing_s
@@ -302,5 +302,5 @@ class Sweeper:
 
 
 def _just_after(mark: Mark) -> str:
-    """Return the time a microsecond after *mark*. This is the front of its lane, where every worker looks."""
+    """Return the time one microsecond after *mark*: the head of the lane, which every worker reads."""
     return mark_at(epoch_us(mark.at) + 1)

@@ -1,21 +1,21 @@
-"""Admits jobs that waited at a gate: for other jobs, their turn, room, or their time. Cancels jobs that expire.
+"""Processes due timers, which admit blocked jobs and enforce deadlines.
 
-    a notification: there are notes     --.
-    the next note falls due               +--> look: pass_gates() takes the notes that are due, and admits the jobs
-    each second, at rest each 30 s        |          that may run
-    50 ms after a look that found notes --'    (at once, if there are more notes than one look takes)
+    a notification about a timer         --.
+    the next timer is due                  +--> check: pass_gates() consumes the due timers, and admits the jobs
+    each second; when idle, each 30 s      |           that may run
+    50 ms after a check that found some  --'    (at once, if its batch was full)
 
-A note says that a gate must be checked. Every supervisor looks. One of them works at a time, and the others come back
-later. When a run ends, it admits the next job by itself if it can, so most jobs with keys do not wait for this.
+A timer (a row of `gate_note`) requests a check of a gate. All supervisors check, but only one at a time, and the others
+retry later. A finishing run admits the next job itself if it can, so most jobs with keys do not wait for a timer.
 
-Always true: a look that fails or is lost loses nothing. It is one statement, and a note is deleted together with its
-effect. Looks are the pieces of a chore (db/chores.py), so neither a burst nor a note that fails stops the gates.
+Always true: a failed or interrupted check loses nothing, because one statement deletes a timer and applies its effect.
+Checks are the batches of a chore (db/chores.py), so neither a burst nor a failing timer stalls the others.
 
-Notes are read from the beginning as long as that is cheap. It is not if an old snapshot keeps dead notes. Then they are
-read from a little before the end of the last look, and from the beginning only for a bounded share of the time. So a
-note may stay unread for up to a minute if its transaction was open for seconds and its notification was lost.
+The table is read from the beginning, unless dead rows kept by an old snapshot make that slow. Then a check starts
+shortly before the end of the previous one, and full reads take a bounded share of the time. So a timer can be missed
+for up to a minute if its transaction was open for seconds and its notification was lost.
 
-If no notification tells this supervisor of the jobs that a look has admitted, the look itself wakes a worker.
+If this supervisor is not receiving notifications, a check that admits jobs wakes a worker directly.
 
 Elsewhere: which jobs may run (features/keys/sql/gates.sql); which expire (features/deadlines/sql/start_within.sql).
 """
@@ -50,7 +50,7 @@ log = get_logger("parent")
 
 
 class TimerRunner:
-    """Checks the gates for one supervisor."""
+    """Processes timers for one supervisor."""
 
     def __init__(
         self, link: Caller, settings: Settings, *, periodic: Periodic, clock: DbClock, idle: IdleBackoff
@@ -63,7 +63,7 @@ class TimerRunner:
         self.on_checked: Callbacks[[parent_sql.Passed]] = Callbacks()
         """Called with the result of each check."""
         self.on_admitted: Callbacks[[]] = Callbacks()
-        """Called after a look that has admitted jobs."""
+        """Called after a check that admitted jobs."""
         self._now = asyncio.Event()
         self._since = 0.0
         self._next_full = 0.0
@@ -71,12 +71,12 @@ class TimerRunner:
         self._at_rest_s = 0.0
 
     def heard(self, at: float) -> None:
-        """Learn of a note with the time *at* (the database's clock). Its transaction may have been open for long."""
+        """Handle a notification about a timer at *at* (database time), which may be well in the past."""
         self._since = min(self._since, at)
         self._now.set()
 
     async def run(self) -> None:
-        """Look until cancelled."""
+        """Check for due timers until cancelled."""
         while True:
             self._wait_s = _EACH_S * random.uniform(0.9, 1.1)
             self._at_rest_s = 0.0

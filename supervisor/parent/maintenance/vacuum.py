@@ -1,19 +1,17 @@
 """Vacuums the tables of a busy queue more often than the server's autovacuum.
 
-    look --rows have died--> vacuum --they are gone--> look again after LOOK_S
-                                    --most are still there--> an old snapshot keeps them: look again after twice the
-                                                              last pause, up to LONGEST_S
+    check --dead rows--> vacuum --they are gone--> check again after LOOK_S
+                                --most remain (an old snapshot needs them)--> double the interval, up to LONGEST_S
 
-By default autovacuum looks once a minute. At 50,000 jobs a second three million rows have died by then, and the table
-and its indexes keep that size for ever. A vacuum every ten seconds takes a fifth of a second there, and keeps them at a
-tenth of that size (`bench sustained`).
+By default, autovacuum checks once a minute. At 50,000 jobs a second, that is three million dead rows, and the table and
+its indexes never shrink again. At that rate, a vacuum every ten seconds takes 0.2 s, and keeps them at a tenth of that
+size (`bench sustained`).
 
-Always true: the connection is closed when a vacuum is done. If this role may not vacuum a table, the log says so and
-the server's autovacuum does the work. At rest no query is sent. Two supervisors may do this at once: the second vacuum
-does nothing.
+Always true: the connection is closed after each vacuum. If this role may not vacuum a table, that is logged and left to
+autovacuum. An idle supervisor checks only once a day. If two supervisors vacuum at once, the second does nothing.
 
 Elsewhere: the statements (db/queries/parent.py); rebuilding indexes, which a vacuum does not make smaller (reindex.py);
-what people see of dead rows (parent/reporting/metrics_refresh.py, doctor/checks/vacuum.py).
+metrics and checks for dead rows (parent/reporting/metrics_refresh.py, doctor/checks/vacuum.py).
 """
 
 import asyncio
@@ -36,7 +34,7 @@ LOOK_S: Final = 10.0
 LONGEST_S: Final = 600.0
 TIMEOUT_S: Final = 3600.0
 _AT_REST_S: Final = 86_400.0
-_SHARE: Final = 0.1  # dead rows per row of a long backlog; below it, reading the whole index is not worth it
+_SHARE: Final = 0.1  # minimum ratio of dead to live rows; below it, scanning the whole index is not worth it
 _LOG_AGAIN_S: Final = 3600.0
 
 log = get_logger("vacuum")
@@ -68,12 +66,12 @@ class Vacuum:
         self._awake = asyncio.Event()
         self._repeats = LogThrottle(_LOG_AGAIN_S)
         self.pause_s = LOOK_S
-        """Seconds until the next look."""
+        """Seconds until the next check."""
         for outcome in ("done", "in_vain"):
             metrics().vacuums.labels(outcome)  # starts at 0, so that the first one counts as an increase
 
     async def run(self) -> None:
-        """Look until cancelled. If the settings leave this to the server, return at once."""
+        """Check until cancelled. Return at once if the settings leave vacuuming to the server."""
         while self._dead_rows:
             self._awake.clear()
             await self._idle.wait(self._awake, self.pause_s * random.uniform(0.9, 1.1), _AT_REST_S)

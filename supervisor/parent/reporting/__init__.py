@@ -1,1 +1,1 @@
-"""Reports on the service and the database: metrics, throughput, what workers run."""
+"""Reports on the supervisor and the database: health, metrics, throughput and running jobs."""

@@ -1,10 +1,10 @@
-"""Turns figures of the database into gauges, and decides which label values they get and what is left out.
+"""Converts database statistics into gauges, with a bounded set of label values.
 
-Queues that neither handlers nor settings name are combined as "other". Their numbers are added, and of their ages the
-greatest counts. A figure that the database could not give is missing and not zero.
+Queues that appear in neither the handlers nor the settings are combined as "other", with the sum of their counts and
+the maximum of their ages. A value that the database could not provide is omitted, not reported as zero.
 
-Elsewhere: the figures (db/queries/database_health.py); the gauges and what they mean (metrics/gauges.py); those of the
-outbox (outbox/outbox_metrics.py).
+Elsewhere: the queries (db/queries/database_health.py); the gauges' definitions (metrics/gauges.py); the outbox's gauges
+(outbox/outbox_metrics.py).
 """
 
 from collections.abc import Iterable
@@ -56,7 +56,7 @@ def of_queues(depths: Depths) -> Values:
 
 
 def of_gates(gates: Gates | None) -> Values:
-    """Return the gauges of jobs at gates and in steps, or none if counting took too long."""
+    """Return the gauges of blocked jobs and waiting workflows, or none if counting timed out."""
     if gates is None:
         return {}
     return {

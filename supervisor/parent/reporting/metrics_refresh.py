@@ -1,15 +1,14 @@
-"""Reads the figures of the queues and their tables for /metrics, and writes the tally, on a timer.
+"""Periodically reads queue and table statistics (*figures*) for /metrics, and writes the throughput counts (*tally*).
 
     every SUPERVISOR_WATCH_EVERY_S        depths and ages of the queues; the tally; the history of backlogs
-    six times less often                  sizes, dead rows, bloat, snapshots, slots; jobs at gates; failures; stuck jobs
+    six times less often                  sizes, dead rows, bloat, snapshots, slots; blocked, failed and stuck jobs
 
-At rest (parent/idle_backoff.py) this happens 2.5 times less often. A scrape reads nothing from the database. Figures
-are shown for three intervals. If the database does not answer, they are left off the page after that, and the age of
-the last refresh goes on growing.
+An idle supervisor (parent/idle_backoff.py) refreshes 2.5 times less often. A scrape never queries the database. Values
+expire after three intervals, so they disappear during an outage, while the age of the last refresh keeps growing.
 
-Supervisors take turns at the counts that cost much (db/queries/figures.py). One without /metrics counts only the
-queues, for `status` and the dashboard: only twice a minute while that is cheap, and at rest only while jobs are due
-or running.
+Supervisors take turns at expensive counts and share the results (db/queries/figures.py). A supervisor without /metrics
+counts only the queues, for `status` and the dashboard. It does so twice a minute if counting is cheap, and when idle
+only while jobs are due or running.
 
 Always true: a slow query here delays neither a renewal nor a poll.
 
@@ -60,7 +59,7 @@ log = get_logger("watch")
 
 
 class MetricsRefresh:
-    """Reads the figures regularly. *listed* says whether a page shows them; the tally is written in any case."""
+    """The refresh loop. *listed* is whether /metrics is served; the tally is written in any case."""
 
     def __init__(
         self,
@@ -111,12 +110,12 @@ class MetricsRefresh:
             await self._idle.wait(self._now_awake, self._every * random.uniform(0.9, 1.1), self._every * _AT_REST)
 
     async def finish(self) -> None:
-        """Write the last counts at the end of the service. Raises what Link.call does."""
+        """Write the final counts at shutdown. Raises what Link.call does."""
         self._tally.take()
         await self._tally.write()
 
     async def _figure(self, figure: SharedFigure[T], every_s: float) -> tuple[T, float]:
-        """Return what another supervisor has counted, and its age in seconds. Count if it is this one's turn."""
+        """Return another supervisor's shared result and its age in seconds, or count if it is our turn."""
         call, schema, was_cheap = self._link.call, self._schema, figure.name in self._cheap
         if not was_cheap and (shared := await call(lambda conn: figure.shared_or_turn(conn, schema, every_s))):
             return shared
@@ -130,7 +129,7 @@ class MetricsRefresh:
         return counted, 0.0
 
     async def _depths(self) -> tuple[Depths, float]:
-        """Return the figure of the queues, as `_figure` does, and add it to the history of their backlogs."""
+        """Return the queue depths as `_figure` does, and record them in the backlog history."""
         found, age_s = await self._figure(DEPTHS, self._every)
         if self._now() >= self._record_due and any(one.due for one in found.queues):
             self._record_due = self._now() + _RECORD_EVERY_S
@@ -139,7 +138,7 @@ class MetricsRefresh:
 
     async def _for_others(self) -> None:
         found, _ = await self._depths()
-        # A supervisor whose workers all hang is at rest too, while the backlog grows.
+        # A supervisor whose workers all hang also appears idle, while the backlog grows.
         self._may_have_jobs = any(one.due or one.running for one in found.queues)
         if DEPTHS.name in self._cheap:
             self._unlisted_due = self._now() + _UNLISTED_EVERY_S

@@ -1,11 +1,11 @@
-"""The group that reports on the service.
+"""Wires up the reporting group: health endpoints, metrics and status.
 
-    health server       /livez, /readyz and /metrics, from the start of the service to its end
-    metrics_refresh     figures of the database, and how many runs ended how
-    running_jobs        what workers run now
-    runfile             the state of the service, for `supervisor drain`
+    health server       /livez, /readyz and /metrics, for the supervisor's whole lifetime
+    metrics_refresh     database statistics, and counts of runs by outcome
+    running_jobs        the jobs that workers are running
+    runfile             the supervisor's state, for `supervisor drain`
 
-Always true: no answer waits for the database or a worker.
+Always true: no HTTP response waits for the database or a worker.
 """
 
 from functools import partial
@@ -26,7 +26,7 @@ from supervisor.runtime.health_server import HealthServer
 
 
 class Reporting:
-    """The reports on one service."""
+    """The reporting components of one supervisor."""
 
     def __init__(self, common: Common, workers: Workers, dispatch: Dispatch, features: ParentFeatures) -> None:
         settings = common.settings
@@ -73,23 +73,23 @@ class Reporting:
             self._server.start()
 
     def start(self) -> None:
-        """Start to read figures."""
+        """Start the periodic reports."""
         self._background.start("showing", self._running_jobs.run)
         self._background.start("watch", self._refresh.run)
 
     def say_state(self, state: ServiceState) -> None:
-        """Report that the service is in *state* now."""
+        """Publish the supervisor's new *state*."""
         self._common.health.set_state(state)
         self._runfile.write(state=str(state), **self._names, health_port=self.port)
         self._dispatch.heartbeat.beat_now()  # `supervisor status` reads it from the database
 
     def say_drained(self) -> None:
-        """Report that all work has ended. The service stays until it is asked to exit."""
+        """Report that the drain has finished. The process keeps running until it is asked to exit."""
         self._runfile.write(state="drained", **self._names)
         self._dispatch.heartbeat.beat_now()
 
     async def stop(self) -> None:
-        """Read no more figures. The health server goes on until `close`."""
+        """Stop the periodic reports. The health server runs until `close`."""
         await self._background.stop()
 
     async def write_last_counts(self) -> None:
@@ -97,7 +97,7 @@ class Reporting:
         await self._refresh.finish()
 
     def close(self) -> None:
-        """Stop the health server and remove the files of this service."""
+        """Stop the health server and remove this supervisor's files."""
         self._common.health.set_state(ServiceState.STOPPED)
         if self._server is not None:
             self._server.stop()

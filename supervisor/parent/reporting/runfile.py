@@ -1,9 +1,9 @@
-"""A small file for each parent, with its pid and its state. `supervisor drain` reads it.
+"""A pid file for each parent, which also holds its state. `supervisor drain` reads it.
 
-    run_dir/parent-<pid>.json     replaced as a whole at each change, deleted with the parent
+    run_dir/parent-<pid>.json     replaced atomically on each change, deleted at exit
 
-Always true: a file counts only while the process that wrote it exists. If another process gets the same pid later, its
-start time is different, so it never gets a signal.
+Always true: a file is valid only while the process that wrote it exists. A process that reuses the pid has a different
+start time, so it is never signalled by mistake.
 """
 
 import contextlib
@@ -24,7 +24,7 @@ class RunFile:
         self._started = started(os.getpid())
 
     def write(self, **facts: Any) -> None:
-        """Write the state. If the directory cannot be written, only `supervisor drain` does not work."""
+        """Write the state. Errors are ignored, since only `supervisor drain` depends on the file."""
         whole = {"pid": os.getpid(), "started": self._started, **facts}
         with contextlib.suppress(OSError):
             self.path.parent.mkdir(parents=True, exist_ok=True)
@@ -39,7 +39,7 @@ class RunFile:
 
 
 def living(run_dir: Path) -> list[dict[str, Any]]:
-    """Return what the files of running parents say, and delete the files of dead ones."""
+    """Return the contents of the files of running parents, and delete the files of dead ones."""
     found = []
     for path in sorted(run_dir.glob("parent-*.json")):
         try:

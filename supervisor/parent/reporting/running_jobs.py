@@ -1,12 +1,11 @@
-"""Writes to the database what this supervisor's workers run now, for people to see.
+"""Publishes the jobs that this supervisor's workers are running, for the dashboard.
 
     not watched         at each renewal interval
-    watched             each second; the dashboard says so by a notification, which is valid for some seconds
+    watched             each second; the dashboard requests this with a notification that is valid for some seconds
 
-It reads the scoreboards. So it costs the workers nothing, and shows what they really do, not what they were asked to
-do.
+The data comes from the scoreboards, so it costs the workers nothing and shows what they are actually doing.
 
-Always true: no decision depends on it. If a write fails, no job suffers, and the next round tries again.
+Always true: no decision depends on this report. A failed write affects no job, and the next iteration retries.
 
 Elsewhere: the notification (`look` in db/queries/dashboard.sql, parent/dispatch/notifications.py); the page that shows
 this (dashboard/worker_reports.py).
@@ -32,7 +31,7 @@ _MOST_JOBS: Final = 100
 
 
 class RunningJobsReport:
-    """Writes regularly what the workers run."""
+    """Periodically writes the running jobs to the database."""
 
     def __init__(self, link: Caller, settings: Settings, *, periodic: Periodic, fleet: Fleet, clock: DbClock) -> None:
         self._link = link
@@ -44,7 +43,7 @@ class RunningJobsReport:
         self._now = asyncio.Event()
 
     def looked_at(self, seconds: float) -> None:
-        """Note that a person watches, for at least so many *seconds*."""
+        """Report once a second for the next *seconds*, because someone is watching."""
         now = time.monotonic()
         if now >= self._looked_at_until:
             self._now.set()

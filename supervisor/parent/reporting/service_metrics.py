@@ -1,6 +1,6 @@
-"""The gauges of the service on /metrics.
+"""The gauges on /metrics that describe the supervisor itself.
 
-Always true: the thread that serves the page may call this. It sends no request to the database or a worker.
+Always true: this is safe to call from the thread that serves the page. It queries neither the database nor a worker.
 
 Elsewhere: the figures of the database (database_metrics.py); what the gauges mean (metrics/gauges.py).
 """
@@ -13,7 +13,7 @@ from supervisor.runtime.version import VERSION
 
 
 def of_service(health: HealthState, *, renewed_at: float) -> Values:
-    """Return the gauges of the service. *renewed_at* is when leases were last renewed, in monotonic seconds."""
+    """Return the supervisor's gauges. *renewed_at* is when leases were last renewed, in monotonic seconds."""
     degraded, lateness = health.degraded(), health.lateness
     return {
         "build_info": {(VERSION,): 1},

@@ -1,4 +1,4 @@
-"""The first lines of a service whose log is `short`: its database, its dashboard and its handlers.
+"""The startup banner of the `short` log format, which shows the database, the dashboard and the handlers.
 
 The other formats have these facts in the fields of `supervisor.starting` and `worker.ready`.
 
@@ -21,7 +21,7 @@ log = get_logger("parent")
 
 
 def greet(settings: Settings, fleet: Fleet, health_port: int | None) -> None:
-    """Say what is known now. The handlers follow when the first worker has imported them."""
+    """Log the banner. The line with the handlers follows when the first worker has imported them."""
     shown, chosen = settings.redacted(), settings.chosen()
     workers = f"{settings.processes} worker{'s' if settings.processes != 1 else ''}"
     _say("", f"pg-supervisor {VERSION}, {workers} (every event: SUPERVISOR_LOG_FORMAT=console)")

@@ -1,13 +1,13 @@
-"""Adds what this service's workers have counted to the tables `tally` and `run_stats`, which the charts read.
+"""Adds the workers' metric counters to the tables `tally` and `run_stats`, which the charts read.
 
-Workers do nothing for this: the figures are those of their metrics. If no run has started or ended, nothing is sent.
+This costs the workers nothing extra. If no run has started or finished, nothing is sent.
 
-    take    every few seconds: note by how much the counters have grown since the last time, under the present minute
-    write   add this in one transaction; counts that the database did not take are kept and added later
+    take    every few seconds: assign the counters' increase since the last call to the current minute
+    write   add these counts in one transaction; if that fails, keep them for the next write
 
-Always true: nothing is added twice. If the answer to a commit was lost, the server is asked what became of that
-transaction before anything more is added. The counts that are kept while the database is away are bounded. Above
-MOST_KEPT rows the oldest ones are combined into one minute: their times get coarser, but the counts stay right.
+Always true: nothing is counted twice. If the reply to a commit is lost, the transaction's status is queried before
+anything more is added. Memory is bounded during an outage: above MOST_KEPT rows, the oldest are merged into one minute,
+which loses time resolution but no counts.
 
 Two things can be missing: the last few seconds of a supervisor that was killed, and the runs that its orphaned workers
 still finished.
@@ -32,9 +32,9 @@ from supervisor.errors import DatabaseUnavailable
 from supervisor.runtime.clock import DbClock
 
 MOST_KEPT: Final = 5_000
-_ROUNDING: Final = 1e-6  # sums of seconds differ by less if the files are read in another order
+_ROUNDING: Final = 1e-6  # float sums vary by less than this with the order in which files are read
 
-# The tally has one word for all jobs that were put back uncharged.
+# The tally counts all of these uncharged requeues as "released".
 _EVENTS: Final = {"suspect": "released", "interrupted": "released", "unknown": "released"}
 
 Figure: TypeAlias = tuple[str, str, str, str]
@@ -43,7 +43,7 @@ _Rows: TypeAlias = dict[tuple[int, str, str], Stats]  # by minute, queue and kin
 
 
 def counted_runs(directory: Path) -> dict[Figure, float]:
-    """Return what the processes have counted in *directory* since the service started."""
+    """Return the totals in the metrics files in *directory*, since the supervisor started."""
     found: dict[Figure, float] = defaultdict(float)
 
     def read(name: str, *labels: str) -> ItemsView[tuple[str, ...], float]:
@@ -88,7 +88,7 @@ class Throughput:
         self._unsure: tuple[str, _Rows] | None = None
 
     def take(self) -> None:
-        """Note by how much the counters have grown."""
+        """Buffer the counters' increase since the last call."""
         minute = int(self._clock.now()) // MINUTE_S * MINUTE_S
         rows: _Rows = defaultdict(Stats)
         for figure, total in self._totals().items():
@@ -138,7 +138,7 @@ class Throughput:
             raise
 
     async def _resolve(self) -> None:
-        """Find out what became of the transaction whose answer was lost."""
+        """Find out whether the transaction whose reply was lost has committed."""
         assert self._unsure is not None
         xid, rows = self._unsure
         fate = await self._link.call(lambda conn: parent_sql.transaction_fate(conn, self._schema, xid))

@@ -1,1 +1,1 @@
-"""The processes of a service: how they are started, watched and ended, and what happens to the jobs they held."""
+"""Starts, monitors and stops the supervisor's child processes, and recovers the jobs of dead workers."""

@@ -1,9 +1,9 @@
 """Starts, restarts and stops the companion process, which runs Celery's beat and the signals of Celery's main process.
 
-    a worker asks for it --> started, as a worker is --> exits, or stays silent and is killed --> started again
-    the drain begins --> it is told --> all workers have ended --> it is told again --> it exits, or is killed
+    a worker requests it --> started like a worker --> exits, or is killed as unresponsive --> restarted
+    drain begins --> send DRAINING --> all workers have exited --> send DRAINED --> it exits, or is killed
 
-Always true: there is at most one. The workers go on, whatever happens to it.
+Always true: there is at most one companion. Its failures never affect the workers.
 
 Elsewhere: the process itself (worker/celery_companion.py); the messages (wire/companion.py).
 """
@@ -30,7 +30,7 @@ from supervisor.wire.worker_config import COMPANION, WorkerConfig
 
 _RETRY_S: Final = 1.0
 _STEADY_S: Final = 10.0
-"""After an exit, beat counts as failing for so long. A process that exits again and again then never looks healthy."""
+"""Beat is reported as failing for this long after an exit, so that a crash loop never looks healthy."""
 _LOOK_EVERY_S: Final = 0.01
 _WAIT_S: Final = 10.0
 _KILL_S: Final = 0.2
@@ -65,20 +65,20 @@ class CompanionProcess:
             self._task = asyncio.get_running_loop().create_task(self._run(config))
 
     def draining(self) -> None:
-        """Say that the stop has begun."""
+        """Tell the process that the drain has begun."""
         if not self._stopping and self._spawned is not None:
             self._touch(DRAINING_NAME)
         self._stopping = True
         self._tell(DRAINING)
 
     async def drained(self, deadline: Callable[[], float]) -> None:
-        """Say that all workers have ended. Wait for the process until *deadline* (monotonic), which may move nearer."""
+        """Tell the process that all workers have exited, and wait for it until *deadline* (monotonic; may shrink)."""
         self._tell(DRAINED)
         while self._spawned is not None and time.monotonic() < deadline():  # noqa: ASYNC110 - the deadline moves
             await asyncio.sleep(_LOOK_EVERY_S)
 
     async def stop(self) -> None:
-        """Give the process a last moment, and then kill it."""
+        """Give the process a short grace period, then kill it."""
         self.draining()
         until = time.monotonic() + GOODBYE_S - _KILL_S
         await self.drained(lambda: until)
@@ -143,7 +143,7 @@ class CompanionProcess:
         loop, rest, silent_s = asyncio.get_running_loop(), b"", 0.0
         while silent_s < START_S:
             try:
-                async with asyncio.timeout(_WAIT_S):  # short waits, so that a pause of the whole machine counts little
+                async with asyncio.timeout(_WAIT_S):  # short waits, so that a machine-wide pause counts only once
                     data = await loop.sock_recv(spawned.stack_socket, _READ_BYTES)
             except TimeoutError:
                 silent_s += _WAIT_S

@@ -1,10 +1,10 @@
-"""How many jobs each worker of this service runs at a time.
+"""Applies changes of the concurrency (the number of slots per worker) at run time.
 
     SUPERVISOR_CONCURRENCY, or what an operator has set since the start (`supervisor slots`) --> every worker
 
-Always true: a worker that starts later gets the present number. It is at most what the scoreboards have room for.
+Always true: a worker that starts later gets the current value. It never exceeds the capacity of the scoreboards.
 
-Elsewhere: who reads what an operator has set (parent/dispatch/heartbeat.py); one worker's slots (worker/executor.py).
+Elsewhere: reading the operator's value (parent/dispatch/heartbeat.py); one worker's slots (worker/executor.py).
 """
 
 from supervisor.parent.workers.fleet import Fleet
@@ -26,7 +26,7 @@ class WorkerSlots:
         fleet.on_ready.add(lambda worker, _: self._tell(worker))
 
     def set(self, count: int | None) -> None:
-        """Give each worker *count* slots; None: as the settings say."""
+        """Give each worker *count* slots. None restores the value from the settings."""
         wanted = self._settings.concurrency if count is None else min(count, self._settings.most_slots)
         if wanted == self.count:
             return

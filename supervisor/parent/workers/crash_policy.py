@@ -1,29 +1,28 @@
 """Decides what happens to the jobs that a dead worker held.
 
-The scoreboard outlives the worker. It says for each job whether it was started and whether its handler had returned.
-Together with the cause of the death this decides:
+The scoreboard outlives the worker, and shows for each job whether it had started and whether its handler had returned.
+That and the cause of death determine the outcome:
 
-    entry      the worker died by itself     the parent killed it, or interrupted the job
-    returned   as the handler ended          as the handler ended
-      with a result: released, untouched     released, untouched    (the result was lost with the worker)
-    started    alone: crashed (charged)      its own deadline passed: failed (charged an attempt)
-                                             cancelled by force: cancelled
-               several: suspect (each next   any other reason: interrupted (uncharged)
-               runs alone, uncharged)
-      with progress: alone: crashed, due at  the same
-                     once; several: interrupted
-    claimed    released, untouched           released, untouched
+    entry                        the worker crashed                  the parent killed it, or interrupted the job
+    claimed                      released                            released
+    started                      alone: crashed (charged)            its own timeout: failed (uses an attempt)
+                                 with others: suspect (uncharged;    cancelled by force: cancelled
+                                 runs alone next)                    any other reason: interrupted (uncharged)
+    started, with progress       alone: crashed, and due at once     the same as for started
+                                 with others: interrupted
+    returned                     the handler's outcome               the handler's outcome
+    returned a result to store   released (the result is lost)       released
 
-If the worker's own code failed, it is unknown whether a job caused this. All running jobs are suspects. A suspect is
-charged only if it runs alone and the worker's code fails again. If it were never charged, a handler that breaks the
-worker's code would be run again for ever.
+If the worker's own code failed, a job may or may not have caused it, so all running jobs become suspects. A suspect is
+charged only if the worker's code fails again while it runs alone. Without that charge, a handler that breaks the
+worker's code would be retried forever.
 
-A run has made progress if it has stored the end of a step. The next run goes on after that step, so it cannot die in
-the same place without this being noticed: that run makes no progress before it dies. So such a job need not wait, and
-long jobs do not have to run alone because one worker was killed.
+A run has made *progress* if it has recorded a completed step. The next run resumes after that step, so a repeated crash
+at the same place is still detected: that run dies without progress. A job with progress therefore needs no backoff, and
+long workflows need not run alone because one worker was killed.
 
-Always true: at most one job is charged for one death. If the parent killed the worker, only the job that was the reason
-can be charged. A write changes nothing if the job's lease has moved on: every write carries the session and the token.
+Always true: at most one job is charged per death. If the parent killed the worker, only the job that caused the kill
+can be charged. Every write carries the session and the token, so it has no effect if the job's lease was lost.
 
 Elsewhere: the scoreboard (wire/scoreboard.py); what each event costs the job (`move` in functions/060_settle.sql); the
 jobs of a lost machine, which leaves no scoreboard (functions/070_sweep.sql).
@@ -41,14 +40,14 @@ from supervisor.wire.scoreboard import Phase, ScoreboardEntry, ScoreboardSnapsho
 
 @dataclass(frozen=True, slots=True)
 class Death:
-    """How a worker ended.
+    """How a worker exited.
 
     Attributes:
         why: The cause as text, with the exit code or the signal.
-        caused: None if the worker died by itself. Otherwise why it was ended or left: deadline, cancel, drain, fence,
+        caused: None for a crash. Otherwise why it was killed or exited: deadline, cancel, drain, fence,
             recycle, or fault (an error in the worker's own code, which a job may or may not have caused).
-        trace: What the interpreter wrote as it died: where each thread was.
-        stacks: Where the runs were for which it was killed, by job and token.
+        trace: The stack traces of all threads, as the interpreter wrote them when it died.
+        stacks: The stack traces of the runs that caused the kill, by job and token.
     """
 
     why: str
@@ -98,11 +97,10 @@ def _outcome(entry: ScoreboardEntry, started: list[ScoreboardEntry], death: Deat
 def uncounted(
     board: ScoreboardSnapshot, settlements: Sequence[Settlement], became: Mapping[int, str], *, live: bool, begun: int
 ) -> tuple[list[tuple[ScoreboardEntry, str]], list[ScoreboardEntry]]:
-    """Return the runs that are stored but missing in the dead worker's metrics, each with its outcome, and the released
-    ones.
+    """Return the runs missing from the dead worker's metrics: finished runs with their outcomes, and released jobs.
 
-    A worker counts a batch of runs when the database has answered. It then takes them off its scoreboard, and notes
-    there how many it has counted. It may have died at any point in between:
+    When the database confirms a batch of runs, a worker counts them, removes them from its scoreboard, and records its
+    total there. It may have died between any two of these steps:
 
         settled by us now                      the worker had not counted them
         returned, not settled, session live    the database had stored them before, and the worker was about to
@@ -113,7 +111,7 @@ def uncounted(
         live: Whether the worker's session still held its leases.
         begun: How many runs the worker's metrics files have beyond the number on its scoreboard.
     """
-    # The database answers by job. If a job had several runs, only the latest had a lease, and the answer is about it.
+    # Results are per job. If a job had several runs, only the latest held the lease, so the result applies to it.
     events = {item.id: item.outcome.event for item in sorted(settlements, key=lambda item: item.token)}
     latest = {entry.job_id: entry for entry in sorted(board.entries, key=lambda entry: entry.token)}
     ended: list[tuple[ScoreboardEntry, str]] = []

@@ -1,14 +1,14 @@
-"""Puts back the jobs of dead workers: stores what crash_policy.py decides, and counts and announces it.
+"""Recovers the jobs of dead workers: stores the outcomes that crash_policy.py decides, and reports them.
 
     scoreboard, death --judge--> settlements --one transaction--> jobs moved, sessions closed
-                                     ^              |
-                                     '-- the database is away: try again, with growing pauses, for as long as it takes
-                                                    |
-                            counted:    runs that are stored and that the worker has not counted itself
-                            announced:  when jobs are due again, suspects, a line in the log
+                                      ^              |
+                                      '-- on a database error: retry with backoff, indefinitely
+                                                     |
+                          counted:    stored runs that the worker had not counted itself
+                          announced:  due times of requeued jobs, suspects, a line in the log
 
-Always true: a recovery delays nothing else. The dead worker is replaced in the meantime. Its scoreboard stays
-until the recovery has ended.
+Always true: a recovery delays nothing else, and the dead worker is replaced in the meantime. Its scoreboard stays open
+until the recovery has finished.
 
 Elsewhere: the rules (crash_policy.py); how a death is noticed, and its cause (fleet.py).
 """
@@ -46,14 +46,14 @@ log = get_logger("fleet")
 
 
 class CrashRecovery:
-    """The recoveries of one parent's workers.
+    """Recovers the jobs of this parent's dead workers.
 
     Args:
         on_due: Called with the seconds until a recovered job is due again.
-        on_suspects: Called with the seconds until a job that may have killed its worker is due again, and whether other
-            jobs of that worker go on now.
-        on_recovered: Called when a dead worker's session has ended. If a claim was under way when the worker died, it
-            has leased jobs that are on no scoreboard. Only a sweep finds them.
+        on_suspects: Called with the seconds until a suspect is due again, and whether the worker also had
+            interrupted jobs that resume now.
+        on_recovered: Called when a dead worker's session is closed. A claim that was in flight when it died has
+            leased jobs that are on no scoreboard, and only a sweep finds them.
     """
 
     def __init__(
@@ -83,7 +83,7 @@ class CrashRecovery:
 
     @property
     def under_way(self) -> bool:
-        """Whether some recovery has not ended."""
+        """Whether any recovery is in progress."""
         return not self._done.is_set()
 
     async def wait(self, timeout_s: float) -> bool:
@@ -96,12 +96,12 @@ class CrashRecovery:
         return True
 
     async def run(self, worker: WorkerProcess, board: ScoreboardSnapshot, death: Death) -> None:
-        """Put back the jobs of a dead worker. Returns when the database has stored this."""
+        """Recover the jobs of a dead worker. Returns once their outcomes are stored."""
         self._under_way += 1
         self._done.clear()
         started = time.monotonic()
-        # Read this first: the next worker with this number counts in the same files, perhaps before the database
-        # answers.
+        # Read this first: the replacement worker writes to the same metrics files, and may start before the database
+        # replies.
         begun = round(self.counted_by(worker.number) - worker.counted_before - board.counted)
         settings = self._settings
         settlements = judge(board, death, base_s=settings.retry_base_s, cap_s=settings.retry_cap_s)

@@ -1,19 +1,19 @@
-"""Lets suspects run, but never so many that other jobs starve.
+"""Schedules the isolated runs of crash suspects, without starving other jobs.
 
-    a death with several running jobs, or a look at the lanes --> due --> ask a worker to isolate: the new one that
-    replaces the dead one, or the least busy one
+    a death with several running jobs, or a poll --> due --> ask a worker to isolate: the dead worker's
+    replacement, or the least busy one
     its answer, or its death --> a pause as long as the spell --> the next spell
 
-A spell is the time in which a worker runs suspects alone. At most a quarter of the workers, and at least one, isolate
-at once. After a spell, the next one starts only when the same time has passed again, unless a worker has nothing else
-to do. With fewer than four workers, spells are short.
+A *spell* is a period in which a worker runs only suspects, one at a time. At most a quarter of the workers, and at
+least one, isolate at once. The pause after a spell is skipped if a worker is idle. With fewer than four workers, spells
+are short.
 
-A new worker runs nothing yet, so it can isolate at once. But if other jobs of the dead worker go on after their last
-step, they need its slots first.
+A new worker has no jobs, so it can isolate immediately. It is not preferred if interrupted workflows of the dead worker
+need its slots to resume.
 
-Any other worker must become quiet before it can isolate: its running jobs must end. It has a limited time for this, its
-patience. If this passes, a worker is asked again after ten times as long, with twice the patience, up to a minute. So
-suspects wait behind long jobs, but long jobs never wait behind suspects for more than that.
+Any other worker must first become *quiet* by finishing its running jobs, within a timeout (its *patience*). If that
+expires, a worker is asked again after ten times as long, with twice the patience, up to a minute. So suspects may wait
+for long jobs, but a worker never waits longer than its patience to become quiet.
 
 Elsewhere: what a worker does (worker/crash_suspects.py).
 """
@@ -54,25 +54,23 @@ class SuspectTurns:
         self._begun: dict[int, float] = {}  # pid -> when it was asked
         self._patience_s = _PATIENCE_S
         self._not_before = 0.0
-        self._new_until = 0.0  # until then, a new worker is the one to ask
+        self._new_until = 0.0  # until then, prefer a new worker
         self._timer: asyncio.TimerHandle | None = None
 
     def due(self) -> None:
-        """Note that suspects may be due."""
+        """Ask a worker to isolate when possible, because suspects may be due."""
         self._due = True
         self._grant()
 
     def recovered(self, seconds: float, others: bool) -> None:
-        """Note that a job of a dead worker is a suspect, due in so many seconds.
-
-        Args:
-            others: Whether other jobs of that worker go on now.
+        """Schedule isolation for a suspect that is due in *seconds*. *others* is whether the dead worker also had
+        interrupted jobs that resume now.
         """
         self._new_until = 0.0 if others else time.monotonic() + seconds + _BIRTH_S
         asyncio.get_running_loop().call_later(seconds, self.due)
 
     def fresh(self, worker: WorkerProcess) -> None:
-        """Note that *worker* has not looked for jobs yet."""
+        """Ask the new *worker* to isolate before its first claim, if suspects are waiting for it."""
         now = time.monotonic()
         if self._due and self._not_before <= now < self._new_until and len(self._begun) < self._at_once:
             self._ask(worker)
@@ -102,7 +100,7 @@ class SuspectTurns:
         worker.tell(Isolate(self._patience_s, self._spell_s))
 
     def answered(self, worker: WorkerProcess, answer: Isolated) -> None:
-        """Note that a spell of *worker* is over."""
+        """Handle the end of *worker*'s spell, and schedule the next one."""
         took = time.monotonic() - self._begun.pop(worker.pid, time.monotonic())
         if not answer.quiet:
             self._idle(_NOISE_PER_QUIET * self._patience_s)

@@ -1,4 +1,4 @@
-"""Describes in words why a process died."""
+"""Describes why a process exited, for logs, stored errors and metric labels."""
 
 import signal
 from typing import Final
@@ -6,7 +6,7 @@ from typing import Final
 from supervisor.runtime import exit_codes
 
 OUT_OF_MEMORY: Final = "memory"
-"""The parent ended a worker before the kernel would have. It counts like a kill by the kernel."""
+"""The parent killed a worker to forestall the kernel's OOM killer. This counts as a crash."""
 
 _CODES = {
     exit_codes.OK: "it exited with code 0: something in it called os._exit(0)",

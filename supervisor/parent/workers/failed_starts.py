@@ -1,12 +1,12 @@
-"""Workers that end before they are ready: when the next one is started, and when the service gives up.
+"""Backoff for workers that exit before they are ready, and the rule for when the supervisor gives up.
 
     first failed start      the next worker starts at once
-    each further one        one start at a time for the whole service, after a pause that doubles up to a limit
+    each further one        one start at a time for the whole supervisor, after a delay that doubles up to a limit
     a worker is ready       all missing workers start at once, and the count starts again at 0
-    no worker ever was      the service ends after a few more failures than it has workers
+    no worker ever was      the supervisor exits after a few more failures than it has workers
 
-Always true: a cause that ends a worker at its start (a library, a limit, the machine) ends every worker. So the pause
-is for the whole service and not for one worker.
+Always true: the backoff is shared by all workers, because whatever prevents one from starting (a library, a resource
+limit, the machine) affects them all.
 
 Elsewhere: deaths of workers that have been ready (restart_backoff.py).
 """
@@ -20,11 +20,11 @@ from supervisor.runtime.pauses import wait_at_most
 from supervisor.settings import Settings
 
 _MORE_TRIES: Final = 8
-_LONGEST_S: Final = 300.0  # gives up after this time without a ready worker, for starts that take long
+_LONGEST_S: Final = 300.0  # give up after this long without a ready worker, in case each start is slow
 
 
 class FailedStarts:
-    """The starts of one service's workers."""
+    """Counts the consecutive failed starts of one supervisor's workers."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings = settings
@@ -60,7 +60,7 @@ class FailedStarts:
 
     @property
     def hopeless(self) -> bool:
-        """Whether no worker was ever ready after enough tries."""
+        """Whether to give up, because no worker has ever become ready despite enough attempts."""
         tried = self.deaths >= self._settings.processes + _MORE_TRIES
         return not self._ever and (tried or (self.deaths > 1 and time.monotonic() - self._began > _LONGEST_S))
 

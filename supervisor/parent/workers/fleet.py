@@ -1,16 +1,16 @@
-"""The workers of one parent. Each has a number. When a worker is gone, a new one gets its number.
+"""The pool of worker processes. Each worker has a number, which its replacement inherits.
 
     spawn --------> starting --> ready --> ... --> exited
-                                                     |-- put its jobs back  (crash_recovery.py)
+                                                     |-- recover its jobs   (crash_recovery.py)
                                                      '-- restart            (by the rules in worker_states.py)
 
 Log lines and stored reports call this number `slot`. That name is public, so it stays.
 
-Always true: at most one living worker has each number. A death never waits for the database: the next worker is forked
-at once, while the recovery is retried until the database has answered.
+Always true: at most one living worker has each number. A restart never waits for the database: the replacement is
+forked at once, while the recovery is retried until it succeeds.
 
-A worker that crashes is started again at once, within a budget. Beyond it the delay doubles, but the restarts never
-stop. After failed starts the pauses grow as well, and a service that never had a ready worker ends.
+A crashed worker restarts immediately while its restart budget lasts, and then with exponential backoff, indefinitely.
+Failed starts also back off, and a supervisor that never had a ready worker eventually exits.
 
 Elsewhere: one worker (worker_process.py); failed starts (failed_starts.py); how long a worker may stay in a state
 (stuck_workers.py); what happens to its jobs (crash_policy.py, crash_recovery.py); when a worker is replaced before it
@@ -73,9 +73,9 @@ class Fleet:
     """All workers of one parent.
 
     Args:
-        config: Returns what the worker with a number is started with.
+        config: Returns the configuration for the worker with a given number.
         link: The connection that recoveries use.
-        once_declared: Calls its argument once jobs that are added by name get the options of their handlers.
+        once_declared: Calls its argument once the handlers' options are stored in the database.
     """
 
     def __init__(
@@ -108,10 +108,9 @@ class Fleet:
         self.on_due: Callbacks[[float]] = Callbacks()
         """Called with the seconds until a job of a dead worker is due again."""
         self.on_suspects: Callbacks[[float, bool]] = Callbacks()
-        """Called with the seconds until a job that may have killed its worker is due again, and whether other jobs of
-        that worker go on now."""
+        """Called with the seconds until a suspect is due, and whether its worker also had interrupted jobs."""
         self.on_recovered: Callbacks[[]] = Callbacks()
-        """Called when the jobs of a dead worker are put back."""
+        """Called when the jobs of a dead worker have been recovered."""
         self.on_fatal: Callbacks[[HandlersFailed]] = Callbacks()
         """Called when the handlers cannot be imported, so that no worker can run."""
         self.on_hopeless: Callbacks[[str]] = Callbacks()
@@ -143,10 +142,10 @@ class Fleet:
             metrics().crashes.labels(word)
         self._repeats = LogThrottle()
         self.cut = 0
-        """How many workers had to leave before their jobs had ended."""
+        """How many workers had to exit before their jobs had finished."""
         self._left = asyncio.Event()
 
-    # ---- which workers there are
+    # ---- current workers
 
     def living(self) -> list[WorkerProcess]:
         """Return every worker whose process exists."""
@@ -174,7 +173,7 @@ class Fleet:
 
     @property
     def recovering(self) -> bool:
-        """Whether the jobs of a dead worker are still to be put back."""
+        """Whether the jobs of a dead worker are still being recovered."""
         return self._recovery.under_way
 
     # ---- starting
@@ -223,7 +222,7 @@ class Fleet:
                 await self._births.wait(delay_s)
 
     def _gave_up(self, why: str) -> bool:
-        """Return whether no more workers are started. If all starts have failed, say so to the service."""
+        """Return whether to stop starting workers. If every start has failed, call `on_hopeless`."""
         if self._births.hopeless:
             self._stopping = True
             self.on_hopeless(f"{self._births.deaths} starts in a row failed and none succeeded; the last one: {why}")
@@ -283,15 +282,14 @@ class Fleet:
             for text in senseless(self._settings, birth_rss=worker.birth_rss, memory=memory_there_is()):
                 log.warning("limits.odd", reason=text)
 
-    # ---- endings
+    # ---- exits
 
     def _exited(self, worker: WorkerProcess, code: int | None) -> None:
-        # First of all: no job may run again beside the programs of its earlier run.
+        # Kill its subprocesses first: a job must not run again while those of its previous run are still alive.
         if pids := program_marks.kill(program_marks.of_worker(self._config(worker.number).parent, worker.number)):
             log.info("programs.ended", slot=worker.number, pids=pids[:20], reason="their worker has died")
         board = worker.snapshot()
-        # An exit code alone proves nothing, because a handler may call os._exit with any code. The state that the
-        # worker writes on its scoreboard before it leaves is proof.
+        # A handler can call os._exit with any code, so only the state on the scoreboard proves an orderly exit.
         orderly = board.state is WorkerState.DRAINED or (
             code == exit_codes.CONFIG and board.state is WorkerState.STARTING
         )
@@ -326,7 +324,7 @@ class Fleet:
         trace = death.trace
         failure = worker.boot_failure.traceback if worker.boot_failure is not None else ""
         if what is Restart.STOP_SERVICE and self._births.succeeded:
-            # The handlers could be imported before, so something that they need is away, such as a database.
+            # The import worked before, so something that it needs, such as a database, is temporarily down.
             self._spawner.end()  # it may remember the failed import; the next one tries again
             what, trace = Restart.WITHIN_BUDGET, failure or trace
         if what is Restart.STOP_SERVICE:
@@ -356,7 +354,7 @@ class Fleet:
     # ---- stopping and replacing
 
     async def drain(self, deadline: Callable[[], float], reason: str) -> None:
-        """Ask every worker to leave by *deadline*, which may move nearer. Returns when all have gone."""
+        """Ask all workers to exit by *deadline*, which may be moved earlier. Returns when all have exited."""
         self._stopping = True
         for worker in self.living():
             worker.drain(deadline(), reason)
@@ -401,7 +399,7 @@ class Fleet:
             self._recycling.look(self.ready())
 
     def keep_limits(self, *, database_away: bool) -> None:
-        """End workers that stay in a state for too long."""
+        """Kill workers that are stuck in one state for too long."""
         self._overdue.look(self.living(), database_away=database_away, stopping=self._stopping)
         self._overdue.forking(self._forking_since)
 

@@ -1,4 +1,4 @@
-"""Forks workers, but not from this process.
+"""Starts workers through multiprocessing's fork server.
 
 A process with an event loop, sockets, TLS sessions and threads cannot be forked safely. Python's fork server is a clean
 process with one thread, which has imported the worker's code and the handlers. Each worker is a fork of it and takes
@@ -9,9 +9,8 @@ own sockets and scoreboard.
        ^                     |
        '---- exit code ------'       by the sentinel; by the pidfd if the fork server itself is dead
 
-The import of the handlers may open something that processes cannot share after a fork (a pool, a thread). Such a fork
-server makes no workers. It is ended, and the next one imports only our own code. Each worker then imports the handlers
-itself.
+Importing the handlers may open something that forks cannot share, such as a pool or a thread. In that case the fork
+server is replaced by one that imports only our own code, and each worker imports the handlers itself.
 
 Always true: the parent notices a worker's death even if the fork server is gone, but may then not learn the exit code.
 
@@ -74,7 +73,7 @@ class ForkServer(Spawner):
         return self._fork(config, entries)
 
     def _heed_report(self) -> bool:
-        """Log the report that the fork server writes before its first fork, if any. Returns whether it must go."""
+        """Log the fork server's import report, if there is one. Returns whether the server must be replaced."""
         if not self._report.exists():
             return False
         found = json.loads(self._report.read_text(encoding="utf-8"))
@@ -109,7 +108,7 @@ class ForkServer(Spawner):
                 os.kill(pid, signal.SIGKILL)
         children, self._children = self._children, []
         for child in children:
-            child.signal(signal.SIGKILL)  # it has inherited that SIGTERM is ignored
+            child.signal(signal.SIGKILL)  # it inherited SIG_IGN for SIGTERM
             child.close()
 
 

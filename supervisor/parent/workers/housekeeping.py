@@ -1,14 +1,14 @@
-"""Looks after the processes a few times a second: gauges, recycling, adopted zombies, and whether the parts work.
+"""Checks the child processes twice a second: updates gauges, recycles workers, reaps zombies, and records health.
 
-    the loop of some ready worker turns                               part "workers"
-    the database answers at least one of the workers that turn        part "claims"
+    the event loop of at least one ready worker runs                  part "workers"
+    the database answers at least one of those workers                part "claims"
     leases are renewed about as often as planned                      part "renew"
     notifications arrive, unless they are switched off                part "listen"
     the dashboard, the relay and the consumer have a process          parts of these names
 
-Always true: it sends no request to any process. It only reads scoreboards and what the parts have noted.
+Always true: it sends no request to any process. It only reads the scoreboards and the parent's own state.
 
-Elsewhere: the parts that query the database note for themselves whether they succeed (parent/periodic.py).
+Elsewhere: tasks that query the database record their own health (parent/periodic.py).
 """
 
 import asyncio
@@ -28,16 +28,11 @@ from supervisor.runtime.platform.processes import reap_strangers
 from supervisor.settings import Settings
 
 _EVERY_S: Final = 0.5
-_STALE_S: Final = 2.0  # a loop that has not turned for this long counts as stopped
+_STALE_S: Final = 2.0  # an event loop that has not run for this long counts as stalled
 
 
 class Housekeeping:
-    """The regular look at the processes of one parent.
-
-    Args:
-        side_processes: The processes beside the workers.
-        on_idle: Called while some worker has nothing to do.
-    """
+    """The periodic check of the child processes. *on_idle* is called while any worker is hungry."""
 
     def __init__(
         self,
@@ -61,7 +56,7 @@ class Housekeeping:
         self._dropped = 0
 
     async def run(self) -> None:
-        """Look until cancelled."""
+        """Check until cancelled."""
         while True:
             self._look()
             planned = time.monotonic() + _EVERY_S
@@ -88,13 +83,13 @@ class Housekeeping:
         self._see()
 
     def _see(self) -> None:
-        """Note the state of the parts that do not note it themselves."""
+        """Record the health of the parts that do not record it themselves."""
         lateness, now = self._health.lateness, time.monotonic()
         boards = [worker.board.read_header() for worker in self._fleet.ready()]
         turning = [board for board in boards if now - board.tick_ns / 1e9 < _STALE_S]
         self._turned_at = max([self._turned_at, *(board.tick_ns / 1e9 for board in boards)])
         lateness.see("workers", bool(turning), self._turned_at)
-        if turning:  # a worker whose loop stands still says nothing about the database
+        if turning:  # a stalled worker tells us nothing about the database
             owed_ns = [board.owed_ns for board in turning]
             lateness.see("claims", not all(owed_ns), max(owed_ns) / 1e9)
         next_renewal_at = self._leases.renewed_at + 2 * self._settings.renew_every_s

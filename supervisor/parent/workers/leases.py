@@ -1,9 +1,9 @@
-"""Renews the leases of living workers. If that fails, it stops their jobs before the leases expire.
+"""Renews the leases of living workers. If that fails, it *fences* them: it stops their jobs before the leases expire.
 
 One statement renews the sessions of all workers of this parent, three times per lease. So a handler that blocks its
-loop or holds the interpreter keeps its lease as long as its process exists.
+event loop or holds the GIL keeps its lease as long as its process exists.
 
-    renewed                     lease_until on each scoreboard moves on
+    renewed                     lease_until on each scoreboard is extended
     one session is closed       its worker is woken, and learns it from its next statement
     cannot renew                at 70% of the lease: workers interrupt running jobs (SUPERVISOR_FENCE)
                                 at 90%: workers that still run jobs are killed, before others can take the jobs
@@ -11,8 +11,8 @@ loop or holds the interpreter keeps its lease as long as its process exists.
     this process was stopped    it renews at once, and waits for the answer before it interrupts anything
                                 (SIGSTOP, a suspended machine)
 
-The fence has a task of its own. It depends only on the time of the last renewal that succeeded, and not on how the
-tries in between fail.
+Fencing runs in its own task. It depends only on the time of the last successful renewal, so it works however the later
+attempts fail or hang.
 
 Always true: lease_until on a scoreboard is never later than the lease in the database, because it counts from before
 the statement was sent.
@@ -36,7 +36,7 @@ from supervisor.settings import Settings
 
 _FENCE_AT: Final = 0.7
 _KILL_AT: Final = 0.9
-_LATE: Final = 0.2  # of a lease: a loop that has not turned for this long was stopped, not busy
+_LATE: Final = 0.2  # fraction of a lease; a longer gap in the event loop means that the process was stopped
 _STEP: Final = 0.05
 _SUSPENDED_S: Final = 0.1
 
@@ -107,15 +107,14 @@ class Leases:
             await self._sleep(every if ok else min(every, max(0.02, every / 10)))
 
     async def _sleep(self, seconds: float) -> None:
-        """Sleep in small steps. If this process was stopped in the meantime, return early, because its leases must be
-        renewed."""
+        """Sleep in small steps, and return early if this process was stopped, so that leases are renewed at once."""
         began = time.monotonic()
         while (left := began + seconds - time.monotonic()) > 0 and self._resumed_at <= began:
             await asyncio.sleep(min(left, _STEP * self._settings.lease_s))
             self._notice()
 
     def _notice(self) -> None:
-        """Note that this loop turns. After a long gap the process was stopped, and the deadlines are wrong.
+        """Detect from gaps between calls that the process was stopped or suspended, and adjust the deadlines.
 
         While a machine is suspended, leases expire, but the monotonic clock of all deadlines here stands still.
         """
@@ -130,8 +129,7 @@ class Leases:
                 holder.renewed(self.renewed_at + self._settings.lease_s)
 
     def _until_share(self, share: float) -> float:
-        """Return the seconds until *share* of the lease has passed. After a stop, leave time for a renewal to be
-        answered."""
+        """Return the seconds until *share* of the lease has passed, allowing for one renewal after a resume."""
         self._notice()
         lease_s = self._settings.lease_s
         resumed = self._resumed_at + (_LATE + share - _FENCE_AT) * lease_s

@@ -1,13 +1,12 @@
-"""Releases jobs that this supervisor's workers have claimed, but that are on no scoreboard, before it exits.
+"""At shutdown, releases jobs that this supervisor's workers claimed but that are on no scoreboard.
 
-Two claims lease jobs that no process knows: one whose answer was lost, and one that was under way when its worker was
-killed. While supervisors run, their sweeps find such jobs (parent/maintenance/sweeper.py). If the last supervisor
-stops, no sweep follows, so it must find them itself.
+Such jobs exist if the reply to a claim was lost, or a worker was killed during a claim. Sweeps normally find them
+(parent/maintenance/sweeper.py). But no sweep follows the last supervisor's shutdown, so it must find them itself.
 
-    a worker has gone, and its scoreboard shows a claim without an answer --> unsure
-    at the stop, if unsure --> sweep until no job is held, and no claim is under way that could add more
+    a worker has exited, and its scoreboard shows an unanswered claim --> unsure
+    at shutdown, if unsure --> sweep until no job is held, and no claim is in flight that could add more
 
-Always true: if no job can be left, the stop sends no statement for this.
+Always true: if no claim can have been lost, the shutdown sends no statement for this.
 
 Elsewhere: the statement (functions/070_sweep.sql, sweep_ended); the time limit of a stop (parent/shutdown_cleanup.py).
 """
@@ -40,7 +39,7 @@ class LostClaims:
         self._link = link
         self._schema = settings.schema_
         self._parent = parent
-        # As many jobs as all workers, here and in a few other services, may have released to the front of a lane.
+        # An upper bound on the jobs that the workers of a few supervisors may have released to the head of a lane.
         self._reach = max(_LEAST_REACH, 4 * settings.processes * (settings.most_slots + settings.most_prefetched))
         self._before: dict[Lane, Mark] = {}
         self._lately: dict[Lane, Mark] = {}
@@ -53,23 +52,22 @@ class LostClaims:
         return time.monotonic() < self._unsure_until
 
     def note_marks(self, lanes: Mapping[Lane, Mark]) -> None:
-        """Remember where the lanes began a minute or two ago: a lost claim lies behind that."""
+        """Remember the lane marks of a minute or two ago. The jobs of a lost claim come after those marks."""
         now = time.monotonic()
         if now >= self._next_s:
             self._next_s = now + _KEPT_S
             self._before, self._lately = self._lately or dict(lanes), dict(lanes)
 
     def gone(self, worker: WorkerProcess, board: ScoreboardSnapshot) -> None:
-        """Note that a worker has gone. If it waited for an answer or changed its session, it may have left leased
-        jobs."""
+        """Check whether an exited worker may have left leased jobs: it awaited a reply or had changed its session."""
         moved = bool(board.next_session) or board.session != worker.session
         if board.owed_ns or moved:
             self._unsure_until = time.monotonic() + _SWEPT_S
 
     async def give_back(self, lanes: Mapping[Lane, Mark], foreign: tuple[str, ...]) -> None:
-        """Release all such jobs in *lanes*. Returns when none is left.
+        """Release the jobs of lost claims in *lanes*. Returns when none is left.
 
-        *foreign* are the kinds that this service's workers left to other services. Raises what Link.call does.
+        *foreign* are the kinds that this supervisor's workers do not claim. Raises what Link.call does.
         """
         marks = [(lane, min(mark, self._before.get(lane, Mark()))) for lane, mark in lanes.items()]
         since, total = None, 0

@@ -1,15 +1,14 @@
-"""Ends a worker before the kernel does, when the container's memory runs out.
+"""Kills one worker when the container is about to run out of memory, before the kernel's OOM killer does.
 
-If one process uses too much memory, the kernel may kill all processes of the container. Kubernetes asks for this with
-control groups of version 2 (memory.oom.group). Then no process could say which jobs had started, and each job would be
-charged.
+With cgroup v2, Kubernetes sets memory.oom.group, so the kernel kills every process in the container. No process would
+be left to report which jobs had started, and all of them would be charged.
 
-    memory in use --near the limit--> end the worker that has grown most --> it counts as if it had died by itself
+    memory in use --near the limit--> kill the worker that has grown most --> this counts as a crash
 
-Programs that a worker's handlers have started count as part of the worker and end with it. Page cache does not count.
+Subprocesses of a worker's handlers count as part of the worker, and are killed with it. Page cache does not count.
 
-Always true: only one worker is ended at a time, and only if that frees what is missing. The less memory is left, the
-more often it is checked. With plenty left, this is every quarter of a second.
+Always true: only one worker is killed at a time, and only if that frees enough memory. The less memory is left, the
+more often it is checked. With plenty left, the interval is 250 ms.
 
 Elsewhere: the files (runtime/platform/cgroup.py); which job is charged (crash_policy.py); replacing workers in time
 (recycling.py).
@@ -62,7 +61,7 @@ class MemoryWatch:
             await asyncio.sleep(pause)
 
     def look(self) -> float:
-        """End a worker if memory runs out. Returns the seconds until the next look."""
+        """Kill a worker if memory is running out. Returns the seconds until the next check."""
         found = memory(self._places)
         if found is None:
             return _NO_LIMIT_S
@@ -75,7 +74,7 @@ class MemoryWatch:
         return min(latest, max(soonest, room / _FASTEST))
 
     def _relieve(self) -> None:
-        """End the worker that has grown most, unless processes that are ending may free enough memory."""
+        """Kill the worker that has grown most, unless processes that are already exiting may free enough memory."""
         started = children_by_parent()
         living = {pid for children in started.values() for pid in children}
         workers = list(self._workers())
@@ -90,7 +89,7 @@ class MemoryWatch:
             elif worker.birth_rss:
                 grown.append((size - worker.birth_rss, worker, beneath))
         if not all(resident_bytes(pid) for pid in (*programs, *(worker.pid for worker in workers))):
-            return  # a process is giving its memory back: the group still counts that, but its size is no longer shown
+            return  # a process is exiting: the cgroup still counts its memory, but its size is no longer shown
         found = memory(self._places)  # again, because reading all processes has taken a while
         if found is None or (missing := -_room(found) - ending) <= 0:
             return
@@ -107,7 +106,7 @@ class MemoryWatch:
             return
         most, worker, self._killed_programs = grown[-1]
         running = worker.snapshot().runs_named()
-        worker.caused = OUT_OF_MEMORY  # replaces any earlier reason to leave
+        worker.caused = OUT_OF_MEMORY  # replaces any earlier reason to exit
         worker.kill(OUT_OF_MEMORY)
         for pid in self._killed_programs:
             with suppress(ProcessLookupError):
@@ -127,7 +126,7 @@ class MemoryWatch:
 
 
 def _room(found: Memory) -> float:
-    """Return the bytes that are left before a worker is ended."""
+    """Return how many more bytes may be used before a worker is killed."""
     least, most = _RESERVE
     return found.limit - min(max(least, found.limit * _SHARE), most, found.limit / 4) - found.used
 

@@ -1,4 +1,4 @@
-"""Recycles workers that are past a limit.
+"""Recycles (drains and replaces) workers that exceed a limit on jobs, age or memory.
 
     it reports a limit (worker/recycling.py) --.
     it is too old, or has grown too much ------+--> drain --> gone
@@ -11,8 +11,8 @@ anyway, so it waits for its turn only briefly. The limits of Celery take effect 
 Always true: recycling never interrupts a Celery task. The drain timeout begins when the last one has ended, and other
 workers are recycled in the meantime.
 
-A job that outlasts each of its workers would start for ever. So its third interruption in a row uses an attempt, as
-does each further one (`move_jobs` in db/schema/functions/060_settle.sql).
+A job that outlives every worker would restart forever. So its third consecutive interruption uses an attempt, as does
+each further one (`move_jobs` in db/schema/functions/060_settle.sql).
 
 Elsewhere: how the next worker starts (fleet.py); limits that make no sense (recycling_warnings.py).
 """
@@ -32,7 +32,7 @@ from supervisor.settings import Settings
 
 _SPREAD: Final = (0.9, 1.1)
 _TURN_S: Final = 3.0
-"""The longest time that a worker at SUPERVISOR_MAX_JOBS waits for another one to leave."""
+"""The longest time that a worker at SUPERVISOR_MAX_JOBS waits for another one to exit."""
 
 log = get_logger("fleet")
 
@@ -105,7 +105,7 @@ class Recycling:
         worker.drain(self._leaves_by[worker], "recycle")
 
     def _end_if_late(self, worker: WorkerProcess) -> None:
-        """End a worker that should have left. It does not read its messages if a handler holds its interpreter.
+        """Kill a worker that is past its drain deadline. It cannot read messages while a handler holds the GIL.
 
         Otherwise it would keep its jobs for ever, and no other worker could be replaced.
         """

@@ -39,7 +39,7 @@ def senseless(settings: Settings, *, birth_rss: int, memory: int) -> list[str]:
 
 
 def memory_there_is() -> int:
-    """Return how many bytes this service may use: the limit of its control group, or the machine's memory."""
+    """Return how many bytes this supervisor may use: the limit of its cgroup, or the machine's memory."""
     machine = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
     group = cgroup.memory()
     return machine if group is None else min(machine, group.limit)

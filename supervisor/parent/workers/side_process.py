@@ -1,14 +1,14 @@
-"""A process beside the workers (the dashboard, a relay or a consumer): how it is started, restarted and stopped.
+"""Starts, restarts and stops a side process: the dashboard, a relay or a consumer.
 
     start --> works  --> exits --restart(code), as for a worker--> started again, within the budget or later
       |                    '-- exit code 78: its settings do not let it start --> logged once, and not started again
-      '-- its loop does not turn after 60 s --> killed, and started again
+      '-- its event loop is not running after 60 s --> killed, and started again
 
-It is a program of its own (`python -m pg_supervisor.dashboard`, `-m pg_supervisor.outbox relay`), not a fork. So
-none of its code is loaded here, and no handler is loaded there. It reads its settings from its standard input. When
-this input ends, the process knows that the parent is gone (wire/handover.py).
+It is a separate program (`python -m pg_supervisor.dashboard`, `-m pg_supervisor.outbox relay`), not a fork. So the
+parent loads none of its code, and it loads no handlers. It reads its settings from standard input, and treats EOF there
+as the parent's exit (wire/handover.py).
 
-Always true: the workers go on, whatever happens to this process. It holds no lease and no job.
+Always true: its failures never affect the workers. It holds no lease and no job.
 
 Elsewhere: what it does (dashboard/http_server.py, outbox/process.py); the rules for restarts (worker_states.py).
 """
@@ -129,7 +129,7 @@ class SideProcess:
             await asyncio.sleep(delay)
 
     async def _started(self, process: asyncio.subprocess.Process) -> None:
-        """Wait until its loop turns or it has ended. Kill it if that takes too long."""
+        """Wait until the process reports that it has started, or exits. Kill it on timeout."""
         assert process.stdout is not None
         try:
             async with asyncio.timeout(START_S):
@@ -158,7 +158,7 @@ class SideProcess:
             env={**os.environ, "PYTHONPATH": os.pathsep.join(entry or os.getcwd() for entry in sys.path)},
         )
         assert process.stdin is not None
-        # The pipe stays open: when it ends, the process knows that this parent is gone.
+        # The pipe stays open, so that EOF tells the process that this parent has exited.
         process.stdin.write(self._handed)
         with contextlib.suppress(ConnectionError):
             await process.stdin.drain()

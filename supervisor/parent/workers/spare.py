@@ -1,14 +1,14 @@
-"""Starts workers without a fork, as new interpreters. One more waits as a spare, to replace a worker quickly.
+"""Starts workers as new interpreters, without a fork. A spare interpreter is kept ready for a quick replacement.
 
-    start --> the spare imports the service's code --> waits --config--> imports the handlers --> is a worker
+    start --> the spare imports the supervisor's code --> waits --config--> imports the handlers --> is a worker
 
-This is the way of every system but Linux. On macOS a fork can crash once a system framework is loaded, and libpq and
-`urllib` load some. And without /proc, nothing shows what the import of the handlers has left open.
+All systems except Linux use this. On macOS a fork can crash once a system framework is loaded, and libpq and `urllib`
+load some. Also, without /proc we cannot see what importing the handlers has left open.
 
 Always true: workers are children of the parent, so their exit codes are known. A spare has no connection, runs none of
 the user's code, and ends when the parent does.
 
-Elsewhere: the spare's own side (worker/starting/from_spare.py); the way of Linux (fork_server.py).
+Elsewhere: the code that runs in the spare (worker/starting/from_spare.py); the method for Linux (fork_server.py).
 """
 
 import contextlib

@@ -1,9 +1,9 @@
-"""What both ways to start a worker share: by a fork server (fork_server.py), and from a spare process (spare.py).
+"""Common code for the two ways to start a worker: a fork server (fork_server.py) or a spare process (spare.py).
 
-Always true: a start happens in a thread with a time limit. So a process that is stopped or swapped out cannot stop the
-parent's loop.
+Always true: a start runs in a thread with a timeout, so a stopped or swapped-out process cannot block the parent's
+event loop.
 
-Elsewhere: signals to a process that may be gone, and how its end is noticed (runtime/platform/process_handle.py).
+Elsewhere: signalling a process that may have exited, and detecting its exit (runtime/platform/process_handle.py).
 """
 
 import abc
@@ -48,7 +48,7 @@ class SpawnFailed(Exception):
 
 
 class Spawned:
-    """A started worker: its pid, the parent's ends of its sockets and scoreboard, and a watch for its end."""
+    """A started worker: its pid, the parent's ends of its sockets, its scoreboard, and its process handle."""
 
     def __init__(
         self, process: Any, handle: ProcessHandle, sock: socket.socket, board: Scoreboard, stack_socket: socket.socket
@@ -65,8 +65,7 @@ class Spawned:
         self._patience: asyncio.TimerHandle | None = None
 
     def watch(self, on_exit: Callable[[int | None], None]) -> None:
-        """Call *on_exit* once when the process is gone, with its exit code. Negative means a signal, None means
-        unknown."""
+        """Call *on_exit* once with the exit code, which is negative for a signal and None if unknown."""
         loop = asyncio.get_running_loop()
         sentinel: int = self._process.sentinel
         self._watched = True
@@ -87,7 +86,7 @@ class Spawned:
         self._handle.watch(finished if self._handle.of_child else gone)
 
     def _exit_code(self) -> int | None:
-        code: int | None = self._process.exitcode  # never blocks: the sentinel has the code or is at its end
+        code: int | None = self._process.exitcode  # never blocks: the sentinel has the code or is at EOF
         if code is not None and code != 255:
             return code
         # At end of file this is 255: the fork server is dead, and this process must reap the orphans.
@@ -127,7 +126,7 @@ class Spawner(abc.ABC):
     """
 
     _WHO: ClassVar[str]
-    """The process from which workers come, in messages."""
+    """What error messages call the process that workers are started from."""
 
     def __init__(
         self, handlers: tuple[str, ...], metrics_dir: str, libraries: tuple[str, ...] = (), log_level: str = "info"
@@ -166,7 +165,7 @@ class Spawner(abc.ABC):
                 async with asyncio.timeout(patience):
                     spawned = await asyncio.shield(forked)
             except TimeoutError as error:
-                # The thread waits for that process. End it; the next spawn starts a new one.
+                # The thread is blocked on the fork server or spare. Kill that process; the next spawn starts a new one.
                 forked.add_done_callback(_discard)
                 self.kill()
                 raise SpawnFailed(f"{self._WHO} did not answer within {patience:g} s") from error
@@ -181,7 +180,7 @@ class Spawner(abc.ABC):
             return spawned
 
     def kill(self) -> None:
-        """End the process from which workers come, because it does not answer."""
+        """Kill the fork server or spare, because it is unresponsive."""
         log.error("fork_server.killed", pid=self.pid, reason="it did not answer")
         self.end()
 
@@ -192,11 +191,11 @@ class Spawner(abc.ABC):
     @property
     @abc.abstractmethod
     def pid(self) -> int | None:
-        """The pid of the process from which the next worker comes, or None if there is none."""
+        """The pid of the fork server or spare, or None if there is none."""
 
     @abc.abstractmethod
     def end(self) -> None:
-        """End that process. The workers live on, and the next spawn starts another one."""
+        """Kill the fork server or spare. Workers keep running, and the next spawn starts a new one."""
 
 
 def start(
@@ -229,7 +228,7 @@ def start(
 
 
 def _discard(forked: asyncio.Future[Spawned]) -> None:
-    """End a worker that was forked too late, when its spawn had already been given up."""
+    """Kill a worker that started after its spawn had timed out or been cancelled."""
     if not forked.cancelled() and forked.exception() is None:
         spawned = forked.result()
         spawned.signal(signal.SIGKILL)

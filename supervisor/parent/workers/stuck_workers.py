@@ -1,17 +1,17 @@
-"""Ends workers that stay in a state for too long.
+"""Kills workers that are stuck in one state for too long.
 
     state       limit                                        what is done
-    starting    60 s once its loop turns, else 120 s; each   killed, with a trace of its threads; another is started
+    starting    60 s once its loop runs, else 120 s; each    killed, with a trace of its threads; another is started
                 start hook of the application: its timeout
-    ready       60 s without a turn of its loop or any job   killed; the jobs it had claimed are queued again
+    ready       60 s with a stalled loop and no running job  killed; the jobs it had claimed are queued again
     draining    the drain timeout, and a few seconds, from   killed; the jobs it ran are queued again, uncharged
                 the end of its last Celery task
     killed      5 s                                          killed again, and logged each time
 
-The fork server has limits of its own (fork_server.py). This module only logs that it is slow.
+The fork server has its own timeouts (spawning.py). This module only logs that it is slow.
 
-Always true: time without the database does not count, since workers wait for it. Time in which this process itself was
-stopped does not count either.
+Always true: time during a database outage does not count, since workers wait for the database. Neither does time in
+which the parent itself was stopped.
 
 Elsewhere: workers whose jobs are past their deadlines or block the loop (timeout_watchdog.py).
 """
@@ -51,7 +51,7 @@ class _Stay:
 
 
 class StuckWorkers:
-    """The time limits for one service's workers."""
+    """Enforces the time limit of each worker state."""
 
     def __init__(self, settings: Settings) -> None:
         self._leave_s = settings.drain_timeout_s + KILL_AFTER_DRAIN_S + LEAVE_S
@@ -60,7 +60,7 @@ class StuckWorkers:
         self._fork_logged_at = 0.0
 
     def look(self, living: Iterable[WorkerProcess], *, database_away: bool, stopping: bool) -> None:
-        """Check all workers whose processes exist. If the service is *stopping*, its own stop ends draining workers."""
+        """Check all living workers. While the supervisor is *stopping*, draining workers are left to its shutdown."""
         now = time.monotonic()
         idle = now - self._looked_at
         self._looked_at = now
@@ -154,8 +154,7 @@ class StuckWorkers:
             worker.kill(caused)
 
     def forking(self, since: float | None) -> None:
-        """Warn if the fork server is slow. *since* is when it was asked for a worker that it has not made yet, or
-        None."""
+        """Warn if the fork server is slow. *since* is the time of its pending request, or None."""
         now = time.monotonic()
         if since is not None and now - since > LOG_S and now - self._fork_logged_at > LOG_S:
             self._fork_logged_at = now
@@ -169,7 +168,7 @@ class StuckWorkers:
 
 
 def _start_of(worker: WorkerProcess) -> tuple[float, str, str]:
-    """Return how long a starting worker may stay where it is, where that is, and what helps."""
+    """Return a starting worker's timeout for its current phase, a description of that phase, and a remedy."""
     hook = worker.start_hook
     if hook is not None and hook.hook is not None:
         remedy = "see the traceback of worker.exited; if it needs more time: @on_worker_start(timeout=...)"
@@ -181,7 +180,7 @@ def _start_of(worker: WorkerProcess) -> tuple[float, str, str]:
 
 
 def _state(worker: WorkerProcess) -> ProcessState:
-    """Return the state as the parent knows it, or draining if the worker has begun to leave by itself."""
+    """Return the state as the parent knows it, or draining if the worker has begun to drain by itself."""
     if worker.state is ProcessState.READY and worker.board.read_header().state in (
         WorkerState.DRAINING,
         WorkerState.DRAINED,

@@ -1,11 +1,10 @@
-"""Watches running jobs. It kills a worker if a job ignores its deadline, and names handlers that block a loop or keep
-all slots.
+"""Kills workers whose jobs ignore their timeout, and warns about handlers that block the loop or occupy all slots.
 
 `timeout` asks a handler to stop. `kill_after` seconds later its process is killed, even if the handler is in C code.
-Before that the worker is asked where the job is, and the scoreboard is marked, so that the recovery charges this job
-and no other. The kill waits while the worker runs other Celery tasks.
+First the job's stack trace is requested and its scoreboard entry is marked, so that recovery charges only this job. The
+kill is deferred while the worker runs other Celery tasks.
 
-Elsewhere: the unstarted jobs of a blocked worker are given back (unstarted_jobs.py).
+Elsewhere: releasing the unstarted jobs of a blocked worker (unstarted_jobs.py).
 """
 
 import asyncio
@@ -38,12 +37,12 @@ def _overdue(worker: WorkerProcess, glance: Glance) -> list[ScoreboardEntry]:
 
 
 class TimeoutWatchdog:
-    """The watch over running jobs.
+    """Monitors the running jobs of all workers.
 
     Args:
         workers: Returns the workers whose processes exist.
         slots: Knows how many slots each worker has.
-        on_blocked: Called with each worker whose event loop has stopped turning.
+        on_blocked: Called with each worker whose event loop is blocked.
     """
 
     def __init__(

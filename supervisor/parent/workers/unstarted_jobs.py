@@ -1,16 +1,15 @@
-"""Releases jobs that a worker has claimed but cannot start, because its event loop does not turn. Other workers can run
-them.
+"""Releases the jobs that a worker with a blocked event loop has claimed but not started, so that others can run them.
 
     blocked (timeout_watchdog.py) --> read what its sessions hold in the database
         --> withdraw unstarted jobs on its scoreboard --> wait a moment --> read the scoreboard again
         --> release the jobs that are still not started, and those that the worker does not know yet
 
-Always true: a job is released only if its worker will not start it any more. The worker first writes that it starts a
-job, and then looks whether the job was withdrawn (wire/scoreboard_layout.py).
+Always true: a job is released only if its worker can no longer start it. The worker first records the start of a job,
+and then checks whether the job was withdrawn (wire/scoreboard_layout.py).
 
-A claim's answer may lie unread in the worker's socket. Its jobs are on no scoreboard, but the database names them. When
-the worker reads such an answer later, it hands the jobs back. This may come after the release here, or before it: every
-release carries the session and the token, so the second one changes nothing. Running jobs keep their leases.
+The reply to a claim may be unread in the worker's socket. Its jobs are on no scoreboard, so they are read from the
+database. The worker also releases them when it reads that reply later. The order does not matter: each release carries
+the session and the token, so the second has no effect. Running jobs keep their leases.
 
 Elsewhere: workers that are dead (crash_recovery.py).
 """
@@ -52,7 +51,7 @@ class UnstartedJobs:
         self._blocked: asyncio.Queue[WorkerProcess] = asyncio.Queue()
 
     def blocked(self, worker: WorkerProcess) -> None:
-        """Note that the loop of *worker* has stopped turning."""
+        """Queue *worker*, whose event loop is blocked, for the release of its jobs."""
         self._blocked.put_nowait(worker)
 
     async def run(self) -> None:
@@ -62,7 +61,7 @@ class UnstartedJobs:
                 group.create_task(self._relieve(await self._blocked.get()))
 
     async def _relieve(self, worker: WorkerProcess) -> None:
-        """Try until the jobs are released or the worker goes on. The database may be away in the meantime."""
+        """Retry, even through a database outage, until the jobs are released or the worker is unblocked."""
         while worker.blocked_since is not None and worker.state not in _GONE:
             if await self._periodic.run(lambda: self._give_back(worker), "giveback"):
                 return
@@ -71,7 +70,7 @@ class UnstartedJobs:
     async def _give_back(self, worker: WorkerProcess) -> None:
         schema, sessions, board = self._settings.schema_, worker.sessions(), worker.board
         leased: list[tuple[int, int]] = []
-        if board.read_header().owed_ns:  # a statement has no answer yet: it may be a claim whose answer is unread
+        if board.read_header().owed_ns:  # a statement is pending: it may be a claim with an unread reply
             leased = await self._link.call(
                 lambda conn: in_transaction(
                     conn, lambda conn: parent_sql.leased_of(conn, schema, sessions, foreign=self._kinds.foreign)
@@ -86,7 +85,7 @@ class UnstartedJobs:
                 withdrawn.add((entry.job_id, entry.token))
         await asyncio.sleep(2 * VISIBLE_AFTER_S)
         if worker.state in _GONE:
-            return  # its recovery puts back all its jobs
+            return  # crash recovery handles all its jobs
         now = {(entry.job_id, entry.token): entry.phase for entry in board.read().entries}
         unstarted = [run for run in withdrawn if now.get(run) is Phase.CLAIMED]
         unstarted += [run for run in leased if run not in now and run not in withdrawn]

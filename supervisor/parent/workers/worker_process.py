@@ -1,7 +1,7 @@
-"""One worker process, as the parent sees it.
+"""The parent's view of one worker process.
 
-Its state changes by the table in worker_states.py. Its messages arrive over its channel. Its scoreboard shows what it
-does, and its handle when it ends.
+State changes follow the table in worker_states.py. Messages arrive over the worker's channel, the scoreboard shows its
+jobs, and the process handle reports its exit.
 """
 
 import signal
@@ -54,16 +54,16 @@ class WorkerProcess:
         self.state = ProcessState.STARTING
         self.born = time.monotonic()
         self.caused: str | None = None
-        """Why the parent ended it, or None if it has not."""
+        """Why the parent drained or killed it, or None if it has not."""
         self.session = 0
-        """The session it had when it became ready. If it has another one now, an answer of the database was lost."""
+        """Its session when it became ready. A different session now means that a database reply was lost."""
         self.birth_rss = 0
         self.queues: tuple[str, ...] = ()
         """The queues that its scoreboard refers to by number, from 1."""
         self.counted_before = 0.0
         """How many runs its metrics files had when it was forked."""
         self.hungry = False
-        """Whether it has looked for jobs and has room for more."""
+        """Whether it has room for jobs and is waiting to be woken."""
         self.woken_at = 0.0
         """When it was last woken, or 0 if it has answered since."""
         self.blocked_since: float | None = None
@@ -79,13 +79,13 @@ class WorkerProcess:
         self.record_last_stacks: Callable[[Iterable[ScoreboardEntry]], Awaitable[None]] = _do_nothing
         """Fills `last_stacks` for these runs, before a kill. The worker may have ended when it returns."""
         self.last_stacks: dict[tuple[int, int], str] = {}
-        """Where the runs were for which it is killed, by job and token."""
+        """The stack traces of the runs that caused its kill, by job and token."""
         self._overdue: set[tuple[int, int]] = set()  # the runs for which it is to be killed
         self.channel = Channel(spawned.sock, on_message=lambda message: on_message(self, message))
         spawned.watch(lambda code: on_exit(self, code))
 
     def happened(self, what: Happened) -> None:
-        """Change the state by the table of states."""
+        """Apply the state transition for *what*."""
         self.state = NEXT[self.state, what]
 
     @property
@@ -95,7 +95,7 @@ class WorkerProcess:
 
     @property
     def load(self) -> int:
-        """How many jobs it ran at the last turn of its loop."""
+        """How many jobs it was running at the last tick of its event loop."""
         return self.board.running
 
     @property
@@ -114,9 +114,9 @@ class WorkerProcess:
         return any(entry.at_most_once for entry in self.board.started())
 
     def may_kill_for(self, entries: Iterable[ScoreboardEntry], reason: str) -> bool:
-        """Whether it may be killed now because these runs do not stop.
+        """Whether the worker may be killed now because these runs do not stop.
 
-        It may not while it runs other tasks. It drains then, and the caller asks again later.
+        Not while it runs other Celery tasks. In that case it is drained, and the caller asks again later.
         """
         self._overdue.update((entry.job_id, entry.token) for entry in entries)
         if not any(entry.task and (entry.job_id, entry.token) not in self._overdue for entry in self.board.started()):
@@ -138,7 +138,7 @@ class WorkerProcess:
         return self.queues[place - 1] if 0 < place <= len(self.queues) else OTHER
 
     def wake(self, message: Wake) -> None:
-        """Tell it to look for jobs."""
+        """Tell it to claim jobs."""
         self.channel.send(message)
 
     def tell(self, message: ToWorker) -> None:
@@ -150,7 +150,7 @@ class WorkerProcess:
         return self.board.read()
 
     def runs(self, entry: ScoreboardEntry) -> bool:
-        """Return whether the run of *entry*, which was read earlier, still goes on."""
+        """Return whether the run of *entry*, which was read earlier, is still in progress."""
         started = self.board.started() if self.alive else ()
         return any((one.job_id, one.token) == (entry.job_id, entry.token) for one in started)
 
@@ -164,8 +164,7 @@ class WorkerProcess:
         self.board.set_lease_until(to_ns(until))
 
     def drain(self, deadline: float, reason: str) -> None:
-        """Ask it to claim no more jobs and to leave by *deadline*. If this is called again, an earlier deadline
-        counts."""
+        """Ask it to stop claiming and to exit by *deadline*. A later call can move the deadline earlier."""
         if self.state is ProcessState.STARTING:
             self.spawned.signal(15)  # it reads no messages while it imports handlers
         self.happened(Happened.DRAIN)
@@ -173,7 +172,7 @@ class WorkerProcess:
         self.channel.send(Drain(deadline, reason))
 
     def stop_now(self, reason: str) -> None:
-        """Ask it to interrupt its jobs and to leave."""
+        """Ask it to interrupt its jobs and exit."""
         self.happened(Happened.DRAIN)
         self.caused = self.caused or reason
         self.channel.send(Stop(now=True))
@@ -192,7 +191,7 @@ class WorkerProcess:
         self.spawned.signal(9)
 
     def abort(self, reason: str) -> None:
-        """End it with a signal that lets its interpreter write where each thread was. If it stays, use `kill`."""
+        """Send SIGABRT, so that its interpreter dumps the stacks of all threads. If it survives, use `kill`."""
         self.happened(Happened.KILL)
         self.caused = self.caused or reason
         self.spawned.signal(signal.SIGABRT)

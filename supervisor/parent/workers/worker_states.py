@@ -54,10 +54,10 @@ NEXT: Final[Mapping[tuple[ProcessState, Happened], ProcessState]] = {
 
 
 class Restart(StrEnum):
-    """What follows after a worker's end."""
+    """What to do after a worker has exited."""
 
     STOP_SERVICE = "stop_service"  # the next worker would fail too
-    AT_ONCE = "at_once"  # it had to leave
+    AT_ONCE = "at_once"  # it was asked to exit
     WITHIN_BUDGET = "within_budget"  # a crash: at once while the budget lasts, then with backoff
 
 

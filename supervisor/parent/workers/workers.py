@@ -1,14 +1,14 @@
-"""The group that has the processes: the workers with their leases, and the processes beside them.
+"""Wires up the workers group, which manages the worker processes, their leases, and the side processes.
 
     fleet             starts, watches and ends workers, and passes on their messages
     leases            renews their leases
-    crash_suspects    lets jobs run alone that may have killed a worker
+    crash_suspects    isolates jobs that may have killed a worker
     unstarted_jobs, timeout_watchdog, stuck_workers, memory_pressure
-                      take jobs from a worker that is in trouble, or end it
+                      release the jobs of a worker in trouble, or kill it
     celery_companion  the process of Celery's beat and of its signals for the main process
     side_process      the dashboard, the relay and the consumer
 
-Elsewhere: which worker looks for jobs, and when (parent/dispatch).
+Elsewhere: which worker is woken to claim jobs, and when (parent/dispatch).
 """
 
 import asyncio
@@ -45,7 +45,7 @@ _FOR_TRACES: Final = ("opentelemetry.sdk.trace.export",)  # imported once, befor
 
 
 class Workers:
-    """The processes of one service."""
+    """The child processes of one supervisor."""
 
     def __init__(self, common: Common) -> None:
         settings = common.settings
@@ -89,10 +89,10 @@ class Workers:
         self.fleet.on_isolated.add(self.suspects.answered)
         self.fleet.on_gone.add(self._gone)
 
-    # ---- from start to stop
+    # ---- lifecycle
 
     def start(self) -> None:
-        """Start the parts that look after the processes. The processes themselves start with `fill`."""
+        """Start the monitoring tasks. The processes themselves start with `fill`."""
         common, fleet, start = self._common, self.fleet, self._background.start
         unstarted = UnstartedJobs(common.links, common.settings, periodic=common.periodic, kinds=common.kinds)
         housekeeping = Housekeeping(
@@ -119,25 +119,24 @@ class Workers:
             role.start()
 
     async def drain(self, deadline: Callable[[], float]) -> None:
-        """Let running jobs finish until *deadline* (monotonic), which may move nearer. Returns when all workers are
-        gone."""
+        """Let running jobs finish until *deadline* (monotonic; may shrink). Returns when all workers have exited."""
         self._companion.draining()
         await asyncio.gather(self.fleet.drain(deadline, "drain"), *(role.stop() for role in self.roles))
         await self._companion.drained(deadline)
 
     async def stop(self) -> None:
-        """Stop looking after the processes. Recoveries of dead workers go on."""
+        """Stop the monitoring tasks. Recoveries of dead workers continue."""
         self.suspects.close()
         await self._background.stop()
 
     async def stop_beside(self) -> None:
-        """End the companion, the dashboard, the relay and the consumer."""
+        """Stop the companion, the dashboard, the relay and the consumer."""
         await asyncio.gather(self._companion.stop(), *(process.stop() for process in self._beside()))
 
     def _beside(self) -> list[SideProcess]:
         return [*self.roles, *([self.dashboard] if self.dashboard else [])]
 
-    # ---- what happens to the processes
+    # ---- callbacks
 
     def _config(self, number: int) -> WorkerConfig:
         common = self._common
