@@ -1,1 +1,1 @@
-"""Modules that every process of the service uses: logs, clocks, exit codes, secrets, the health server."""
+"""Utilities that every process uses: logging, clocks, exit codes, secrets and the health server."""

@@ -1,6 +1,6 @@
-"""Where the user has written the address of the database, so that a message can say what to correct.
+"""Tracks which setting the database URL came from, so that an error message can say what to fix.
 
-The environment alone does not tell: `manage.py supervisor` copies the addresses of its project into the variables.
+The environment is not enough to tell, because `manage.py supervisor` copies its project's URLs into the variables.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ _copied_from: str | None = None
 
 
 def note_copied_from(setting: str | None) -> None:
-    """Note that the addresses in the environment come from *setting*. None means that they no longer do."""
+    """Record that the URLs in the environment were copied from *setting*. None clears this."""
     global _copied_from
     _copied_from = setting
 
 
 def address_setting() -> str:
-    """The name of the setting with the addresses of this process."""
+    """The name of the setting that holds this process's database URLs."""
     lists = (name for name in ("SUPERVISOR_DATABASES", "SUPERVISOR_DATABASES_FILE") if os.environ.get(name))
     return _copied_from or next(lists, "SUPERVISOR_DATABASE_URL")

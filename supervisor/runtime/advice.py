@@ -16,20 +16,20 @@ _receivers: Final[list[Callable[[str], object]]] = []
 
 @lru_cache(maxsize=1000)
 def warn(text: str) -> None:
-    """Report *text* once: in the log of a service, or else through `logging`. It must name what it is about."""
+    """Report *text* once, in the supervisor's log or else through `logging`. The text must name its subject."""
     if _receivers:
         _receivers[-1](text)
     elif (log := sys.modules.get("supervisor.runtime.log")) and log.is_configured():
         log.get_logger("input").warning("input.doubtful", reason=text)
     else:
-        import logging  # producers import this module, and no logging
+        import logging  # lazily, so that producers do not pay for the import
 
         logging.getLogger("supervisor").warning("%s", text)
 
 
 @contextmanager
 def redirected(receiver: Callable[[str], object]) -> Iterator[None]:
-    """Give the warnings of all threads to *receiver* until the block ends, also those that were reported before."""
+    """Send the warnings of all threads to *receiver* during the block, even those that were reported before."""
     warn.cache_clear()
     _receivers.append(receiver)
     try:

@@ -1,9 +1,10 @@
-"""Leads what the application logs into the log of the service, after the application has had its say.
+"""Routes the application's logging into the supervisor's log, after applying the application's own configuration.
 
     logging    --> its levels, filters and formatters --+--> the fields of a line (log.py)
     structlog  --> its level and processors ------------+
 
-Always true: only the last step is replaced, the writing to stdout or stderr. That would block, and show passwords.
+Always true: only the final write to stdout or stderr is replaced, because it could block or expose passwords. In this
+module, a *terminal* is stdout or stderr, or a logging handler that writes to one of them.
 """
 
 import contextlib
@@ -23,7 +24,7 @@ Write = Callable[[dict[str, Any]], None]
 
 _NOT_EXTRA: Final = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime"}
 _NOT_CHOSEN: Final = logging.WARNING - 1
-"""It acts as the default level of the root logger, but shows whether the application has set that itself."""
+"""Acts like the root logger's default level, but lets us detect whether the application has set a level."""
 _PRINTING: Final = (structlog.PrintLoggerFactory, structlog.WriteLoggerFactory, structlog.BytesLoggerFactory)
 _LAYOUTS: Final = (structlog.dev.ConsoleRenderer, structlog.processors.KeyValueRenderer)
 _LEVELS: Final = {"msg": "info", "warn": "warning", "exception": "error", "fatal": "critical"}
@@ -69,7 +70,7 @@ def adopt_root_logger(write: Write, least: int) -> None:
 
 
 def root_level() -> int:
-    """The lowest level of the records that get from the root logger into our log. Call it after `adopt_root_logger`."""
+    """The lowest level that passes from the root logger into our log. Call this after `adopt_root_logger`."""
     return max(logging.root.level, min((one.level for one in _root_terminals()), default=logging.NOTSET))
 
 
@@ -85,7 +86,7 @@ def _root_terminals() -> list[logging.Handler]:
 
 
 def adopt_too(logger: logging.Logger) -> None:
-    """Treat *logger* like the root logger, if it does not pass its records on."""
+    """Treat *logger* like the root logger, if it does not propagate its records."""
     _apart.append(logger)
 
 
@@ -113,7 +114,7 @@ def leave_root_logger() -> None:
 
 
 class _Records(logging.Handler):
-    """Our handler on the root logger. It stands for `terminals`, the application's handlers for stdout and stderr."""
+    """Our handler on the root logger. It replaces `terminals`, the application's handlers for stdout and stderr."""
 
     def __init__(self, write: Write) -> None:
         super().__init__(logging.WARNING)
@@ -121,12 +122,12 @@ class _Records(logging.Handler):
         self.terminals: list[logging.Handler] = []
 
     def handle(self, record: logging.LogRecord) -> bool:
-        """It takes no lock, so that a signal handler may log."""
+        """Write *record* without taking this handler's lock, so that a signal handler may log."""
         for handler in self.terminals or (None,):
             if (passed := _passed(handler, record)) and (passed := _passed(self, passed)):
                 try:
                     fields = self._fields(passed, handler)
-                except Exception as error:  # the caller must not fail, and what was to be hidden must not show
+                except Exception as error:  # never fail the caller, and never log unredacted data instead
                     fields = {"event": "log.failed", "error": type(error).__name__}
                 if fields:
                     self._write({**fields, "level": passed.levelname.lower(), "logger": passed.name})
@@ -136,7 +137,7 @@ class _Records(logging.Handler):
     def _fields(self, record: logging.LogRecord, terminal: logging.Handler | None) -> dict[str, Any]:
         if isinstance(terminal, logging.StreamHandler) and _is_own(terminal.stream):
             with terminal.lock or contextlib.nullcontext():
-                terminal.emit(record)  # we cannot see what the wrapper hides, so we make no line
+                terminal.emit(record)  # the wrapper may redact, so we write no line of our own
             return {}
         if isinstance(terminal, logging.StreamHandler) and type(terminal).__module__ != "logging":
             return _fields_in(_written_by(terminal, record))
@@ -147,7 +148,7 @@ class _Records(logging.Handler):
                 answer: object = one.filter(record)
                 record = answer if isinstance(answer, logging.LogRecord) else record
         for handler in [self, terminal] if terminal else [self, *filter(_has_output, _handlers_of(record)), *behind]:
-            if handler.formatter is not None and type(handler.formatter) is not logging.Formatter:  # not only a layout
+            if handler.formatter is not None and type(handler.formatter) is not logging.Formatter:  # it may redact
                 return _fields_in(handler.format(record))
         fields: dict[str, Any] = {key: value for key, value in vars(record).items() if key not in _NOT_EXTRA}
         try:
@@ -164,14 +165,14 @@ class _Records(logging.Handler):
 
 
 def _passed(handler: logging.Handler | None, record: logging.LogRecord) -> logging.LogRecord | None:
-    """*record* as the level and the filters of *handler* leave it."""
+    """Apply the level and filters of *handler*. Returns the resulting record, or None if it is dropped."""
     answer: object = handler is None or (record.levelno >= handler.level and handler.filter(record))
     return answer if isinstance(answer, logging.LogRecord) else record if answer else None
 
 
 def _written_by(handler: "logging.StreamHandler[Any]", record: logging.LogRecord) -> str:
-    """What a handler of the application's own class writes. Such a class may hide things in `emit`."""
-    if "stream" not in vars(handler):  # it cannot be given another
+    """Capture the output of a custom handler class, which may redact data in `emit`."""
+    if "stream" not in vars(handler):  # its stream cannot be replaced
         return handler.format(record)
     with handler.lock or contextlib.nullcontext():
         before = handler.setStream(text := io.StringIO())

@@ -1,7 +1,7 @@
-"""The errors behind an error: its causes, and the members of its groups.
+"""Iterates over an exception's causes and the members of exception groups.
 
-Always true: a walk ends and yields no error twice, also if errors are their own causes (`raise error from error`) or
-form a circle. It uses no recursion, so groups may be nested to any depth.
+Always true: iteration terminates and yields no error twice, even with cycles (`raise error from error`). It uses no
+recursion, so groups may be nested to any depth.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def shown_before(error: BaseException) -> BaseException | None:
 
 
 def kept_in(attribute: str) -> Callable[[BaseException], BaseException | None]:
-    """How to find the cause of errors from libraries that keep it in *attribute*."""
+    """Return a function that finds the cause of errors from libraries that store it in *attribute*."""
 
     def cause(error: BaseException) -> BaseException | None:
         kept = getattr(error, attribute, None)
@@ -48,7 +48,7 @@ def with_causes(
         depth: The most errors of one chain. An attribute may return a new error each time.
         members: Also yield the members of groups, each with a chain of its own.
     """
-    seen: dict[int, BaseException] = {}  # holds them, so that no id is used again
+    seen: dict[int, BaseException] = {}  # keeps references, so that no id is reused
     left = deque([(error, depth)])
     while left:
         one, room = left.popleft()

@@ -30,7 +30,7 @@ monotonic = time.monotonic
 monotonic_ns = time.monotonic_ns
 
 jitter = random.SystemRandom()
-"""For pauses in a process with handlers: the global generator is theirs, and they may have given it a seed."""
+"""A private generator for jitter, because handlers may have seeded the global one."""
 
 
 def to_ns(seconds: float) -> int:

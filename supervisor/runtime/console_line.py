@@ -1,7 +1,7 @@
-"""A log line for people: the format `console`.
+"""Renders log lines in the human-readable format `console`.
 
-Always true: no text of a line reaches the terminal as a control character, and only an event begins at the left margin.
-A traceback keeps its lines, indented.
+Always true: control characters are escaped, and only the first line of an event starts at the left margin. Tracebacks
+keep their line breaks, and are indented.
 
 Elsewhere: what a line contains (log.py).
 """
@@ -19,7 +19,7 @@ _UNQUOTED: Final = ("event", "level", "timestamp", "logger", "logger_name")
 
 
 class _Quoted:
-    """A text that structlog prints by its repr. It would print most texts as they are."""
+    """Makes structlog print a string's repr. It prints most strings unquoted."""
 
     def __init__(self, text: str) -> None:
         self._text = text

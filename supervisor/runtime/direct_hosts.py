@@ -1,15 +1,15 @@
-"""The hosts at which a connection keeps its session, although they report another process id than the session's.
+"""The hosts that keep one session per connection, even though they report a pid other than the session's.
 
-A pooler in transaction mode is recognised by that id. But poolers in session mode, and proxies of managed databases,
-also report one of their own. No statement tells them apart: a pooler that has little to do lends the same session every
-time. So the user names them, in SUPERVISOR_DIRECT_HOSTS.
+We detect a pooler in transaction mode by that mismatch. But session-mode poolers and the proxies of managed databases
+also report their own pid. No query can tell them apart, because an idle pooler hands out the same session every time.
+So the user lists such hosts in SUPERVISOR_DIRECT_HOSTS.
 """
 
 import os
 import re
 from collections.abc import Iterable
 
-# An application that only waits for results reads no settings.
+# Read the variable directly, because an application that only waits for results never loads the settings.
 _named: set[str] = set(re.findall(r"""[^\s,'"\[\]]+""", os.environ.get("SUPERVISOR_DIRECT_HOSTS", "").lower()))
 
 
@@ -20,5 +20,5 @@ def use(hosts: Iterable[str]) -> None:
 
 
 def has(host: str, port: int) -> bool:
-    """Whether this host was named."""
+    """Whether this host is listed as direct."""
     return not _named.isdisjoint((host.lower(), f"{host.lower()}:{port}"))

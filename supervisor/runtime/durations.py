@@ -1,6 +1,6 @@
-"""Reads lengths of time as people write them: in settings, on the command line, and on the dashboard.
+"""Parses durations such as 1h30m, for settings, the command line and the dashboard.
 
-Elsewhere: writing them (formatting.py).
+Elsewhere: formatting durations (formatting.py).
 """
 
 import re
@@ -21,7 +21,7 @@ _PART: Final = re.compile(r"\s*(\d+(?:\.\d+)?)\s*([A-Za-z]+)\s*")
 
 
 def sum_of(text: str, units: Mapping[str, float] = SECONDS) -> float | None:
-    """The sum of the numbers with *units* that *text* is made of, such as 1h30m. None if it is anything else."""
+    """Parse *text*, such as 1h30m, as a sum of numbers with *units*. Returns None if it has another form."""
     parts = _PART.findall(text)
     known = all(unit.lower() in units and (unit != "M" or units is not SECONDS) for _, unit in parts)  # M may be months
     if not parts or not known or _PART.sub("", text):

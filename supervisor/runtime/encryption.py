@@ -1,19 +1,20 @@
-"""Encrypts what jobs store: their payloads and results, and the values of steps and signals.
+"""Encrypts the payloads and results of jobs, and the values of steps and signals.
 
     JSON text --seal--> {"key_id": "3f2a9c1e", "encrypted": "gAAAAA..."} --open_--> JSON text
 
-The keys are those of SUPERVISOR_PAYLOAD_KEYS: the first one encrypts, and all of them decrypt. A service takes them
-from its settings. Any other program reads the variable at its first use of a queue. Without keys, texts are stored as
-they are, and texts that are not encrypted can always be read. An empty file of keys is an error. An empty variable
-stops a service; other programs warn.
+The keys come from SUPERVISOR_PAYLOAD_KEYS: the first encrypts, and all of them decrypt. A supervisor takes them from
+its settings. Other programs read the variable when they first use a queue. Without keys, values are stored in
+plaintext, and plaintext can always be read. An empty key file is an error. An empty variable is an error in a
+supervisor, and a warning in other programs.
 
-The format is Fernet of the package `cryptography`. Long texts are compressed first: the database cannot compress them
-afterwards.
+The format is Fernet, from the package `cryptography`. Long values are compressed first, because the database cannot
+compress ciphertext.
 
-Always true: no error quotes a key or a text. `key_id` is a part of a digest of the key, and says nothing about it.
+Always true: no error quotes a key or a value. `key_id` is a prefix of the key's hash, and reveals nothing about the
+key.
 
 Elsewhere: the setting (settings/fields.py); payloads (model/new_job.py, model/signature.py); results (worker/run.py,
-features/results/queries.py); steps (durable/queries/steps.py); a change of the key (db/queries/encryption_keys.py).
+features/results/queries.py); steps (durable/queries/steps.py); key rotation (db/queries/encryption_keys.py).
 """
 
 from __future__ import annotations
@@ -34,10 +35,10 @@ if TYPE_CHECKING:
 
 VARIABLE: Final = "SUPERVISOR_PAYLOAD_KEYS"
 START: Final = '{"key_id": "'
-"""Every encrypted text begins with this. Few others do, so most texts need no closer look."""
+"""The prefix of every encrypted value. Most plaintext can be ruled out by checking it."""
 
 _SEALED: Final = re.compile(r'\{"key_id": "([0-9a-f]{8})", "encrypted": "(gAAAAA[\w=-]+)"\}', re.ASCII)
-_COMPRESSED: Final = b"x"  # how the output of zlib begins, and no JSON text
+_COMPRESSED: Final = b"x"  # the first byte of zlib output, and never of JSON
 _LONG: Final = 1024
 
 
@@ -99,10 +100,10 @@ class Keyring:
         return (zlib.decompress(data) if data.startswith(_COMPRESSED) else data).decode()
 
     def renewed(self, text: str) -> str:
-        """*text* with each value in it that another of these keys has encrypted under the first key.
+        """Re-encrypt with the first key each value in *text* that another of these keys has encrypted.
 
         Raises:
-            CannotDecrypt: Such a value is damaged.
+            CannotDecrypt: One of those values is damaged.
         """
         return _SEALED.sub(
             lambda one: self.seal(self.open_(one[1], one[2])) if one[1] != self.ids[0] and one[1] in self else one[0],
@@ -136,7 +137,7 @@ def keyring() -> Keyring | None:
 
 
 def _of_environment() -> str | None:
-    """The keys that a service would find in this environment. Raises ValueError or OSError."""
+    """Read the keys from the environment, as a supervisor would. Raises ValueError or OSError."""
     found = {name.upper(): value for name, value in os.environ.items()}
     keys, path = found.get(VARIABLE), found.get(f"{VARIABLE}_FILE")
     if keys and path:

@@ -17,9 +17,9 @@ UNAVAILABLE: Final = 69
 SOFTWARE: Final = 70
 """No worker could start, or the program's own code failed."""
 CUT: Final = 75
-"""The service stopped, but it interrupted running jobs at the drain deadline; they are queued again."""
+"""The supervisor stopped, but interrupted running jobs at the drain deadline. They are queued again."""
 UNFINISHED: Final = 75
-"""`supervisor try`: the job has neither failed nor ended; it would go on later."""
+"""`supervisor try`: the job has neither failed nor finished, and would continue later."""
 CONFIG: Final = 78
 """A setting is wrong, the handlers cannot be imported, or the schema has the wrong version."""
 INTERRUPTED: Final = 130

@@ -22,7 +22,7 @@ def escaped(text: str) -> str:
 
 
 def _is_text(char: str) -> bool:
-    """Whether *char* may be shown. Some scripts need other spaces than ours, and the two joiners."""
+    """Whether *char* is safe to display. Some scripts need non-ASCII spaces and the zero-width joiners."""
     return char.isprintable() or char in "\u200c\u200d" or unicodedata.category(char) == "Zs"
 
 

@@ -1,20 +1,19 @@
-"""The HTTP server for /livez, /readyz and /metrics of a service, a relay or a consumer.
+"""The HTTP server for /livez, /readyz and /metrics of a supervisor, a relay or a consumer.
 
     main loop --facts--> Health <--reads-- health thread <--HTTP-- probes, Prometheus
 
-The server runs in its own thread with its own small event loop. Another thread adds up the metrics. The server never
-asks the database, other processes or the main loop, so it always answers at once. It knows only the facts that the
-main loop noted last, and their age.
+The server runs in its own thread, with its own event loop, and another thread renders the metrics. It never waits for
+the database, other processes or the main loop, so it always responds promptly. It knows only the state that the main
+loop last recorded, and how old that is.
 
     /livez    200 while the main loop runs. The database does not matter here: a restart would not repair it
     /readyz   200 while the process does its work; else 503 with the reasons
     /metrics  the metrics of all processes
 
-Always true: the server has at most `MAX_CONNECTIONS` clients. It drops a client that sends or reads slowly after
-`PATIENCE_S`, or earlier if a new client needs the connection. No answer contains a name, an address or any text from
-outside.
+Always true: the server has at most `MAX_CONNECTIONS` clients. It drops a slow client after `PATIENCE_S`, or earlier to
+make room for a new one. No response contains a name, an address or any external text.
 
-Elsewhere: the numbers (metrics/); what is healthy (parent/health.py, outbox/standalone.py).
+Elsewhere: the metrics (metrics/); what counts as healthy (parent/health.py, outbox/standalone.py).
 """
 
 from __future__ import annotations

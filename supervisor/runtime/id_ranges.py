@@ -1,4 +1,4 @@
-"""The range of job ids that belongs to the name of a database.
+"""Derives a database's range of job ids from its name.
 
     no name, "default"    from 1
     any other name        one of 9,006 ranges of 10^12 ids; the digits before the last twelve tell which

@@ -1,12 +1,12 @@
-"""When each recurring part of a process last succeeded, and for how long it has been trying without success.
+"""Tracks when each periodic task (*part*) of a process last succeeded, and how long it has been failing.
 
     at rest --begin--> trying --done--> at rest
                           '--failed--> still trying, since the first begin
 
-Always true: a part at rest is never late, however long it rests. One quick failure does not make a part late, because
-its next try may be planned for much later. Only the event loop writes here; any thread may read.
+Always true: a part that is waiting for its next round is never late, however long it waits. One quick failure does not
+make it late, because the retry may be scheduled much later. Only the event loop writes here; any thread may read.
 
-Elsewhere: who runs the parts of a service (parent/periodic.py); which of them readiness depends on (parent/health.py,
+Elsewhere: what runs a supervisor's parts (parent/periodic.py); which of them affect readiness (parent/health.py,
 outbox/standalone.py).
 """
 
@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 _LEAST_FAILURES: Final = 2
-_LONG_S: Final = 5.0  # one round that fails after so long counts as much as two quick failures
+_LONG_S: Final = 5.0  # a round that fails after this long counts as two quick failures
 
 
 class Limit(NamedTuple):
@@ -25,7 +25,7 @@ class Limit(NamedTuple):
 
     seconds: float
     says: str
-    """What is wrong then, as a clause without the seconds: "the database has not answered"."""
+    """The problem, as a clause without the duration: "the database has not answered"."""
 
 
 @dataclass(slots=True)
@@ -48,7 +48,7 @@ class Lateness:
         part = self._parts.get(name)
         if part is None:
             part = _Part(self._now())
-            self._parts = {**self._parts, name: part}  # replaced, not changed: another thread may be reading
+            self._parts = {**self._parts, name: part}  # copy on write: another thread may be reading
         return part
 
     def begin(self, name: str) -> None:
@@ -91,11 +91,11 @@ class Lateness:
         self.done(name)
 
     def see(self, name: str, ok: bool, since: float | None = None) -> None:
-        """Note the state of a part that is watched from outside.
+        """Record the state of a part that is observed from outside.
 
         Args:
             ok: Whether the part works.
-            since: Since when it does not, in monotonic seconds. None means since the first such call.
+            since: When it began to fail, in monotonic seconds. None means at the first call that reported it.
         """
         part = self._part(name)
         if ok:
@@ -110,7 +110,7 @@ class Lateness:
         return {name: max(0.0, now - part.succeeded_at) for name, part in self._parts.items()}
 
     def trying(self) -> dict[str, float]:
-        """Seconds for which each part has been trying without success; 0 for a part at rest."""
+        """Seconds for which each part has been trying without success; 0 for a part between rounds."""
         now = self._now()
         found = {}
         for name, part in self._parts.items():

@@ -1,18 +1,18 @@
-"""Structured logs: one line per event.
+"""Structured logging, with one line per event.
 
     log.info("job.released", job_id=41, reason="drain")     events in the past tense, facts as fields
 
-    the service ----------+--> add bound fields --> hide passwords --> line --> writer thread --> stderr
+    the supervisor -------+--> add bound fields --> hide passwords --> line --> writer thread --> stderr
     application_log.py ---+
 
-Three functions bind fields that later lines then carry:
+Three functions add fields to later lines:
 
     bind_process  fields of every line of this process
     bind          fields of the job that runs here; they live in a context variable, so each asyncio task and each
                   handler's thread has its own
     add_source    fields that are looked up anew for each line, such as the current span
 
-If a line sets a field itself, that value wins over a bound one. `copy_to` hands on the lines of jobs, to be stored.
+A line's own fields override bound ones. `copy_to` forwards the lines of jobs, so that they can be stored.
 
 Always true: no line contains a password that `secrets.mask` recognises. Each line is one record. Logging never raises
 and never blocks, not even in a signal handler.
@@ -108,7 +108,7 @@ def owner_in(context: Context) -> object:
 
 
 def copy_to(keep: Keep | None) -> None:
-    """Call *keep* with the owner of every later line that has one, and with the line's own fields, passwords hidden."""
+    """Call *keep* for every later line that has an owner, with that owner and the line's own (masked) fields."""
     global _keep
     _keep = keep
 
@@ -130,12 +130,12 @@ def is_configured() -> bool:
 
 
 def is_short() -> bool:
-    """Whether the format is `short`. Then the start has lines of its own, and each job has one."""
+    """Whether the format is `short`, which has a startup banner and one line per run."""
     return isinstance(_renderer, ShortLine)
 
 
 def keeps_up() -> bool:
-    """Whether the reader of the log keeps up. If not, lines of little worth must leave the room to warnings."""
+    """Whether the log's reader keeps up. If not, skip unimportant lines to leave room for warnings."""
     return _lines is None or _lines.keeps_up
 
 
@@ -159,12 +159,12 @@ def configure(
     *,
     adopt: bool = True,
 ) -> None:
-    """Set up the logging of this process; a later call replaces an earlier one.
+    """Set up logging for this process. A later call replaces an earlier one.
 
     Args:
         format: auto means short on a terminal (console at the level debug), and json elsewhere.
         stream: A stream with a file descriptor; None means stderr.
-        adopt: False if the application is still to be imported: `logging.basicConfig` yields to any handler.
+        adopt: Pass False before the application is imported, or our handler would disable `logging.basicConfig`.
     """
     global _lines, _renderer, _least
     out = stream or sys.stderr
@@ -191,7 +191,7 @@ def configure(
 
 
 def adopt_logging() -> None:
-    """Make lines of what the application logs. Call this again after code that may have configured its logging."""
+    """Route the application's logging into our log. Call this again after code that may have reconfigured it."""
     if not structlog.is_configured():
         structlog.configure(
             _PROCESSORS, structlog.make_filtering_bound_logger(_least), logger_factory=partial(LineLogger, _write)
@@ -229,7 +229,7 @@ atexit.register(flush)
 
 
 class _Logger:
-    """A logger of the service. From `configure` on, the application's configuration of structlog does not apply."""
+    """The supervisor's own logger. After `configure`, it ignores the application's structlog configuration."""
 
     def __init__(self, name: str) -> None:
         self._sink = LineLogger(_write, name)
@@ -256,7 +256,7 @@ def _render(fields: MutableMapping[str, Any]) -> str:
         fields["timestamp"] = _now()
         if "exc_info" in fields:
             fields = structlog.processors.format_exc_info(None, "", fields)
-        # A field keeps the place of its first mention, and the value of its last.
+        # Duplicate keys keep their first position and their last value.
         clean = {"timestamp": None, "level": None, "event": None, **fields, **_bound_fields(), **fields}
         if "event" not in fields:
             del clean["event"]
@@ -287,7 +287,7 @@ def _second(since_epoch: int) -> str:
 
 
 def _harmless(fields: Mapping[str, Any]) -> bool:
-    """Whether `_clean` would change none of *fields*. Most lines are like that, and one look at all texts shows it."""
+    """Fast path: whether `_clean` would change none of *fields*. One scan of all strings decides this."""
     values = fields.values()
     is_text = _texts_among(tuple(fields), tuple(map(type, values)))
     if is_text is None:
@@ -298,14 +298,14 @@ def _harmless(fields: Mapping[str, Any]) -> bool:
 
 @lru_cache(maxsize=256)
 def _texts_among(names: tuple[object, ...], types: tuple[type, ...]) -> tuple[bool, ...] | None:
-    """Which fields of a line of this form are texts. None if a name or a type alone calls for `_clean`."""
+    """Return which of these fields are strings, or None if a name or a type already requires `_clean`."""
     if _SCALARS.issuperset(types) and SECRET_KEYWORDS.isdisjoint(names) and "".join(map(str, names)).isidentifier():
         return tuple(one is str for one in types)
     return None
 
 
 def _name(key: object) -> str:
-    """The name of a field, without passwords. Plain words stay, even if a password is the same: programs read them."""
+    """Mask passwords in a field's name. Identifiers are never masked, because log consumers rely on them."""
     return name if (name := str(key)).isidentifier() else mask(name)
 
 

@@ -1,4 +1,4 @@
-"""Limits on repeated log events: each event is logged once per interval, and the others are counted.
+"""Rate limits for repeated log events: each event is logged once per interval, and repeats are counted.
 
     allow --first of its interval--> log it, with the number suppressed before
           --again-----------------> suppress and count it
@@ -7,7 +7,7 @@
 Always true: logged and suppressed events add up to all events, once the caller has logged the counts from `overdue`.
 At most *keys* events are remembered; the one that was logged longest ago is forgotten first.
 
-`Outage` is for a state that lasts. It logs the beginning, one line a minute, and the end.
+`Outage` is for a lasting condition. It logs the beginning, one line a minute, and the end.
 
 Elsewhere: the log itself (log.py).
 """

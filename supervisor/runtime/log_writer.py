@@ -4,13 +4,13 @@
              |
              +--full--> dropped and counted; a line reports the number when there is room again
 
-A full pipe blocks every process that writes to it. A slow or stopped reader of the log must not stop the service, so
-only the writer thread ever waits for the reader.
+A full pipe blocks every process that writes to it. A slow or stopped log reader must not stall the supervisor, so only
+the writer thread ever waits for it.
 
 Always true: `put` never waits and never raises, not even in a signal handler. After a fork the child has an empty
 queue and its own thread. If the descriptor now belongs to another file, nothing is written to it.
 
-Elsewhere: what a line is (log.py).
+Elsewhere: the content of a line (log.py).
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ from queue import SimpleQueue  # by name: gevent may replace it in its module la
 from typing import Final
 
 MAX_LINES: Final = 4_000
-# Waiting lines go in one write, as far as the system keeps that apart from what other processes write.
+# Queued lines are batched into one write, up to the size that the system writes atomically.
 _PIPE_BYTES: Final[int] = getattr(select, "PIPE_BUF", 512)
 _FILE_BYTES: Final = 256 * 1024
-# Each time that the thread wakes, it takes the interpreter from the handlers. So in a flood it lets lines gather.
+# Each wake-up of the thread takes the GIL from the handlers, so under load it pauses to let lines accumulate.
 _FLOOD_LINES: Final = 5
 _FLOOD_PAUSE_S: Final = 0.01
 
@@ -131,7 +131,7 @@ class LogWriter:
         while view:
             try:
                 if _identity(self._fd) != self._file:
-                    # A handler closed the descriptor, and its number now belongs to a database connection, perhaps.
+                    # A handler closed the descriptor, and its number was reused, perhaps by a database connection.
                     self.dropped += len(lines)
                     return
                 view = view[os.write(self._fd, view) :]

@@ -1,16 +1,15 @@
-"""Pauses notifications when there are too many: then it is cheaper to query the database often.
+"""Switches from notifications to fast polling while there are too many notifications (a *flood*).
 
-    listening --more than MOST_PER_S in a second--> paused: query again and again --pause is over--> listening
+    listening --more than MOST_PER_S in a second--> paused: poll --pause is over--> listening
 
-A transaction that sends NOTIFY holds a lock of the whole server until its commit is on disk. So transactions that all
-notify commit one after the other. A supervisor or a relay that receives too many notifications therefore declares that
-it wants none for a while. If no process wants them, none are sent. After the pause it wants them again, and soon knows
-whether there are still too many.
+A transaction that sends NOTIFY holds a server-wide lock until its commit is on disk, so such transactions commit one at
+a time. A supervisor or relay that receives too many notifications therefore opts out of them for a while. If no process
+wants them, none are sent. After the pause it opts in again, and soon sees whether the flood continues.
 
-Always true: while paused, and as long as queries find jobs or events, the next query follows within `every_s`. Each
-query that finds none doubles that interval, up to SLOWEST_LOOK_S, so the rest of a pause costs little once the flood is
-over. Each further pause in the same flood is longer, up to MOST_PAUSE_S. So a long flood costs writers only a few
-notifications a second on average.
+Always true: while paused, a poll that finds jobs or events is followed by the next within `every_s`. Each empty poll
+doubles the interval, up to SLOWEST_LOOK_S, so the rest of a pause is cheap once the flood is over. Each further pause
+in the same flood is longer, up to MOST_PAUSE_S, so a long flood costs writers only a few notifications a second on
+average.
 
 Elsewhere: how enqueueing learns that it need not notify (parent/dispatch/heartbeat.py, functions/020_wake.sql), and
 publishing (outbox/relay.py, outbox/sql/publish.sql); which worker is woken (parent/dispatch/waker.py).
@@ -99,7 +98,7 @@ class NotifyThrottle:
         )
 
     async def run(self) -> None:
-        """Call `look` again and again during each pause; runs until it is cancelled."""
+        """Call `look` repeatedly during each pause, until cancelled."""
         while True:
             await self._begun.wait()
             until = self._now() + self._pause_s

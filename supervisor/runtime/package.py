@@ -1,7 +1,7 @@
-"""How this package was installed: where its Python, its manual and its examples are, and which command adds an extra.
+"""Locates this installation's interpreter, manual and examples, and builds the command that installs an extra.
 
-Always true: no command asks an index for `pg-supervisor`, where that name may belong to another project. A command
-names the packages of the extra instead. So it keeps this version, and works after the wheel's file has been deleted.
+Always true: no command requests `pg-supervisor` from an index, where that name may belong to another project. It lists
+the extra's packages instead, so it keeps this version and works even if the wheel file has been deleted.
 
 Elsewhere: what the wheel contains (pyproject.toml); the page for users (docs/install.md).
 """
@@ -78,7 +78,7 @@ def _installed() -> metadata.Distribution | None:
 
 
 def _packages_of(extra: str) -> list[str]:
-    """What *extra* requires; nothing in a clone that is not installed."""
+    """The requirements of *extra*. Empty in a checkout that is not installed."""
     installed = _installed()
     lines = (installed.requires or []) if installed is not None else []
     wanted = re.compile(rf"""(.+?) *; *extra == ['"]{re.escape(extra)}['"]""")

@@ -1,11 +1,11 @@
-"""Lets SIGTERM end a `supervisor` command that is process 1 of a container, from the first moment.
+"""Lets SIGTERM stop a `supervisor` command that runs as PID 1 of a container, even during startup.
 
-The kernel ignores a signal to process 1 that has no signal handler. Without a handler, a container that is stopped
-during Python's imports, or during a command that installs none, would run until the platform kills it. The service
-later replaces this handler with its own, which drains (parent/service.py).
+The kernel ignores signals for which PID 1 has no handler. Without one, a container that is stopped during Python's
+imports, or during a command that installs no handler, would run until the platform kills it. A supervisor later
+replaces this handler with one that drains (parent/shutdown_signals.py).
 
-Always true: this changes only process 1, and only if it is the command `supervisor`. A program of yours that imports
-this package keeps its signal handlers.
+Always true: this affects only PID 1, and only the `supervisor` command. An application that imports this package keeps
+its signal handlers.
 """
 
 import os

@@ -1,8 +1,8 @@
-"""Database addresses: check them before use, and hide their passwords.
+"""Validates database connection strings (*addresses*), and masks their passwords.
 
-People write an address by hand, as a URL or in key=value form, so it may be malformed. libpq's own error message quotes
-the malformed part, which can be a part of the password. So every address passes `parse` first, whose errors quote
-nothing. Every text that leaves the process passes `mask`.
+A hand-written URL or key=value string may be malformed, and libpq's error then quotes the malformed part, which can be
+part of the password. So every connection string first goes through `parse`, whose errors never quote a password. All
+text that leaves the process goes through `mask`.
 
     setting --parse--> CheckedAddress.text --> the driver
     file --follow--> Source.read --> the driver, for each new connection
@@ -229,7 +229,7 @@ def file_text(path: str) -> str:
 
 
 def remember(address: CheckedAddress) -> None:
-    """Let `mask` hide the secrets of this address from now on, even where they stand outside of an address."""
+    """Make `mask` hide the secrets of this address from now on, wherever they appear."""
     for secret in address.secrets:
         # A password that is also a common word protects nothing, and hiding it would blank half of every line.
         if len(secret) >= 6 and secret not in {address.user, address.dbname, "postgres", "password", "supervisor"}:
@@ -289,7 +289,7 @@ _KEYED = re.compile(
 
 
 def may_hold_password(text: str) -> bool:
-    """False if `mask` changes neither *text* nor any part of it. This is cheaper than to mask the parts."""
+    """False if `mask` would change no part of *text*. This is cheaper than masking each part."""
     return "://" in text or "@" in text or _names_password(text) or any(map(text.__contains__, tuple(_known)))
 
 

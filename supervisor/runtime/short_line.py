@@ -1,13 +1,13 @@
-"""A log line for somebody who watches a terminal: the format `short`.
+"""Renders log lines in the format `short`, for someone watching a terminal.
 
-    handlers   email.welcome                              the start
+    handlers   email.welcome                              the startup banner
     09:14:02 job 7 email.welcome done in 12 ms            the end of a run
     09:14:03 warning worker.exited slot=1 code=-9         any other event
 
-Always true: only the events in ROUTINE get no line, and only at the level info. So no warning or error is hidden, and
-nothing that a handler logs. No text reaches the terminal as a control character.
+Always true: only the events in ROUTINE are omitted, and only at the level info. Warnings, errors and anything that a
+handler logs are always shown. Control characters are escaped.
 
-Elsewhere: what a line contains (log.py); the format with every event and field (console_line.py); what the start says
+Elsewhere: the content of a line (log.py); the format with every event and field (console_line.py); the banner
 (parent/reporting/startup_banner.py).
 """
 
@@ -18,7 +18,7 @@ from typing import Any, Final
 from supervisor.runtime.formatting import count, escaped, length
 
 START: Final = "supervisor.greeting"
-"""The event of a line of the start. Its fields are `label` and `text`."""
+"""The event for a line of the startup banner. Its fields are `label` and `text`."""
 ROUTINE: Final = frozenset({
     "supervisor.starting", "supervisor.ready", "supervisor.drained", "listener.listening",
     "worker.started", "worker.ready", "worker.draining", "worker.drained",

@@ -1,4 +1,4 @@
-"""How long the platform must wait between asking the service to stop and killing it.
+"""The shutdown's time budget: how long the platform must wait between asking a supervisor to stop and killing it.
 
     preStop: `supervisor drain --wait` starts      HOOK_START_S
     running jobs finish                            drain_timeout_s
@@ -10,7 +10,7 @@
 The preStop hook and SIGTERM share one drain. It begins with the first of them and is counted once. Each number is a
 limit, not an expectation: if no job runs, a stop takes a fraction of a second.
 
-Always true: the service enforces these limits itself, so `needed_s` is a true maximum and not an estimate.
+Always true: the supervisor enforces these limits itself, so `needed_s` is a true maximum and not an estimate.
 
 Elsewhere: the stop itself (parent/service.py, parent/shutdown_cleanup.py, parent/workers/fleet.py, cli/common.py); the
 grace periods in compose.yaml and deploy/kubernetes, which tests/deploy compares with this.
@@ -23,11 +23,11 @@ HOOK_START_S: Final = 5.0
 KILL_AFTER_DRAIN_S: Final = 1.5
 """From the drain deadline, when running handlers are cancelled, to the kill of the remaining workers."""
 SETTLE_S: Final = 5.0
-"""For all last statements together, such as those that queue the jobs of ended workers again."""
+"""For all final statements together, such as those that requeue the jobs of exited workers."""
 GOODBYE_S: Final = 3.0
 """For the dashboard to stop."""
 HANG_UP_S: Final = 1.0
-"""For connections to close. The same time again is for giving up statements that still wait."""
+"""For connections to close. The same time is allowed again for abandoning pending statements."""
 LAST_LINES_S: Final = 2.0
 """For the reader of the log to take the last lines."""
 END_S: Final = GOODBYE_S + 2 * HANG_UP_S + LAST_LINES_S

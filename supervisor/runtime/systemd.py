@@ -5,8 +5,8 @@
     WATCHDOG              from the event loop that does the work, while /livez succeeds
     STOPPING              when the process is going to exit, with the time that it may need (EXTEND_TIMEOUT_USEC)
 
-Always true: no child process inherits the variables of systemd. Sending never waits and never raises; what could not be
-sent goes with the next message. Every user of the machine can read the status, so it has no text from outside.
+Always true: no child process inherits systemd's variables. Sending never blocks or raises, and unsent fields are added
+to the next message. Every user of the machine can read the status, so it contains no external text.
 
 Elsewhere: the unit (deploy/systemd); the page for users (docs/systemd.md).
 """
@@ -23,7 +23,7 @@ from supervisor.runtime.health_server import Health
 from supervisor.runtime.log import LogThrottle, get_logger
 
 _EVERY_S: Final = 1.0
-_PINGS: Final = 4  # in each period of the watchdog, at least
+_PINGS: Final = 4  # minimum pings per watchdog period
 _MICRO: Final = 1_000_000
 
 log = get_logger("systemd")

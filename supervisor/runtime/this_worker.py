@@ -1,4 +1,4 @@
-"""What a worker tells integrations that run in it, which get no arguments from it."""
+"""Process-wide information about the current worker, for integrations that cannot receive it as arguments."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Any, NamedTuple, Protocol
 
 
 class WorkerFacts(NamedTuple):
-    """A worker. *shared_dir* belongs to its supervisor, and lasts as long as that."""
+    """A worker's identity. *shared_dir* belongs to its supervisor, and exists until that supervisor exits."""
 
     number: int
     database_url: str
@@ -18,7 +18,7 @@ class Integration(Protocol):
     """A framework whose applications expect a main process that forks its workers: Celery."""
 
     def is_alone(self) -> bool:
-        """Whether all handlers are its own."""
+        """Whether all registered handlers belong to this framework."""
 
     def prepare(self, log_level: str) -> None:
         """Called after the import of all handlers: before the first fork, or in each process that imports them."""

@@ -66,9 +66,9 @@ def cut_middle(text: str, most_chars: int) -> str:
 
 
 def with_whole_errors(entries: Sequence[Mapping[str, Any]], last_error: str | None) -> list[Mapping[str, Any]]:
-    """Return the *entries* of a job's column `errors`, where the latest error is *last_error*, which is not shortened.
+    """Return the *entries* of a job's column `errors`, with the full text of *last_error* in the latest one.
 
-    An entry of which only the start was stored gets a line that says so.
+    An error that an earlier release truncated gets a line that says so.
     """
     whole = list(entries)
     failed = [index for index, entry in enumerate(entries) if entry.get("error")]
@@ -116,7 +116,7 @@ def _parse(text: str) -> list[str | _Frame]:
             parts[-1].raised = text.endswith(_INNERMOST_FIRST, 0, position - len(parts[-1].text))
         parts.append(frame := _Frame(found[0], found[1], found[2]))
         position = found.end()
-        frame.raised = not text.startswith(f"{frame.indent}[", position)  # more frames follow such a remark
+        frame.raised = not text.startswith(f"{frame.indent}[", position)  # more frames follow a "[...]" line
     return [*parts, text[position:]]
 
 

@@ -1,25 +1,25 @@
-"""Everything that only Linux has, each with a way for other POSIX systems such as macOS.
+"""All Linux-only code, with fallbacks for other POSIX systems such as macOS.
 
-    module           on Linux                          elsewhere
+    module           on Linux                          fallback
     processes        /proc, prctl, waitid              `kill` and `ps`; no orphan is adopted
-    process_handle   pidfd                             ten looks a second
+    process_handle   pidfd                             polling, ten times a second
     this_process     /proc/self                        getrusage, fstat; threads and children are unknown
     machine          CLOCK_BOOTTIME, /proc, affinity   the wall clock; the boot and file systems are unknown
     cgroup           /sys/fs/cgroup                    no limits
-    packets          SOCK_SEQPACKET                    a stream with lengths
-    shared_memory    memfd                             a file without a name
-    marks            RLIMIT_LOCKS, prlimit             sessions, and a directory of notes
+    packets          SOCK_SEQPACKET                    a stream with length prefixes
+    shared_memory    memfd                             an unnamed temporary file
+    marks            RLIMIT_LOCKS, prlimit             sessions, and a directory of marker files
     sandbox          seccomp, Landlock                 none; the caller is told
 
-Elsewhere the parent's metrics lack its virtual memory and its start time, and setting the wall clock forward renews the
-leases. If `ps` does not say whether a pid still belongs to the same process, the pid is trusted.
+With the fallbacks, the parent's metrics lack its virtual memory and start time, and setting the wall clock forward
+renews the leases. If `ps` cannot tell whether a pid still belongs to the same process, the pid is trusted.
 
-For Windows, which runs no service: what is refused there (windows.py), and event loops (loops.py).
+Windows cannot run a supervisor. See windows.py for what is rejected there, and loops.py for its event loops.
 
-Always true: the way is chosen by what the system has. No other package uses one of these facilities. Every module here
-can be imported on Windows.
+Always true: implementations are chosen by feature detection. No other package uses these facilities directly. Every
+module here can be imported on Windows.
 
-Elsewhere: what users lose (docs/platforms.md); workers without a fork (parent/workers/spare.py).
+Elsewhere: limitations for users (docs/platforms.md); workers without a fork (parent/workers/spare.py).
 """
 
 import functools
@@ -29,5 +29,5 @@ import sys
 
 @functools.cache
 def has_proc() -> bool:
-    """Whether this is Linux with its /proc. That of other systems has other files."""
+    """Whether this is Linux with /proc mounted. Other systems' /proc has different files."""
     return sys.platform == "linux" and os.path.exists("/proc/self/stat")

@@ -1,12 +1,11 @@
-"""Reads how much memory and processor time this service's control group may use, and how much memory it uses.
+"""Reads the memory limit, memory usage and CPU quota of this process's cgroup.
 
     version 2   memory.max, memory.current, memory.stat, memory.events      one tree for everything
     version 1   memory.limit_in_bytes, memory.usage_in_bytes, ...           a tree for memory, beneath `memory/`
 
-Always true: a file that cannot be read is skipped, and the caller gets an answer without it. So a system without
-control groups has no limits.
+Always true: unreadable files are skipped, so a system without cgroups appears to have no limits.
 
-Elsewhere: how kills by the kernel are avoided (parent/workers/memory_pressure.py).
+Elsewhere: avoiding the kernel's OOM killer (parent/workers/memory_pressure.py).
 """
 
 import math
@@ -27,8 +26,7 @@ _RECLAIMABLE: Final = {
 
 
 def directories(root: Path = ROOT, own: Path = _OWN) -> tuple[Path, ...]:
-    """Return where files about memory may be: this process's group, then the root. In a container both are often
-    one."""
+    """Return where the memory files may be: this process's cgroup, then the root (often the same in a container)."""
     try:
         lines = [line.split(":", 2) for line in own.read_text("utf-8").splitlines()]
     except OSError:

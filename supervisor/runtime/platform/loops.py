@@ -1,7 +1,7 @@
-"""Event loops on which psycopg works, for the code that also runs on Windows.
+"""Creates event loops that psycopg can use, for code that also runs on Windows.
 
-Python's default loop there cannot watch a socket, which psycopg needs. Its other loop can, but has no signal handlers.
-uvloop does not exist there.
+On Windows, Python's default loop cannot watch sockets, which psycopg needs. The selector loop can, but has no signal
+handlers. uvloop is not available there.
 """
 
 import asyncio

@@ -1,4 +1,4 @@
-"""Facts about the machine: its processors, its boot, its file systems, and for how long it has slept."""
+"""Information about the machine: its CPUs, boot id, file systems, and time spent suspended."""
 
 import os
 import sys
@@ -40,9 +40,9 @@ def file_system(place: Path) -> str:
 
 
 class Suspensions:
-    """Measures the time in which the machine was suspended. The monotonic clock stands still then, also on macOS.
+    """Measures how long the machine was suspended. The monotonic clock stops during a suspension, on macOS too.
 
-    Linux has a clock that goes on. Elsewhere each jump forward of the wall clock counts, also if someone has set it.
+    On Linux, CLOCK_BOOTTIME keeps running. Elsewhere, every forward jump of the wall clock counts, even a manual one.
     """
 
     def __init__(self) -> None:

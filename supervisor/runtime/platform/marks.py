@@ -1,14 +1,14 @@
-"""Gives a number, a mark, to programs, and finds them by it later.
+"""Tags subprocesses with a number (a *mark*), so that they can be found and signalled later.
 
 On Linux the mark is the soft value of the limit RLIMIT_LOCKS. The kernel does not enforce this limit, and every child
 inherits it: also with an empty environment, in a new session, or after its parent has died.
 
-Other systems have nothing that is inherited and that another process can read. There a program leads a session of its
-own, and whoever starts it leaves a note: an empty file `<mark>-<pid>`. Signals go to the program's process group. A
-group without a session would not do: the terminal would stop a program that reads from it.
+Other systems have no inherited attribute that another process can read. There, each subprocess leads its own session,
+and the process that starts it creates a *note*: an empty file `<mark>-<pid>`. Signals go to the subprocess's process
+group. A new group without a new session is not enough, because reading from the terminal would stop it.
 
-Always true: a process without a mark gets no signal. Notes are dropped soon after their programs have ended, long
-before the system gives the pid to another process.
+Always true: a process without a mark is never signalled. Notes are deleted soon after their subprocesses exit, long
+before the system reuses the pid.
 
 Elsewhere: what the numbers mean (wire/program_marks.py); who gets which (worker/leftovers/subprocesses.py).
 """
@@ -26,24 +26,24 @@ _SHOWN: Final = re.compile(rb"Max file locks +(\d+)")
 
 
 class LimitMarks:
-    """The way of Linux."""
+    """Marks on Linux, stored in RLIMIT_LOCKS."""
 
     inherited: ClassVar = True
 
     def unmarked(self) -> int:
-        """Return the number that stands for no mark. Ask before `take`."""
+        """Return the value that means "no mark". Call this before `take`."""
         import resource
 
         return resource.getrlimit(LIMIT)[0]
 
     def take(self, mark: int, pid: int = 0) -> None:
-        """Let this process, or *pid*, have *mark*, and so all that it starts from now on."""
+        """Set *mark* on this process, or on *pid*. Its future children inherit the mark."""
         import resource
 
         resource.prlimit(pid, LIMIT, (mark, resource.getrlimit(LIMIT)[1]))
 
     def note(self, pid: int, mark: int) -> None:
-        """Do nothing: the program has inherited its mark."""
+        """Do nothing: the subprocess has inherited its mark."""
 
     def forget_ended(self) -> None:
         """Do nothing: a mark ends with its process."""
@@ -73,7 +73,7 @@ class LimitMarks:
 
 
 class NotedMarks:
-    """The way of other systems, with the methods of `LimitMarks`. All processes of a service have one *directory*."""
+    """Marks on other systems, with the methods of `LimitMarks`. A supervisor's processes share one *directory*."""
 
     inherited: ClassVar = False
 
@@ -87,16 +87,16 @@ class NotedMarks:
         """Do nothing: no child would inherit it."""
 
     def note(self, pid: int, mark: int) -> None:
-        """Give *mark* to the program *pid*, which has just started."""
+        """Give *mark* to the subprocess *pid*, which has just started."""
         if mark and self._directory is not None:
             (self._directory / f"{mark}-{pid}").touch()
 
     def forget_ended(self) -> None:
-        """Drop the notes of programs that have ended. One process of the service must call this regularly."""
+        """Delete the notes of exited subprocesses. One of the supervisor's processes must call this regularly."""
         self._living()
 
     def marked(self, marks: range) -> list[int]:
-        """Return the pids of the programs with one of *marks* that live, or whose process groups do."""
+        """Return the pids with one of *marks* whose process or process group is still alive."""
         return sorted({pid for mark, pid in self._living() if mark in marks})
 
     def send(self, pid: int, number: int) -> None:
@@ -107,7 +107,7 @@ class NotedMarks:
 
     def _living(self) -> list[tuple[int, int]]:
         found = []
-        # If no descriptor is left, the parent looks again when this worker has ended.
+        # If we are out of file descriptors, the parent checks again after this worker has exited.
         with contextlib.suppress(OSError):
             for note in self._directory.glob("*-*") if self._directory else ():
                 mark, pid = map(int, note.name.split("-"))
@@ -120,7 +120,7 @@ class NotedMarks:
     def _lives(self, pid: int) -> bool:
         with contextlib.suppress(ProcessLookupError, PermissionError):  # its group may live on
             if os.getsid(pid) not in (pid, os.getsid(0)):
-                return False  # another process has got the pid
+                return False  # the pid was reused
         try:
             self.send(pid, 0)
         except (ProcessLookupError, PermissionError):  # macOS refuses a group that has only zombies
@@ -132,7 +132,7 @@ _directory: Path | None = None
 
 
 def keep_notes_in(directory: Path) -> None:
-    """Name the directory of this service's notes. The parent and each worker call this at their start."""
+    """Set the directory for this supervisor's notes. The parent and each worker call this at startup."""
     global _directory
     if not has_proc():
         directory.mkdir(exist_ok=True)
@@ -140,5 +140,5 @@ def keep_notes_in(directory: Path) -> None:
 
 
 def way() -> LimitMarks | NotedMarks:
-    """Return the way of this system."""
+    """Return the implementation for this system."""
     return LimitMarks() if has_proc() else NotedMarks(_directory)

@@ -1,6 +1,6 @@
-"""A pair of sockets on which a packet arrives whole or not at all, also if its writer is killed.
+"""A socket pair that delivers each packet whole or not at all, even if the sender is killed.
 
-Linux has this: SOCK_SEQPACKET. Elsewhere each packet goes over a stream, after two bytes with its length.
+Linux provides this as SOCK_SEQPACKET. Other systems use a stream, with a two-byte length before each packet.
 
 Always true: nothing is read beyond the end of a packet, so the socket is readable as long as packets wait.
 """
@@ -23,7 +23,7 @@ def open_pair() -> tuple[socket.socket, socket.socket]:
     pair = socket.socketpair(socket.AF_UNIX, socket.SOCK_STREAM)
     for end in pair:
         for buffer in (socket.SO_SNDBUF, socket.SO_RCVBUF):
-            with contextlib.suppress(OSError):  # a small buffer only takes more turns
+            with contextlib.suppress(OSError):  # a small buffer only needs more calls
                 end.setsockopt(socket.SOL_SOCKET, buffer, _BUFFER_BYTES)
     return pair
 
@@ -37,7 +37,7 @@ class StreamPackets:
         self._arrived = b""
 
     def send(self, packet: bytes) -> int:
-        """Send *packet*. After a BlockingIOError a part of it may be sent, so the next call must have the same one."""
+        """Send *packet*. After a BlockingIOError it may be partly sent, so call again with the same packet."""
         self._unsent = self._unsent or len(packet).to_bytes(_LENGTH_BYTES) + packet
         while self._unsent:
             try:
@@ -63,5 +63,5 @@ class StreamPackets:
 
 
 def packets_of(sock: socket.socket) -> socket.socket | StreamPackets:
-    """Return what sends and receives whole packets on one end of a pair."""
+    """Return an object that sends and receives whole packets on *sock*."""
     return StreamPackets(sock) if sock.type == socket.SOCK_STREAM else sock

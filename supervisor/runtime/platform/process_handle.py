@@ -1,11 +1,10 @@
-"""Watches a process, and sends signals that reach no other process.
+"""Watches for the exit of a process and signals it, without races with pid reuse.
 
-Linux 5.3 and later has a descriptor for this (`pidfd_open`). It is missing on other systems, with an older kernel, with
-some seccomp profiles of containers, and in a Python that was built for older systems. Then the handle looks ten times a
-second while the end of the process is awaited.
+Linux 5.3 and later has `pidfd_open` for this. It is missing on other systems, on older kernels, under some container
+seccomp profiles, and in a Python built for older systems. The handle then polls ten times a second while it watches.
 
-Always true: a signal goes only to the intended process. A child keeps its pid until it is reaped. Of any other process,
-the start time tells it from a later one with the same pid.
+Always true: a signal reaches only the intended process. A child keeps its pid until it is reaped. Any other process is
+distinguished from a later one with the same pid by its start time.
 """
 
 import asyncio
@@ -21,10 +20,10 @@ _LOOK_EVERY_S: Final = 0.1
 
 
 class ProcessHandle:
-    """The process *pid*. It must exist when this is made, or be a child that has not been waited for.
+    """A handle for *pid*, which must be running or be a child that has not been reaped.
 
     Args:
-        child_lives: For a child of this process: whether it lives. Nothing else may reap it.
+        child_lives: For a child of this process, returns whether it is alive. Nothing else may reap the child.
     """
 
     def __init__(self, pid: int, child_lives: Callable[[], bool] | None = None) -> None:

@@ -1,6 +1,6 @@
-"""Facts about other processes, and the adoption of orphans.
+"""Inspects other processes, and adopts and reaps orphans.
 
-Always true: a process that has ended counts as gone, also while it waits to be reaped.
+Always true: a zombie counts as gone.
 """
 
 import contextlib
@@ -38,7 +38,7 @@ def status(pid: int) -> ProcessStatus | None:
 
 
 def started(pid: int) -> str | None:
-    """Return a text that tells *pid* from a later process with its number. None if it is gone, "" if unknown."""
+    """Return the start time of *pid*, for detecting pid reuse. None if it is gone, "" if unknown."""
     if not has_proc():
         return _ask_ps(pid, "lstart")
     found = status(pid)
@@ -48,7 +48,7 @@ def started(pid: int) -> str | None:
 
 
 def command_line(pid: int) -> str | None:
-    """Return the words that *pid* was started with. None if it is gone or has ended, "" if they are unknown."""
+    """Return the command line of *pid*. None if it has exited, "" if unknown."""
     if not has_proc():
         return _ask_ps(pid, "args")
     try:
@@ -67,7 +67,7 @@ def _ask_ps(pid: int, column: str) -> str | None:
     try:
         said = subprocess.run(
             ["ps", "-ww", "-o", "stat=", "-o", f"{column}=", "-p", str(pid)],
-            # All who ask get the same time. Paths keep their letters.
+            # A fixed time zone makes start times comparable, and UTF-8 preserves non-ASCII paths.
             env={"PATH": os.defpath, "TZ": "UTC", "LC_CTYPE": "en_US.UTF-8"},
             stdin=subprocess.DEVNULL,
             capture_output=True,
@@ -106,12 +106,12 @@ def resident_bytes(pid: int) -> int:
 
 
 def wait_until_ended(child: int) -> None:
-    """Wait for the end of a child, and leave its exit status to its owner. Needs Linux."""
+    """Wait for a child to exit, without reaping it. Needs Linux."""
     os.waitid(os.P_PID, child, os.WEXITED | os.WNOWAIT)
 
 
 def adopt_orphans() -> None:
-    """Become the parent of descendants whose parents die. Without /proc they go to init, which can find them."""
+    """Become the subreaper for orphaned descendants. Without /proc, leave them to init."""
     if has_proc():
         ctypes.CDLL(None).prctl(_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 

@@ -1,8 +1,8 @@
-"""Lets the kernel refuse connections (seccomp) and changes of files (Landlock) to this process. Only Linux can.
+"""Blocks this process's network connections (seccomp) and file writes (Landlock). Linux only.
 
-Neither can be undone. Both hold for threads and processes that are started later.
+Neither can be undone. Both also apply to threads and processes that are started later.
 
-Elsewhere: who asks for it, and what is done without it (rehearsal/).
+Elsewhere: the caller, and its fallback for other systems (rehearsal/).
 """
 
 import ctypes
@@ -29,7 +29,7 @@ _SEMAPHORES: Final = "/dev/shm"  # noqa: S108 - the C library keeps the locks of
 
 _CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 444, 445, 446  # the same on every architecture
 _WRITE: Final = 1 << 1
-#: By the version of Landlock: writing, and removing and making entries; then moving them; then truncating.
+#: By Landlock ABI version: write, remove and create (1); move (2); truncate (3).
 _RIGHTS: Final = (_WRITE | 0x1FF0, 1 << 13, 1 << 14)
 
 

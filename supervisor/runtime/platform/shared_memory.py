@@ -1,4 +1,4 @@
-"""Memory that processes share, and that is freed when the last of them has ended."""
+"""Shared memory that is freed when the last process using it exits."""
 
 import contextlib
 import os
@@ -16,7 +16,7 @@ def create(name: str, size: int) -> int:
         with contextlib.suppress(AttributeError, OSError):  # an older C library, or a seccomp profile
             return _sealed(name, size)
     with tempfile.TemporaryFile(prefix=name) as file:
-        file.write(bytes(size))  # a full disk is an error now, and no SIGBUS later
+        file.write(bytes(size))  # fail now if the disk is full, not with a SIGBUS later
         file.flush()
         return os.dup(file.fileno())
 

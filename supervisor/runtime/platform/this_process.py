@@ -69,7 +69,7 @@ def descriptors() -> dict[int, os.stat_result]:
     for fd in map(int, os.listdir("/proc/self/fd")) if has_proc() else range(_MOST_TRIED):
         try:
             found[fd] = os.fstat(fd)
-        except OSError:  # not open; that of the listing itself is closed by now
+        except OSError:  # not open, such as the one that listdir used
             continue
     return found
 
@@ -94,7 +94,7 @@ def flags_of(fd: int) -> int:
 
 
 def is_of_a_process(path: Path) -> bool:
-    """Whether a resolved path names a descriptor or a fact of a process, and no file. /dev/stderr leads to one."""
+    """Whether a resolved path is under /proc or /dev/fd, as /dev/stderr is, and so is not a real file."""
     return path.is_relative_to("/proc") or path.is_relative_to("/dev/fd")
 
 
@@ -104,7 +104,7 @@ def mapped_files() -> frozenset[str]:
         return frozenset(line.rstrip("\n").split(maxsplit=5)[5] for line in file if "/" in line)
 
 
-# ---- threads and children: without /proc there seem to be none
+# ---- threads and children (always empty without /proc)
 
 
 def threads() -> list[int]:

@@ -1,6 +1,6 @@
-"""Windows, where a program can use the queue, but cannot run the service.
+"""Detects Windows, where an application can use the queue but cannot run a supervisor.
 
-Always true: what does not work there is refused before it imports a module that Windows lacks, or changes anything.
+Always true: an unsupported operation is rejected before it imports a module that Windows lacks, or changes anything.
 
 Elsewhere: its event loops (loops.py); what works there (docs/platforms.md).
 """
