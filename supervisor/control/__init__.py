@@ -1,4 +1,4 @@
-"""What operators do. Python, the command line, the dashboard, Django's admin and MCP all go through here."""
+"""Operator actions on jobs, shared by the Python API, the command line, the dashboard, Django's admin and MCP."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""Whether commands treat jobs that sleep or snooze as release 0.2.0 did.
+"""Compatibility switch: whether commands treat sleeping and snoozed jobs as release 0.2.0 did.
 
 Elsewhere: the filter (selection.py, db/schema/functions/079_filter.sql); the canary (canary.py).
 """
@@ -17,12 +17,12 @@ _POINT: Final = "sleeping_jobs"
 
 
 def is_chosen() -> bool:
-    """Whether the environment asks for that."""
+    """Whether the environment selects the old behaviour."""
     return (release := compatibility.chosen()) is not None and _POINT in compatibility.kept_by(release)
 
 
 def is_expected(schema: str) -> Operation[bool]:
-    """Whether the environment or else the database asks for that."""
+    """Whether the old behaviour is selected by the environment or, failing that, by the database."""
     from supervisor.db.schema import expected_release  # it imports psycopg, which filters do not need
 
     [(stored,)] = yield from send(schema, expected_release.QUERY)

@@ -1,12 +1,12 @@
-"""Retry many dead jobs in growing rounds, and stop when they fail again.
+"""Canary retries: retries dead jobs in growing rounds, and stops if too many fail again.
 
     first share --> wait for their first runs --> twice as many --> ... --> all
                           '-- more than one in ten failed: stop
 
-The caller runs the operations and waits between them, so the command line and the dashboard share this. If the caller's
-process ends, no more jobs are retried.
+The caller runs the operations and waits between them, so the command line and the dashboard can share this code. If the
+caller's process exits, no more jobs are retried.
 
-Always true: no round begins before each job of the last one has ended, has failed, or waits in a step.
+Always true: a round starts only when every job of the previous one has finished, has failed, or is waiting in a step.
 
 Elsewhere: the statements (db/queries/job_commands.py); the callers (cli/trial.py, dashboard/trials.py).
 """
@@ -31,13 +31,13 @@ _STILL_S: Final = 10.0
 
 
 class Canary:
-    """One retry of the jobs *ids*.
+    """A canary retry of the jobs *ids*.
 
     Attributes:
         state: running; done: all were retried; stopped: too many have failed again.
-        retried: How many jobs were put back.
+        retried: How many jobs were requeued.
         good, failed: How many of them have succeeded, or have failed again.
-        left: Jobs that were left alone: not dead any more, or another job has their unique key.
+        left: How many were skipped, because they are no longer dead or another job holds their unique key.
     """
 
     def __init__(self, ids: Sequence[int], share: float) -> None:
@@ -64,7 +64,7 @@ class Canary:
                 return
             if good + failed < len(self._round):
                 return
-            # Jobs that had only begun to wait may have failed since.
+            # Jobs of earlier rounds that counted as good while they waited in a step may have failed since.
             _, earlier = yield from commands.retried(schema, self._earlier)
             self.failed = max(earlier, self._before[1]) + failed
             self.good = self.retried - self.failed

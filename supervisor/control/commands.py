@@ -1,12 +1,12 @@
-"""What all commands for jobs have in common: how they are described, carried out and answered.
+"""The base class of bulk job commands, which selects the jobs, processes them in batches, and collects the result.
 
     JobCommand + ids or a Selection --carry_out--> batches --apply--> Answer
 
-The command line, MCP, the dashboard and Django's admin make their commands from the classes in job_commands.py.
+The command line, MCP, the dashboard and Django's admin build their commands from the classes in job_commands.py.
 
-Always true: an answer counts what the database has done, not what was asked for. On an autocommit connection each batch
-is committed by itself. If a command changes other jobs too, it lists the jobs that match before it changes the first.
-A command that ends jobs takes those that wait before those that they wait for, so that it does not start them.
+Always true: an Answer counts what the database did, not what was requested. On an autocommit connection, each batch
+commits separately. A command that also affects other jobs lists all matching jobs before it changes any. A command that
+cancels or deletes jobs handles waiting jobs before the jobs that they wait for, so that it does not unblock them.
 
 Elsewhere: the commands (job_commands.py); the filter (selection.py); the batches (paging.py).
 """
@@ -29,15 +29,15 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class Answer:
-    """What a command has done so far.
+    """The result of a command so far.
 
     Attributes:
         done: How many jobs it has changed.
         asked: How many running jobs it has asked to stop.
-        left: Jobs that it has found, but left alone.
-        missing: Jobs that it has not found with a fitting status.
-        moved: The jobs that have a new time.
-        added: Jobs that match, but were added after a delete by tag began, such as the follow-ups of deleted jobs.
+        left: Jobs that it found but skipped.
+        missing: Jobs that do not exist or have the wrong status.
+        moved: The jobs that were rescheduled.
+        added: Matching jobs enqueued after a delete by tag began, such as the failure handlers of deleted jobs.
     """
 
     done: int = 0
@@ -56,7 +56,7 @@ class Answer:
 
 
 class JobCommand(ABC):
-    """A command for many jobs. An object has the options of one call. The docstring of a class is its help text.
+    """A bulk command. An instance holds the options of one call. A subclass's docstring is its help text.
 
     Attributes:
         name: Its name on the command line. Pages use the first word of it.
@@ -65,14 +65,14 @@ class JobCommand(ABC):
         did: As in "41 jobs requeued".
         effect: What it does to the jobs, for an operator who is asked to confirm.
         statuses: The statuses of the jobs that it can change.
-        usual: Those that it reaches if a filter names no status, unless these are all.
-        unfit: What jobs are that it cannot change.
-        why_left: Why it leaves jobs alone that it has found.
-        final: It cannot be undone. Pages then ask before they send it, even for one job.
+        usual: The default statuses for a filter without one. None means all of `statuses`.
+        unfit: Describes the jobs that it cannot change, as in "not queued".
+        why_left: Why it skips jobs that it has found.
+        final: It cannot be undone, so pages ask for confirmation even for one job.
         permission: The action in the name of Django's permission for it.
-        spreads_as: The status that it gives to its jobs, if it also gives that to jobs that belong to them.
-        ends_jobs: Jobs that wait for its jobs may go on afterwards.
-        spares_running: It finds running jobs, but leaves them alone.
+        spreads_as: The status that it sets, if the change cascades to related jobs such as child jobs.
+        ends_jobs: It can unblock jobs that wait for the jobs that it changes.
+        spares_running: It finds running jobs, but skips them.
     """
 
     name: ClassVar[str]
@@ -92,7 +92,7 @@ class JobCommand(ABC):
 
     @classmethod
     def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
-        """The jobs that this command reaches with the conditions *values*. Raises InvalidJob."""
+        """Build this command's Selection from the filter *values*. Raises InvalidJob."""
         return select({**values, "status": values.get("status", cls.usual)}, cls.statuses, any_name=any_name)
 
     def check(self, schema: str, wanted: Selection) -> Operation[None]:
@@ -100,11 +100,11 @@ class JobCommand(ABC):
         yield from ()
 
     def disturbs(self, wanted: Selection) -> bool:
-        """Whether one batch can change which of the later jobs match and need the command."""
+        """Whether processing one batch can change which of the remaining jobs match the filter."""
         return False
 
     def listed(self, wanted: Selection, ids: Iterable[int]) -> Selection:
-        """Selects those of *ids* that the command must still reach. They matched *wanted* when it began."""
+        """Select those of *ids* that still need the command. They matched *wanted* when it began."""
         statuses = dict.fromkeys("queued" if one in ("scheduled", "waiting") else one for one in wanted.statuses)
         return Selection(tuple(statuses), among=tuple(sorted(set(ids))))
 
@@ -144,7 +144,7 @@ class JobCommand(ABC):
             yield from paging.batches(schema, part, use, start)
         along = yield from self.taken_along(schema, unmet)
         answer.done += len(along)
-        answer.left = sorted(set(answer.left))  # both rounds may have met a job
+        answer.left = sorted(set(answer.left))  # both rounds may have seen the same job
         # With a filter, it is no error if a job ends before its batch.
         answer.missing = [] if isinstance(jobs, Selection) else sorted(set(answer.missing).difference(along))
         return answer
@@ -152,9 +152,9 @@ class JobCommand(ABC):
     def parts(
         self, schema: str, wanted: Selection, start: paging.Place | None, *, listing: bool = False
     ) -> Operation[list[Selection]]:
-        """List the jobs that match, and divide them into parts that must be taken in this order.
+        """List the matching jobs, and divide them into parts that must be processed in order.
 
-        Unless *listing*, there are no parts if the command can find its jobs as it goes.
+        Unless *listing* is set, this returns no parts if the command can simply page through the filter.
         """
         first: list[int] = []
         if self.ends_jobs and not {"queued", "waiting"}.isdisjoint(wanted.statuses):
@@ -168,14 +168,14 @@ class JobCommand(ABC):
         return [self.listed(wanted, ids) for ids in (*early, every.difference(first))]
 
     def in_order(self, schema: str, ids: list[int]) -> Operation[list[int]]:
-        """Put *ids* into the order in which batches must take them."""
+        """Order *ids* so that waiting jobs are processed before the jobs that they wait for."""
         if not self.ends_jobs or len(ids) <= paging.BATCH:
             return ids
         first = yield from _waiting_for_jobs(schema, Selection(("queued",), among=tuple(sorted(set(ids)))), None)
         return list(dict.fromkeys((*first, *ids)))
 
     def taken_along(self, schema: str, unmet: Collection[int]) -> Operation[list[int]]:
-        """Those of the jobs *unmet* that were changed with another job, before their own batch came."""
+        """Return those of the jobs *unmet* that a cascade changed before their own batch was reached."""
         if not (self.spreads_as and unmet):
             return []
         along = Selection((self.spreads_as,), among=tuple(sorted(unmet)))
@@ -183,10 +183,11 @@ class JobCommand(ABC):
 
 
 def _waiting_for_jobs(schema: str, wanted: Selection, start: paging.Place | None) -> Operation[list[int]]:
-    """The jobs of *wanted* that the end of another job may start, each before the jobs that it waits for.
+    """Return the jobs of *wanted* that another job could unblock, each ordered before the jobs that it waits for.
 
-    At a gate, a job waits for older jobs, or for jobs that have passed this gate. A job that gathers is older than its
-    members and takes them along. So it comes after the jobs at gates, except for those that are members.
+    A job at a gate waits for older jobs, or for jobs that have passed that gate. A workflow that gathers is older than
+    its child jobs, and changes cascade to them. So it comes after the jobs at gates, but before those that are
+    children.
     """
     waiting = (yield from paging.count(schema, replace(wanted, statuses=("waiting",)), start, kept=None)).ids
     if not waiting:

@@ -1,9 +1,9 @@
-"""An operator corrects a stored job: its arguments, its queue or its priority.
+"""Edits the arguments, queue or priority of a stored job (`correct_job`).
 
-    lock and read the job --> check the new arguments with its handler, if that is at hand --> store, and retry
+    lock and read the job --> validate the new arguments with its handler, if imported --> store, and retry
 
-Always true: a refused correction changes nothing, and the caller's transaction goes on. A payload stays under the key
-that has encrypted it. The database sees only those of its values that the handler's keys and tags name.
+Always true: a rejected edit changes nothing, and the caller's transaction remains usable. An encrypted payload keeps
+its key, and the database sees only those of its values that the handler's keys and tags refer to.
 
 Elsewhere: what the database checks and changes (db/schema/functions/083_edit_job.sql).
 """
@@ -107,16 +107,16 @@ def correct_job(
 
 
 def check_with_handler(kind: str, kept: Mapping[str, Any], new: Mapping[str, Any]) -> dict[str, Any] | None:
-    """Return the *new* arguments as the handler of *kind* would enqueue them; None if this process lacks it.
+    """Return the *new* arguments as the handler of *kind* would serialize them, or None if it is not imported.
 
-    Raises InvalidJob if it refuses them, together with the *kept* ones.
+    Raises InvalidJob if the handler rejects them in combination with the *kept* ones.
     """
     if (handler := registry().get(kind) or find(kind)) is None:
         return None
     new = _placed(handler.arguments, kept, new)
     try:
         payload = encode({**kept, **new})
-    except InvalidJob:  # only the handler's types can write such a value as a model
+    except InvalidJob:  # a value such as a model can be serialized only with the handler's types
         written = json.loads(handler.signature.encode({**kept, **new}))
         payload = encode({**written, **kept})
     try:
@@ -141,7 +141,7 @@ def check_with_handler(kind: str, kept: Mapping[str, Any], new: Mapping[str, Any
 
 
 def _placed(arguments: Arguments, kept: Mapping[str, Any], new: Mapping[str, Any]) -> Mapping[str, Any]:
-    """*new*, with the named *arguments* of a task in their places in `args` and `kwargs`."""
+    """Return *new* with a task's named *arguments* moved to their positions in `args` or `kwargs`."""
     placed = {name: value for name, value in new.items() if "position" not in arguments.get(name, ())}
     for name in new.keys() - placed.keys():
         payload, at = {"args": [], "kwargs": {}, **kept, **placed}, arguments[name]["position"]
@@ -192,7 +192,7 @@ class Correction:
         }
 
     def carry_out(self, schema: str, check: HandlerCheck = check_with_handler) -> Operation[Corrected]:
-        """Correct the job, all or nothing. *check* stands for `check_with_handler`."""
+        """Edit the job atomically. *check* can replace `check_with_handler`."""
         answer: Corrected = yield Block(self._apply(schema, check))
         return answer
 
@@ -204,7 +204,7 @@ class Correction:
             before = json.loads(opened := encryption.open_(stored))
             after = {name: value for name, value in before.items() if name not in self._remove}
             new = dict(self._arguments)
-            if "args" in before and isinstance(kwargs := after.get("kwargs"), dict):  # of a task: the others stay
+            if "args" in before and isinstance(kwargs := after.get("kwargs"), dict):  # a task: merge kwargs
                 if before["args"] and (absent := set(self._remove) - kwargs.keys() - before.keys()):
                     raise InvalidJob("remove", f"{min(absent)} is not in the task's kwargs: change its args instead")
                 after["kwargs"] = {name: value for name, value in kwargs.items() if name not in self._remove}
@@ -227,7 +227,7 @@ class Correction:
 
 
 def _texts(values: Mapping[str, Any]) -> set[tuple[str, str]]:
-    """*values* in a form in which true differs from 1."""
+    """Return *values* as a set of JSON texts, so that true and 1 compare as different."""
     return {(name, json.dumps(value, sort_keys=True)) for name, value in values.items()}
 
 

@@ -1,6 +1,6 @@
-"""Puts the stored steps of a job into words, for its story and for the tables of steps.
+"""Describes a job's recorded steps for display, in its event history and in tables of steps.
 
-Texts may quote what handlers and users wrote, so escape them on a page.
+The texts may contain input from handlers and users, so escape them in HTML.
 """
 
 from __future__ import annotations
@@ -158,5 +158,5 @@ def _failed(step: Mapping[str, Any]) -> str:
 
 
 def utc(point: datetime) -> str:
-    """A point in time as a story's sentences give it."""
+    """Format a time for the event history."""
     return f"{point.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"

@@ -1,9 +1,8 @@
-"""The commands for jobs, each as a class from which every front end makes its own command.
+"""The bulk job commands. Every front end builds its own commands from these classes.
 
-To add a command, write its class here, name it in COMMANDS, and give it a function in jobs.py.
+To add a command, write its class here, list it in COMMANDS, and give it a function in jobs.py.
 
-Elsewhere: what commands have in common (commands.py); the functions for programs (jobs.py); the statements
-(db/queries/job_commands.py).
+Elsewhere: the base class (commands.py); the Python API (jobs.py); the statements (db/queries/job_commands.py).
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ class RetryJobs(JobCommand):
 
     from_step: str | None = None
     from_start: bool = False
-    all_or_none: bool = False  # a unique key that is taken is an error
+    all_or_none: bool = False  # a unique key conflict raises instead of skipping the job
     new_keys: bool = False
 
     @classmethod
@@ -165,7 +164,7 @@ class DeleteJobs(JobCommand):
             )
 
     def disturbs(self, wanted: Selection) -> bool:
-        # It wakes and cancels queued jobs. That changes their status, their waits, their last error and their end.
+        # Deleting wakes or cancels other queued jobs, which changes their status, waits, last error and finish time.
         if set(wanted.statuses) <= {"done", "dead"}:
             return False
         return not (set(wanted.statuses) >= set(STATUSES) and wanted.conditions.keys() <= _LASTING)
@@ -182,7 +181,7 @@ class DeleteJobs(JobCommand):
     ) -> Operation[Answer]:
         if isinstance(jobs, list) or "tags" not in jobs.conditions or jobs.among is not None or self.disturbs(jobs):
             return (yield from super().carry_out(schema, jobs, start, watch))
-        # A deleted job leaves its tags to the jobs that it has started, so one round can make more jobs match.
+        # Jobs that a deleted job has started inherit its tags, so one round can make more jobs match.
         start, done = start or (yield from paging.begin(schema)), 0
 
         def in_all(answer: Answer, size: int) -> None:
@@ -200,7 +199,7 @@ class DeleteJobs(JobCommand):
             rows = yield from commands.call(schema, "delete_job", ids)
             answer.note(ids, [row[0] for row in rows if row[1]], [row[0] for row in rows if not row[1]])
 
-        ordered = yield from self.in_order(schema, batch)  # a program may give any number of ids
+        ordered = yield from self.in_order(schema, batch)  # the Python API may pass any number of ids
         yield from paging.batches(schema, ordered, erase)
 
 

@@ -1,6 +1,6 @@
-"""The commands for jobs, as functions for programs.
+"""The Python API for the bulk job commands.
 
-    cancel_jobs(conn, job)                                      # the answer of an enqueue, or an id, or several
+    cancel_jobs(conn, job)                                      # the result of enqueue, or an id, or several
     cancel_jobs(conn, queue="bulk", older_than=timedelta(days=1))
     cancel_jobs(conn, kind="report", force=True)                # ends running jobs that do not stop within 5 s
     retry_jobs(conn, kind="email.welcome")                      # retries dead jobs
@@ -8,16 +8,15 @@
     reschedule_jobs(conn, queue="bulk", in_=3600)               # queued jobs are due in an hour
     delete_jobs(conn, key="customer:7")                         # erases jobs, also done ones
     release_order(conn, job)                                    # a dead job holds its ordering key: free the key
-    answer_step(conn, job, "charge", again=True)                # a step is in doubt: say what became of it
+    answer_step(conn, job, "charge", again=True)                # a step is in doubt: record its outcome
 
-Each function accepts any connection that `enqueue` takes. With an async connection the caller awaits the answer.
+Each function accepts any connection that `enqueue` accepts. With an async connection, await the result.
 
-A filter is applied to 1,000 jobs at a time. On an autocommit connection each part is committed by itself. So no
-worker waits long, and if the call is interrupted, the parts before stay done. In a transaction all parts belong to
-the transaction.
+A filter is applied in batches of 1,000 jobs. On an autocommit connection, each batch commits separately, so no worker
+waits long, and an interrupted call keeps its completed batches. In a transaction, all batches belong to it.
 
-Always true: bad input is refused before any statement is sent. A filter never reaches jobs that were enqueued after
-the call began.
+Always true: invalid input is rejected before any statement is sent. A filter never matches jobs that were enqueued
+after the call began.
 
 Elsewhere: what each command does (job_commands.py); the same as SQL functions, for other languages
 (db/schema/functions/081_bulk.sql).
@@ -185,7 +184,8 @@ def retry_jobs(
         raise InvalidJob("new_keys", "requires from_step or from_start, to select the steps to repeat")
     if (from_step is not None or from_start) and (jobs is None or (from_step is not None and from_start)):
         raise InvalidJob("from_step", "and from_start require job ids, and cannot be used together")
-    # The default is no filter, so with `kind=None` it cannot retry all dead jobs. Beside ids, only "cancelled" is one.
+    # The default status does not count as a filter, so `kind=None` cannot retry all dead jobs. With ids, only
+    # status="cancelled" counts as one.
     if filters.get("status") == "dead" or (jobs is not None and filters.get("status") != "cancelled"):
         filters.pop("status", None)
     step = None if from_step is None else check_key("from_step", from_step)
@@ -362,7 +362,7 @@ def _give(
     dry_run: bool,
     result: Callable[[Answer], T],
 ) -> T | Coroutine[Any, Any, T]:
-    """Carry out *command* for a program. A dry run counts the running jobs as `asked`, and the others as `done`."""
+    """Run *command* for the Python API. A dry run counts running jobs as `asked`, and the others as `done`."""
     where, values = queue_schema(schema), given(filters)
     if (jobs is None) != bool(values):
         raise InvalidJob("jobs", "or a filter must be given, but not both")

@@ -1,11 +1,11 @@
-"""Reads the jobs that match a filter, a part at a time. Its cost does not depend on how many jobs there are.
+"""Keyset pagination over the jobs that match a filter. A statement's cost does not depend on the number of jobs.
 
     page         a page of a list, in either direction; latest has only the ids
     running      the jobs that are claimed now
-    next_batch   the next jobs for a command, and the Place from which to go on; batches and count repeat it
+    next_batch   the next jobs for a command, and the Place (cursor) to resume from; batches and count loop over it
 
-A filter that matches few rows would have to read all of them. So each statement reads a limited range of ids and says
-how far it has read. Any process can go on from there.
+A filter with few matches could scan the whole table. So each statement reads a bounded range of ids, and returns how
+far it got. Any process can resume from there.
 
 Always true: a command never reaches jobs that were enqueued after its first Place was made.
 
@@ -77,7 +77,7 @@ def page(
         rows, edge, looked = yield from _fill(schema, wanted, after, limit, patience_s, rising=True)
         if edge is not None or len(rows) == limit:
             return JobPage(rows[::-1], rows[0].id if rows else after + 1, edge, looked, len(rows) < limit)
-        before = None  # no job is newer, so this is the first page: read it from the top, which fills it
+        before = None  # no newer jobs, so this is the first page: reread it from the top to fill it
     rows, edge, looked = yield from _fill(schema, wanted, before, limit, patience_s, rising=False)
     newer = None if before is None else rows[0].id if rows else before - 1
     return JobPage(rows, edge, newer, looked, edge is not None and len(rows) < limit)
@@ -132,14 +132,14 @@ def running(schema: str, wanted: Selection, *, limit: int) -> Operation[JobPage]
 
 
 class Place(NamedTuple):
-    """How far a command for all matching jobs has come.
+    """A cursor for a command that processes all matching jobs.
 
     Attributes:
         upto: The highest id when the command began.
-        at: The second since 1970 in which an operator was asked. Jobs that have reached the selected statuses later do
-            not match, so a batch whose answer was lost may be sent again. None: they match.
-        round: 1 if the queued jobs are dealt with, and the others follow.
-        after: The last id of this round that is dealt with.
+        at: When the operator was asked to confirm, in epoch seconds. Jobs that reached the selected statuses later
+            do not match, so a batch whose reply was lost can be sent again. None disables this check.
+        round: 1 once the queued jobs are done, and the other statuses are being processed.
+        after: The last id that was processed in this round.
     """
 
     upto: int
@@ -149,7 +149,7 @@ class Place(NamedTuple):
 
 
 def begin(schema: str, *, timed: bool = False) -> Operation[Place]:
-    """The first place of a command that begins now. Only if it is *timed*, it has an `at`."""
+    """Return the initial cursor for a command that begins now. It has an `at` only if *timed* is set."""
     upto, now = yield from finding.last_id(schema)
     return Place(upto, now if timed else None)
 
@@ -157,7 +157,7 @@ def begin(schema: str, *, timed: bool = False) -> Operation[Place]:
 def next_batch(
     schema: str, wanted: Selection, place: Place, *, window: int | None = None, most: int | None = BATCH
 ) -> Operation[tuple[list[int], Place | None]]:
-    """Return the next ids that match, perhaps none, and the place after them. It is None if all jobs are read."""
+    """Return the next matching ids (possibly none) and the cursor after them, which is None at the end."""
     # Take the queued jobs first. Otherwise each running job that stops would make room for one of them to start. The
     # second round also finds jobs that have gone back to the queue meanwhile.
     queued_first = place.round == 0 and {"queued", "running"} == set(wanted.statuses)

@@ -1,15 +1,15 @@
-"""Read jobs from a program: one by its id, or a page of those that match a filter.
+"""The Python API for reading jobs: one by id, or a page of those that match a filter.
 
     job = get_job(conn, 41)                                     # None if there is no such job
     page = list_jobs(conn, status="dead", kind="email.welcome")
     page = list_jobs(conn, status="dead", kind="email.welcome", before=page.next_before)
 
-Each function accepts any connection that `enqueue` takes. With an async connection the caller awaits the answer.
+Each function accepts any connection that `enqueue` accepts. With an async connection, await the result.
 
-Always true: a value is decrypted when it is used. So a missing key hides no job, and an encrypted value is never taken
-for the value itself.
+Always true: values are decrypted on access. So a missing key hides no job, and ciphertext is never returned as if it
+were the value.
 
-Elsewhere: the filter (selection.py); the statement (db/queries/details.py); a job in words (story.py).
+Elsewhere: the filter (selection.py); the statement (db/queries/details.py); the event history (story.py).
 """
 
 from __future__ import annotations
@@ -249,7 +249,7 @@ def list_jobs(
         page = yield from paging.page(where, wanted, before=before, limit=limit)
         listed = {row.id: row.status for row in page.rows}
         found = map(_job, (yield from details(where, list(listed))))
-        # A job may have got another status between the two statements.
+        # A job's status may have changed between the two statements.
         return JobList(tuple(job for job in found if job.status in (listed[job.id], *wanted.statuses)), page.older)
 
     return adapters.of(conn).run(operation())

@@ -1,4 +1,4 @@
-"""Which recorded steps a retry runs again, and whether their idempotency keys change.
+"""Previews which recorded steps a retry would run again, and whether their idempotency keys change.
 
 The preview reads only the database. It cannot know that the handler's code has renamed a step, which changes its key.
 
@@ -47,7 +47,7 @@ class RepeatedStep(NamedTuple):
 
 
 def committed(schema: str, ids: list[int]) -> Operation[list[int]]:
-    """Those of the jobs that a retry leaves alone, because it would repeat their committed transaction."""
+    """Return the jobs that a retry skips, because it would repeat their committed transaction."""
     return commands.committed(schema, ids)
 
 

@@ -1,11 +1,11 @@
-"""The filter: which jobs a list or a command is about.
+"""Defines and validates the job filter that lists and commands share.
 
     JobFilter --> keywords in Python, options of the command line and of MCP, fields of the dashboard and the admin
                      '--select()--> Selection --> find_jobs() in SQL
 
-To add a condition, give it a line in JobFilter, and its name and its test in db/schema/functions/079_filter.sql.
+To add a condition, add a field to JobFilter, and its name and predicate to db/schema/functions/079_filter.sql.
 
-Always true: an invalid or unknown condition is refused before any statement is sent. It is never ignored.
+Always true: an invalid or unknown condition is rejected before any statement is sent. It is never ignored.
 
 Elsewhere: reading the jobs that match (paging.py); the commands (job_commands.py).
 """
@@ -42,12 +42,12 @@ class Condition(NamedTuple):
 
     Attributes:
         help: What it does, as a sentence.
-        check: Turns a value into JSON data for the SQL, or raises InvalidJob for the name that it gets.
+        check: Takes the condition's name and a value. Returns JSON data for the SQL, or raises InvalidJob.
         metavar: The kind of value, in capitals.
-        read: Turns a text that someone has typed into a value, or raises ValueError.
+        read: Parses text that a user has typed, or raises ValueError.
         many: It takes several values, and `check` gets a list. In a text, commas separate them.
         slow: Testing it reads a long text of each job.
-        address: Its name in addresses of the dashboard, if that differs.
+        address: Its name in the dashboard's URLs, if that differs.
     """
 
     help: str
@@ -89,11 +89,10 @@ def _read_id(text: str) -> object:
 
 
 def _contained(name: str, value: object) -> dict[str, object]:
-    """A JSON object or array must be contained in the payload. A text may occur in it, as it is or escaped.
+    """Build the search for `payload_contains`: containment for JSON objects and arrays, a substring for text.
 
-    The text of an object counts only inside a string, so that it does not match a nested object.
-
-    JSON that PostgreSQL's jsonb cannot store (NUL, lone surrogates, huge numbers) counts as text.
+    Text matches as it is or JSON-escaped. The text of an object matches only inside a string, so that it does not match
+    a nested object. JSON that jsonb cannot store (NUL, lone surrogates, huge numbers) is searched as text.
     """
     if isinstance(value, Mapping | list):
         return {"json": str(encode_value(value, field=name, max_bytes=_MOST_BYTES))}
@@ -188,12 +187,12 @@ CONDITIONS: Final[Mapping[str, Condition]] = {name: get_args(one)[1] for name, o
 
 @dataclass(frozen=True, slots=True)
 class Selection:
-    """A filter that was checked.
+    """A validated filter.
 
     Attributes:
         conditions: All conditions but the status, as the SQL takes them. Commands may add some of their own.
         among: Only jobs with one of these ids, which are sorted. This is for commands, not for lists.
-        no_follow_ups: Follow-ups, and the jobs that they gather, do not match.
+        no_follow_ups: Exclude failure handlers and their child jobs.
     """
 
     statuses: tuple[str, ...]
@@ -216,7 +215,7 @@ class Selection:
         return replace(self, conditions={**self.conditions, "payload_contains": {"encrypted": True}})
 
     def document(self, at: int | None = None) -> dict[str, object]:
-        """The filter as the SQL takes it. *at* is when an operator was asked, in seconds since 1970."""
+        """The filter as JSON data for the SQL. *at* is when the operator was asked to confirm, in epoch seconds."""
         spared = {"no_follow_ups": True} if self.no_follow_ups else {}
         older = {"as_0_2": True} if "scheduled" in self.statuses and as_0_2.is_chosen() else {}
         return {"status": self.statuses, **self.conditions, **spared, **older, **({} if at is None else {"at": at})}
@@ -236,10 +235,10 @@ def given(values: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def select(values: Mapping[str, Any], statuses: tuple[str, ...] = STATUSES, *, any_name: bool = False) -> Selection:
-    """Check the conditions *values*, for jobs with these *statuses*. Raises InvalidJob.
+    """Validate the filter *values*, for jobs with these *statuses*. Raises InvalidJob.
 
     Args:
-        any_name: Also accept names that enqueueing refuses. Pages link to the names of jobs that plain SQL has added.
+        any_name: Accept names that enqueueing rejects, because pages link to jobs inserted with plain SQL.
     """
     conditions: dict[str, Any] = {}
     for name, value in given(values).items():
@@ -256,7 +255,7 @@ def select(values: Mapping[str, Any], statuses: tuple[str, ...] = STATUSES, *, a
 
 
 def from_texts(texts: Mapping[str, str | list[str] | None]) -> dict[str, Any]:
-    """The values of the conditions that someone has typed. Raises InvalidJob."""
+    """Parse filter values that a user has typed. Raises InvalidJob."""
     values: dict[str, Any] = {}
     for name, text in given(texts).items():
         one = CONDITIONS[name]
@@ -271,7 +270,7 @@ def from_texts(texts: Mapping[str, str | list[str] | None]) -> dict[str, Any]:
 
 
 def with_filter(function: F) -> F:
-    """Show the conditions as keywords of *function*, in its signature and its help. It takes them as `**filters`."""
+    """Add the filter's keywords to the signature and docstring of *function*, which takes them as `**filters`."""
     signature = inspect.signature(function)
     *own, _ = signature.parameters.values()
     keywords = [inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None) for name in CONDITIONS]

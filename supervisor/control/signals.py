@@ -1,7 +1,7 @@
-"""An operator sends the signal that a job waits for, or a message.
+"""Sends signals and messages on behalf of an operator, with extra safety checks.
 
-A signal cannot be taken back, and only the first one of a name counts. So this refuses one that the job no longer waits
-for. It refuses any value that would be stored unencrypted beside encrypted jobs, or with a key that their workers lack.
+A signal cannot be withdrawn, and only the first with a given name counts, so one that the job no longer waits for is
+rejected. So is a value that would be stored in plaintext among encrypted jobs, or with a key that the workers lack.
 
 Elsewhere: signals and messages of applications (client/signals.py, client/messages.py).
 """
@@ -28,7 +28,7 @@ WRONG_KEY_FIELD: Final = "jobs send"
 
 
 def awaited(row: Mapping[str, Any], steps: Sequence[Mapping[str, Any]], now: datetime) -> list[str]:
-    """The names of the signals that would come in time for the job in *row*, or that a retry of it would wait for.
+    """The names of the signals that the job in *row* is still waiting for, or that a retry would wait for.
 
     Args:
         steps: Its steps, as `job_steps` returns them.
@@ -43,7 +43,7 @@ def awaited(row: Mapping[str, Any], steps: Sequence[Mapping[str, Any]], now: dat
 
 
 def send_awaited(conn: SyncConn, schema: str, job_id: int, name: str, value: object = None) -> bool:
-    """Send the signal *name* if this job waits for it, or is dead for lack of it. It reaches other jobs too.
+    """Send the signal *name* if this job is waiting for it or timed out waiting. Other jobs receive it too.
 
     Returns:
         Whether this is the first signal of this name. A later one changes nothing.

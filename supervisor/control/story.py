@@ -1,18 +1,18 @@
-"""The event history of a job, built from what the database has recorded.
+"""Builds a job's event history from what the database has recorded.
 
     row of the view `jobs` --tell--> Story(steps, unknown, periods) --> cli/story.py, a page of the dashboard
 
-`db.queries.operator.show_job` returns the row. `tell(row, now)` sends no query. If the row has `steps`, as `job_steps`
-returns them, they are part of the story. Each event (a `Step`) has its time, the time since the previous one, a
-sentence, and the error if there was one. An error has many lines, such as the traceback of a handler or of a dead
-worker. Texts may quote what handlers and users wrote, so escape them on a page.
+`db.queries.operator.show_job` returns the row, and `tell(row, now)` sends no query. If the row has `steps`, as
+`job_steps` returns them, they are included. Each event (a `Step`) has its time, the time since the previous event, a
+sentence, and any error, which may be a long traceback. The texts may contain input from handlers and users, so escape
+them in HTML.
 
-Always true: the events are in order of time, and those in the future come last. Every event comes from the row.
-`unknown` names what the database does not keep: jobs put back before they started, snoozes, all but the last ten
-entries, and the start times of some earlier runs.
+Always true: events are in chronological order, with future ones last. Every event comes from the row. `unknown` lists
+what the database does not keep: releases of unstarted jobs, snoozes, all but the last ten entries, and the start times
+of some earlier runs.
 
-Elsewhere: what is kept (db/schema/functions/060_settle.sql); the words for steps (handler_steps.py); where the time
-went (time_spent.py); log lines of a job (docs/logs.md).
+Elsewhere: what is stored (db/schema/functions/060_settle.sql); descriptions of steps (handler_steps.py); where the time
+went (time_spent.py); a job's log lines (docs/logs.md).
 """
 
 from __future__ import annotations
@@ -31,8 +31,8 @@ from supervisor.runtime.tracebacks import with_whole_errors
 
 KEPT_ENTRIES: Final = 10  # the SQL function `append_event` keeps as many
 _AT_ONCE_S: Final = 1.0
-_NOT_STARTED: Final = ("unknown", "expired", "released", "held")  # ends of claims that have called no handler
-_NEVER: Final = 9999  # the year of a run_at that stands for none
+_NOT_STARTED: Final = ("unknown", "expired", "released", "held")  # outcomes for which no handler was called
+_NEVER: Final = 9999  # a run_at in this year means "no due time"
 
 _RUNS: Final = {str(event): end.story for event, end in RUN_ENDS.items()}
 _COMMANDS: Final = {
@@ -130,7 +130,7 @@ class Story:
 
 
 def status_word(status: str, waiting: bool) -> str:
-    """What people read as the status of a job. In SQL and JSON, a waiting job has the status queued."""
+    """The status to display. In SQL and JSON, a waiting job has the status queued."""
     return "waiting" if waiting else status
 
 
@@ -186,7 +186,7 @@ def _past(entries: list[Mapping[str, Any]]) -> Iterator[Step]:
 
 
 def _of_step(one: HandlerStep, until: datetime) -> Iterator[Step]:
-    """The event of a step of the handler, and that of its undo."""
+    """The event for a workflow step, and one for its compensation if there was one."""
     value = one.line if one.state == "done" and one.kind in ("signal", "message") else None
     yield replace(_of_handler(one), period=time_spent.of_step(one, until), more_jobs=one.more_jobs, value=value)
     if one.undone_at is not None:
@@ -194,7 +194,7 @@ def _of_step(one: HandlerStep, until: datetime) -> Iterator[Step]:
 
 
 def _follow_up(row: Mapping[str, Any], past: list[Step]) -> Iterator[Step]:
-    """The event of the follow-up, which was added when the job last ended badly."""
+    """The event for the failure handler, which was enqueued when the job last died or was cancelled."""
     if row.get("follow_up") is not None:
         earlier = (one.period.began if one.period else one.at for one in reversed(past) if one.what == "retried")
         at = row["finished_at"] if row["status"] in ("dead", "cancelled") else next(earlier, None)
@@ -237,7 +237,7 @@ def _entry(entry: Mapping[str, Any]) -> Step:
         sentence = "rescheduled by an operator ({by}) to {to}; it had been waiting without a timeout"
     try:
         text = event if sentence is None else sentence.format(**facts)
-    except KeyError:  # not an entry of this service
+    except KeyError:  # an entry that we did not write
         text = event
     if event == "corrected":
         text = _correction(entry, facts["by"])
@@ -295,7 +295,7 @@ def _now(row: Mapping[str, Any], until: datetime, past: list[Step], steps: list[
         return
     who = f" by worker {row['locked_by']}" if row["locked_by"] else ""
     began, number = row["started_at"], row["claims"]
-    if row["status"] == "done":  # its start is counted back from its end, so it can seem later than its first steps
+    if row["status"] == "done":  # its start is derived from its end, so it can appear later than its first steps
         waits = [one.began_at for one in steps if one.kind in _OVER or one.failures]
         earlier = [at for at in (row["run_at"], *waits, *(one.at for one in past)) if at and at <= began]
         floor = max(earlier, default=began)

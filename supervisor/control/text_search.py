@@ -1,6 +1,6 @@
-"""Prepares the search for a text in any case, so that it finds the same under every locale of the database.
+"""Builds case-insensitive text searches that give the same results under every database locale.
 
-The database lowers only the letters of ASCII by itself. It gets a list of the other letters that it must replace.
+The database lowercases only ASCII letters itself, and receives a list of replacements for the other letters.
 
 Always true: both sides are folded letter by letter with one table, so the exact text always matches.
 
@@ -13,7 +13,7 @@ from typing import Final
 
 _LAST_WITH_CASE: Final = 0x1FFFF
 _DOTTED_I: Final = "i\N{COMBINING DOT ABOVE}"
-# Which i is the small form of I depends on the language, so all count as one letter.
+# The lowercase of I depends on the language, so all variants count as one letter.
 _TURKISH: Final = {0x130: "i", 0x131: "i"}
 
 

@@ -1,7 +1,7 @@
-"""Divides the life of a job into periods, by what the job did in each.
+"""Divides a job's lifetime into periods by activity, such as queued, running or sleeping.
 
-Always true: the periods cover the time from the enqueue to the end, or to now, without a gap or an overlap. Time of
-which the database keeps nothing is `unknown`.
+Always true: the periods cover the time from the enqueue until the job finished, or until now, without gaps or overlaps.
+Time that the database has no record of is `unknown`.
 
 Elsewhere: the events (story.py); drawing the periods (dashboard/time_bars.py).
 """
@@ -34,7 +34,7 @@ ACTIVITIES: Final = {
     "before": "before its first step",
     "unknown": "not recorded",
 }
-"""The words for each activity. Of several at the same time, the first one counts."""
+"""The label of each activity. If several overlap, the first in this list wins."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ class Period:
 
 
 class KeptRun(NamedTuple):
-    """A run of which the database knows. *number* counts the job's claims, and *end* is the event that has ended it."""
+    """A recorded run. *number* counts the job's claims, and *end* is the run's outcome."""
 
     number: int
     began: datetime | None
@@ -69,7 +69,7 @@ class KeptRun(NamedTuple):
 
 
 def of_step(step: HandlerStep, until: datetime) -> Period | None:
-    """The time of *step*, if that is known. One that goes on lasts *until* then."""
+    """The period of *step*, if it is known. A step in progress lasts until *until*."""
     ended = step.ended_at or (until if step.state in ("waits", "runs") else None)
     if step.began_at is None or ended is None:
         return None
@@ -104,7 +104,7 @@ def between_runs(
 
 
 def divided(known: Iterable[Period], began: datetime, ended: datetime) -> tuple[Period, ...]:
-    """The time from *began* to *ended*, with one activity of *known* for each moment."""
+    """Divide the time from *began* to *ended* into consecutive periods, using the overlapping periods in *known*."""
     changes: list[tuple[datetime, str, int]] = []
     for one in (Period("unknown", began, ended), *known):
         if (start := max(one.began, began)) < (end := min(one.ended, ended)):
@@ -123,7 +123,7 @@ def divided(known: Iterable[Period], began: datetime, ended: datetime) -> tuple[
 
 
 def summary(periods: Sequence[Period]) -> dict[str, str]:
-    """The time of each activity in words, the longest first. Less than 50 ms is left out, unless it is 1%."""
+    """The formatted total of each activity, longest first. Totals below both 50 ms and 1% are omitted."""
     seconds: dict[str, float] = {}
     for one in periods:
         seconds[one.activity] = seconds.get(one.activity, 0.0) + one.seconds
