@@ -99,6 +99,7 @@ def render(text: str, schema: str) -> str:
 @cache
 def statement(name: str, schema: str) -> bytes:
     """The statement *name* for *schema*, without comments. If none is written, a call of the SQL function *name*."""
+    preload()
     if name not in texts():
         return render(signature(name).statement(), schema).encode()
     lines = [line for line in texts()[name].splitlines() if not line.lstrip().startswith("--")]
@@ -112,7 +113,7 @@ def signature(function: str) -> signatures.SqlSignature:
 
 
 def preload() -> None:
-    """Read all files that `statement` needs. A long-running process calls this when it starts.
+    """Read all files that `statement` needs. A process does this at its first statement, or earlier.
 
     Later the files may already belong to another release, or the process may have no file descriptor left.
     """
@@ -122,7 +123,7 @@ def preload() -> None:
 
 @cache
 def function_heads() -> dict[str, list[str]]:
-    """The unparsed signatures of every SQL function. All files are read at the first call. Enqueueing needs none."""
+    """The unparsed signatures of every SQL function. All files are read at the first call."""
     found: dict[str, list[str]] = {}
     for _, text in scripts("schema/functions"):
         for function, head in signatures.heads(text):

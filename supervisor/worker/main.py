@@ -221,8 +221,6 @@ class Worker:
         if leaves is not None:
             self._drain(self._default_deadline(), leaves)
         if hooks().life:
-            if workflow_engine.is_needed(self._handlers):
-                workflow_engine.load()
             self._executor.adopt_context()
             legacy_overrides.adopt_logging(settings)
         self._features.start(self._stack_socket, self._executor.running)

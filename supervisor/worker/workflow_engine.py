@@ -3,8 +3,7 @@
 Any `Job` object can start a step, so creating a `Job` requires the engine. A worker that creates none never imports it.
 
     after importing the handlers   if `is_needed`. This is usually before the fork, so workers share the engine's memory
-    after the start hooks          if these have declared a handler or a hook that gets a `Job`
-    at the first `Job`             otherwise
+    at the first `Job`             otherwise: a running job has declared a handler or a hook that gets one
 
 Always true: a worker never runs the engine of another release. If a deploy has replaced the engine's files since the
 worker's own code was imported, `load` raises instead of importing them.
@@ -36,11 +35,20 @@ if TYPE_CHECKING:
     from supervisor.worker.timeouts import RunTimeouts
 
 _PACKAGE: Final = Path(__file__).parents[1]
+_ENGINE: Final = (
+    "durable/**/*.py",
+    "worker/job_services.py",
+    "adapters/step_writes.py",
+    "model/items.py",
+    "db/connections/cancelling.py",
+    "db/connections/committed_step.py",
+    "features/follow_ups/queries.py",
+)
 
 
 def _checksum() -> int:
     """A checksum of the source files that `load` imports, as they are on disk now."""
-    files = [*sorted(_PACKAGE.glob("durable/**/*.py")), *_PACKAGE.glob("worker/job_services.py")]
+    files = sorted(file for pattern in _ENGINE for file in _PACKAGE.glob(pattern))
     return zlib.crc32(b"".join(file.read_bytes() for file in files))
 
 
@@ -54,6 +62,7 @@ def is_needed(handlers: Mapping[str, Handler[...]]) -> bool:
         any(one.signature.job_parameter or one.batch is not None or one.expects_steps for one in handlers.values())
         or hooks().around
         or hooks().errors
+        or hooks().life  # a start hook may declare a middleware, long after the files were last known to be unchanged
         or finders  # the tasks of Django and Celery get a Job, and may be declared at any time
         or "flask" in sys.modules  # its application context is a middleware (frameworks.py)
     )

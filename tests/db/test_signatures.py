@@ -1,5 +1,8 @@
 """The signatures that are parsed from the files of functions, from which calls are written."""
 
+import subprocess
+import sys
+
 from supervisor.db import signatures
 from supervisor.db.statements import function_heads, render, statement
 
@@ -23,3 +26,13 @@ def test_a_call_uses_the_current_form_and_takes_intervals_in_seconds():
     assert statement("cancel_job", "s") == (
         b'select id, what from "s".cancel_job(%(ids)s::bigint[], make_interval(secs => %(kill_after_s)s::float8))'
     )
+
+
+def test_the_first_statement_reads_the_files_for_all_later_ones():
+    """Later, a deploy may have replaced the files, or the process may have no file descriptor left."""
+    code = (
+        "import resource; from supervisor.db.statements import statement; statement('version', 'supervisor');"
+        "resource.setrlimit(resource.RLIMIT_NOFILE, (0, 0)); print(statement('signal', 'supervisor').decode())"
+    )
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60)
+    assert '"supervisor".signal(' in done.stdout, done.stderr

@@ -92,7 +92,7 @@ def declare():
 def steps() -> None:
     assert current.get().step("add", sum, [1, 2]) == 3
 """)
-    assert found["at_fork"] == 0 < found["in_job"]
+    assert found["at_fork"] == found["in_job"] > 50
     finish(db, "steps")
 
 

@@ -58,7 +58,6 @@ class Spawned:
         self.board = board
         self.stack_socket = stack_socket
         """For requests for the stacks of jobs. The companion runs no jobs, and uses it for its own messages."""
-        """The socket on which it says where its jobs are."""
         self._process = process
         self._handle = handle
         self._watched = False
