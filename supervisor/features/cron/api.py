@@ -1,26 +1,24 @@
-"""Create, list, pause and change schedules at run time.
+"""The public functions that create, list, pause and change schedules at run time.
 
     add_schedule(conn, "report:42", report_daily, {"customer": 42}, cron="0 8 * * *", tz="Asia/Tokyo")
     remove_schedule(conn, "report:42")
-    schedules(conn)                                    # every entry, with the settings that apply now
-    pause_schedule(conn, "report.daily", by="ann")     # no job is added until the entry is resumed
+    schedules(conn)                                    # every schedule, with its effective settings
+    pause_schedule(conn, "report.daily", by="ann")     # no jobs are enqueued until it is resumed
     resume_schedule(conn, "report.daily")
-    run_schedule(conn, "report.daily")                 # adds a job now; the planned runs stay as they are
+    run_schedule(conn, "report.daily")                 # enqueues a job now; the scheduled times do not change
     set_schedule(conn, "report.daily", cron="0 4 * * *", tz="UTC", missed="skip")
     unset_schedule(conn, "report.daily")               # the handler's own settings apply again
 
-An entry is a schedule. If a handler declares it, its name is the handler's kind, or KIND:NAME. A tick is a time at
-which the entry is due. An entry fires when a supervisor adds its job for a tick.
+The code also calls a schedule an *entry*, and a scheduled time a *tick*. An entry *fires* when a supervisor enqueues
+the job for a tick. A schedule declared by a handler is named KIND or KIND:NAME.
 
-Each function accepts any connection that `enqueue` takes. With an async connection the caller awaits the answer. The
-command is part of the caller's transaction. It takes effect when that commits, and all supervisors know of it within a
-second.
+Each function accepts the same connections as `enqueue`, and is awaited with an async one. A change is part of the
+caller's transaction, and all supervisors see it within a second of the commit.
 
-Always true: `check_command` finds every mistake in the arguments of a command before anything is sent. The
-next runs that are shown are the ones that supervisors will fire: both are computed from the same row by the same code.
+Always true: `check_command` validates a command's arguments before anything is sent. The upcoming runs that are shown
+are the ones that will fire, because the same code computes both from the same row.
 
-Elsewhere: the page for users (docs/cron.md); ticks (features/cron/timetable.py); the statements
-(features/cron/queries.py, features/cron/sql/schedules.sql).
+Elsewhere: the guide (docs/cron.md); ticks (timetable.py); the statements (queries.py, sql/schedules.sql).
 """
 
 from __future__ import annotations
@@ -83,19 +81,19 @@ check_order = check_command
 
 
 def read_missed(text: str) -> int:
-    """Read how many missed ticks are fired at most: a word, or a number as text. Errors are those of `check_missed`."""
+    """Parse the `missed` option from text: a word or a number. Raises the same errors as `check_missed`."""
     return check_missed(int(text) if text.isdecimal() and text.isascii() and len(text) < 10 else text)
 
 
 def missed_word(missed: int) -> str:
-    """Write `missed` as people do: skip, once, or the number."""
+    """Format `missed` for display: skip, once, or the number."""
     return {0: "skip", 1: "once"}.get(missed, str(missed))
 
 
 def next_runs(entry: Schedule, count: int) -> list[datetime]:
-    """The next *count* ticks of *entry*, in its own time zone. For a paused entry, as if it was resumed now.
+    """The next *count* ticks of *entry*, in its time zone. A paused schedule is treated as if it were resumed now.
 
-    The list is empty if the entry is retired, or if this machine cannot use its expression or time zone.
+    The list is empty if the schedule is retired, or if this machine cannot use its expression or time zone.
     """
     if entry.retired_at is not None:
         return []
@@ -203,7 +201,7 @@ def add_schedule(
             f"must be a name or a handler, not {type(kind).__name__}: instead of handler.at(tags=...), give the "
             "handler itself, and its options as keywords of add_schedule",
         )
-    # The handler decides the options that are not set here, so a later release can change them.
+    # Omitted options are not stored but come from the handler, so a later deploy can change them.
     named = kind if isinstance(kind, str) else kind.kind
     content = payload if isinstance(kind, str) else str(kind.from_payload(payload or {}).payload_json)
     job = NewJob(named, content, **job_options(options))
@@ -215,7 +213,7 @@ def add_schedule(
     def operation() -> Operation[bool]:
         timing = yield from _timing(where, name, typed, cron)
         chosen = job.chosen("skip")
-        if encryption.keyring() is not None:  # the database cannot fill keys from an encrypted payload
+        if encryption.keyring() is not None:  # the database cannot derive keys from an encrypted payload
             declared = (yield from enqueue_sql.declared(where, [job.kind])).get(job.kind, {})
             chosen = job.filled({"arguments": declared.get("arguments", {})}).chosen("skip")
             chosen["filled"] = filled_for_schedule(declared, job.keys, job.payload_json)
@@ -379,7 +377,7 @@ def _added(row: Row) -> Added:
 
 
 def _timing(schema: str, name: str, typed: str | None, cron: str | None) -> Operation[dict[str, object]]:
-    """The arguments `cron` and `every_s` of a statement. A refusal here leaves the caller's transaction usable."""
+    """Build the `cron` and `every_s` parameters. An error raised here leaves the caller's transaction usable."""
     if (seconds := interval_of(cron)) is not None:
         return {"cron": None, "every_s": float(seconds)}
     if cron is not None and (reason := year_field(typed) or misleading_step(cron)) is not None:
@@ -395,7 +393,7 @@ def _timing(schema: str, name: str, typed: str | None, cron: str | None) -> Oper
 def _send(
     conn: UserConn | AsyncUserConn, schema: str | None, read: Callable[[Row], T], name: str, /, **arguments: object
 ) -> T | Coroutine[Any, Any, T]:
-    """Send the command *name*. Return what *read* makes of the row that the database answers."""
+    """Send the command *name*, and return *read* applied to the resulting row."""
     where = queue_schema(schema)
 
     def operation() -> Operation[T]:

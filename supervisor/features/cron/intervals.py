@@ -1,4 +1,4 @@
-"""The lengths of time of a schedule: its interval, which is stored as a text such as "every 90m", and its jitter.
+"""Validates and converts a schedule's interval, which is stored as text such as "every 90m", and its jitter.
 
 Elsewhere: the same rules in SQL (timing_of in features/cron/sql/timing.sql); ticks (timetable.py).
 """
@@ -23,7 +23,7 @@ def interval_text(every: object) -> str:
 
 
 def interval_of(text: object) -> int | None:
-    """Return the seconds that `interval_text` has written; None for anything else, such as a cron expression."""
+    """Parse the output of `interval_text` into seconds. Return None for anything else, such as a cron expression."""
     found = _STORED.fullmatch(text) if isinstance(text, str) else None
     return None if found is None else int(found[1]) * _UNITS[found[2]]
 

@@ -1,23 +1,22 @@
-"""Fires cron entries: one job per tick, however many supervisors look.
+"""Fires schedules: enqueues one job per tick (scheduled time), however many supervisors are running.
 
-    a worker says which kinds and entries it has --> declare them, again at each renewal interval
-    each second, and when the next tick is due   --> look --> plan entries without a next tick --> fire what is due
+    a worker reports its kinds and schedules    --> declare them, and again at each renewal interval
+    each second, and when the next tick is due  --> poll --> plan schedules without a next tick --> fire those due
 
-Every supervisor does this, whichever handlers it has. Each firing is one statement, which takes the row's lock or skips
-the row. So there is no leader, and a supervisor that is frozen or cut off delays nothing.
+Every supervisor does this, whichever handlers it has. A firing is one statement, which locks the schedule's row or
+skips it. So there is no leader, and a frozen or disconnected supervisor delays nothing.
 
-Always true: the database's clock decides whether an entry is due. The clock of this host only decides how long to
-sleep. An entry may be paused, edited or retired at any moment, so only its row counts.
+Always true: the database's clock decides whether a schedule is due, and the local clock only how long to sleep. A
+schedule may be paused, edited or retired at any moment, so only its row is authoritative.
 
-An entry of a handler that no running supervisor has is not fired. If all supervisors were away and the handler was
-removed in the meantime, its entry is retired before it is due. Entries that an application has added always fire,
-once this supervisor has stored the options of its handlers.
+A handler's schedule fires only while a running supervisor has that handler. If the handler was removed while no
+supervisor was running, the schedule is retired without firing. Schedules added by an application always fire, once this
+supervisor has stored the options of its handlers.
 
-There may be thousands of entries. A look reads only those that are due or new, and many of them share a statement. If
-that fails, each is sent by itself, so that one bad entry holds up no other.
+There may be thousands of schedules, so a poll reads only those that are due or new, and fires them in batches. If a
+batch fails, its schedules are fired individually, so that a broken one does not block the others.
 
-Elsewhere: ticks (supervisor/features/cron/timetable.py); what the statements promise
-(features/cron/sql/schedules.sql).
+Elsewhere: computing ticks (timetable.py); the guarantees of the statements (sql/schedules.sql).
 """
 
 import asyncio
@@ -50,8 +49,8 @@ _LEAST_S: Final = 0.002
 _AGAIN_S: Final = 0.02
 _TELL_AGAIN_S: Final = 600.0
 _FILL_S: Final = 30.0
-_TOGETHER: Final = 100  # so many entries share a statement
-_MOST_TICKS: Final = MAX_MISSED  # and so many jobs, if the entries make up for missed ticks
+_TOGETHER: Final = 100  # maximum schedules per statement
+_MOST_TICKS: Final = MAX_MISSED  # maximum jobs per statement, when catching up on missed ticks
 _LATE_S: Final = 60.0  # a schedule is late if it should have fired more than this long ago
 _CORRECT_IT: Final = "correct it with `supervisor schedules set`, or install the time zone's data"
 
@@ -59,7 +58,7 @@ log = get_logger("cron")
 
 
 class CronRunner:
-    """Fires the entries for one supervisor."""
+    """Fires schedules on behalf of one supervisor."""
 
     def __init__(
         self, link: Caller, settings: Settings, *, periodic: Periodic, idle: IdleBackoff, kinds_stored: asyncio.Event
@@ -81,19 +80,19 @@ class CronRunner:
         self._repeats = LogThrottle(_TELL_AGAIN_S)
 
     def declare(self, kinds: Sequence[str], entries: Sequence[CronEntry]) -> None:
-        """Take over the kinds and entries of the workers."""
+        """Set the kinds and schedules that the workers have reported."""
         if (self._kinds, self._entries) != (tuple(kinds), tuple(entries)):
             self._kinds, self._entries = tuple(kinds), tuple(entries)
             self._declare_at = 0.0
             self._now.set()
 
     def forget(self) -> None:
-        """Declare no entries any more: the workers take no more jobs."""
+        """Stop declaring schedules, because the workers no longer claim jobs."""
         self._kinds, self._entries = (), ()
 
     async def run(self) -> None:
-        """Look and fire until cancelled."""
-        await self._kinds_stored.wait()  # the jobs of added entries take their options from there
+        """Poll and fire schedules until cancelled."""
+        await self._kinds_stored.wait()  # schedules added at run time take their job options from the stored kinds
         while True:
             self._wait_s, self._without_entries = _LOOK_S, False
             await self._periodic.run(self._turn, "cron")
@@ -109,7 +108,7 @@ class CronRunner:
         self._any = bool(found)
         self._without_entries = not (found or self._entries)
         self._wait_s = _LOOK_WITHOUT_ENTRIES_S if self._without_entries else _LOOK_S
-        mine = [entry for entry in found if entry.defined]  # otherwise the handler may be gone, or is declared first
+        mine = [entry for entry in found if entry.defined]  # otherwise the handler is gone, or not declared yet
         new = [entry for entry in mine if entry.next_at is None]
         due = [entry for entry in mine if entry.next_at is not None and entry.next_at <= entry.now]
         for some in _parts(new):
@@ -135,7 +134,7 @@ class CronRunner:
             log.info("schedules.changed", names=changed[:20], entries=len(changed))
 
     async def _plan(self, entries: Sequence[Open]) -> None:
-        # Thousands of entries may be new, so this does not run on the loop.
+        # There may be thousands of new schedules, so compute this off the event loop.
         plans = await asyncio.to_thread(lambda: [_planned(entry) for entry in entries])
         for plan in plans:
             if plan.problem is not None:
@@ -144,7 +143,7 @@ class CronRunner:
             self._look_in(_LEAST_S)
 
     async def _fire_all(self, entries: Sequence[Open]) -> None:
-        """Fire *entries*, together if that is possible."""
+        """Fire *entries* in one statement, or individually if that fails."""
         try:
             await self._fire(entries)
         except DatabaseError:
@@ -152,7 +151,7 @@ class CronRunner:
                 await self._periodic.run(partial(self._fire_alone, entry), "cron")
 
     async def _fire_alone(self, entry: Open) -> None:
-        """Fire *entry*. If the database refuses its job, fill its keys here, or store why it cannot fire."""
+        """Fire *entry*. If the database rejects its job, recompute its keys, or else record why it cannot fire."""
         try:
             await self._fire([entry])
         except DatabaseError as error:
@@ -171,7 +170,7 @@ class CronRunner:
             await self._link.call(lambda conn: schedules_sql.plan(conn, self._schema, [broken]))
 
     async def _fill_keys(self, entry: Open) -> bool:
-        """Fill the keys that the handler has changed since they were filled for *entry*. False if there is none."""
+        """Recompute the job keys of *entry* if its handler has changed them. Return False if none were outdated."""
         found = await self._link.call(lambda conn: schedules_sql.unfilled(conn, self._schema, name=entry.name))
         if not found:
             return False
@@ -181,7 +180,7 @@ class CronRunner:
         return True
 
     async def _fill_all_keys(self) -> None:
-        """Do that for all entries, so that an operator can run them before their next tick."""
+        """Recompute the outdated keys of all schedules, so that an operator can run them before their next tick."""
         after = ""
         while found := await self._link.call(partial(schedules_sql.unfilled, schema=self._schema, after=after)):
             made = []
@@ -193,7 +192,7 @@ class CronRunner:
         self._fill_at = time.monotonic() + _FILL_S
 
     async def _fire(self, entries: Sequence[Open]) -> None:
-        # Thousands of ticks may have been missed, so this does not run on the loop.
+        # Thousands of ticks may have been missed, so compute this off the event loop.
         found = await asyncio.to_thread(lambda: [(entry, _due(entry)) for entry in entries])
         broken = [NextDue(entry, None, due) for entry, due in found if isinstance(due, str)]
         if broken:
@@ -254,9 +253,9 @@ def _filled(entry: Unfilled) -> dict[str, Any]:
 
 
 def _parts(entries: Sequence[Open]) -> Iterator[Sequence[Open]]:
-    """Yield *entries* in parts that may share a statement.
+    """Split *entries* into batches of one statement each.
 
-    An entry whose jobs have a unique key is alone: adding its job may wait for another transaction.
+    A schedule whose jobs have a unique key is fired separately, because its enqueue may wait for another transaction.
     """
     part: list[Open] = []
     ticks = 0

@@ -1,7 +1,7 @@
-"""Recognizes schedules that are valid, but probably do not fire when their author expects.
+"""Detects schedules that are valid, but probably do not fire when their author expects.
 
-Elsewhere: steps beyond their field (`misleading_step` in timetable.py); the warning about intervals in SQL
-(features/cron/sql/schedules.sql).
+Elsewhere: steps that exceed their field's range (`misleading_step` in timetable.py); the equivalent warning about
+intervals in SQL (sql/schedules.sql).
 """
 
 import re
@@ -16,9 +16,9 @@ _WEEKDAYS: Final = ("Sunday", "Monday", "Tuesday", "Wednesday", "Thursday", "Fri
 
 
 def year_field(line: str | None) -> str | None:
-    """Describe the mistake if the valid *line* is in the format of AWS, whose sixth field is the year.
+    """Describe the mistake if the valid *line* is in AWS's format, whose sixth field is the year.
 
-    AWS requires `?` as one of the two day fields. If the first field is the second, `?` is then an hour or a month.
+    AWS requires `?` in one of the two day fields. Read with seconds first, that `?` falls on the hour or the month.
     """
     fields = _fields(line)
     if len(fields) != 6 or fields.count("?") != 1 or fields.index("?") not in (2, 4) or fields[5] != "*":

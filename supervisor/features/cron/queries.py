@@ -1,12 +1,11 @@
-"""The statements for cron entries, with one typed function for each.
+"""The SQL statements for schedules ("entries"), with one typed function for each.
 
-    declare --> plan --> fire, fire, ...      for the service, on its own connections
+    declare --> plan --> fire, fire, ...      for the supervisor, on its own connections
     entries, command                          for operators, as operations on a caller's connection
 
-Always true: one statement does everything for a firing. If it is sent twice, the second one has no effect.
+Always true: a firing is a single statement. If it is sent twice, the second one has no effect.
 
-Elsewhere: what the statements do (features/cron/sql/schedules.sql); when entries are due (supervisor/model/cron.py);
-the part of the service that fires them (features/cron/parent.py).
+Elsewhere: what the statements do (sql/schedules.sql); when schedules are due (timetable.py); firing them (parent.py).
 """
 
 from __future__ import annotations
@@ -34,14 +33,14 @@ REFUSED: Final = "22023"  # invalid_parameter_value
 _TIMES: Final = ("set_at", "paused_at", "retired_at", "next_at", "last_tick", "last_at", "now", "added_at")
 
 MOST_OPEN: Final = 1000
-"""How many entries a supervisor fires and plans at most in one turn."""
+"""The maximum number of schedules that a supervisor fires, and plans, per poll."""
 
 
 class Open(NamedTuple):
-    """An entry that is neither paused nor retired, with the settings that apply now.
+    """A schedule that is neither paused nor retired, with its effective settings.
 
-    *defined* says whether the entry fires: an application has added it, or a running supervisor has its handler.
-    *keyed* says whether its jobs have a unique key. Without a *next_at*, the first tick comes after *plan_from*.
+    *defined* means that it can fire: an application added it, or a running supervisor has its handler. *keyed* means
+    that its jobs have a unique key. If *next_at* is None, the next tick is the first after *plan_from*.
     """
 
     name: str
@@ -119,12 +118,12 @@ class Schedule(NamedTuple):
 
 
 class Fired(NamedTuple):
-    """The result of a firing.
+    """The result of firing a schedule.
 
     Attributes:
-        job: The last job that was added. None if there is none.
-        late_s: How many seconds after its time the last tick was fired.
-        held: How many ticks added no job, because another job has the entry's unique key.
+        job: The id of the last job that was enqueued, or None.
+        late_s: How many seconds late the last tick was fired.
+        held: How many ticks enqueued no job, because another job holds the schedule's unique key.
     """
 
     job: int | None
@@ -135,9 +134,9 @@ class Fired(NamedTuple):
 async def declare(
     conn: AsyncConnection, schema: str, kinds: Sequence[str], entries: Iterable[CronEntry], *, ttl_s: float
 ) -> list[str] | None:
-    """Declare the kinds and entries of this supervisor. Return the names of the entries that this has changed.
+    """Declare this supervisor's kinds and schedules, and return the names of the schedules that changed.
 
-    None: another supervisor does this at the moment. Try again.
+    Return None if another supervisor is declaring its own. The caller should try again.
     """
     documents = [
         {**entry._asdict(), "payload": json.loads(entry.payload), "options": json.loads(entry.options)}
@@ -150,12 +149,12 @@ async def declare(
 
 
 async def open_entries(conn: AsyncConnection, schema: str, *, most: int = MOST_OPEN) -> list[Open]:
-    """The entries that are due or not planned yet, *most* of each sort, and the one that is due next."""
+    """Return up to *most* due schedules, up to *most* unplanned ones, and the one that is due next."""
     return [Open(*row) for row in await rows(conn, schema, "open_schedules", most=most)]
 
 
 class NextDue(NamedTuple):
-    """When an entry is due next, or the *problem* for which that cannot be computed."""
+    """A schedule's next tick, or the *problem* that prevents computing it."""
 
     entry: Open
     next_at: datetime | None
@@ -172,9 +171,9 @@ async def plan(conn: AsyncConnection, schema: str, plans: Iterable[NextDue]) -> 
 
 
 async def fire(conn: AsyncConnection, schema: str, due: Iterable[tuple[Open, Due]]) -> dict[str, Fired]:
-    """Fire the due ticks of entries, and return what was fired, by name.
+    """Fire the due ticks, and return the results by schedule name.
 
-    An entry is missing if it cannot be fired any more, for instance because another supervisor did it.
+    A schedule is omitted if it can no longer be fired, for example because another supervisor has fired it.
     """
     documents = [
         {
@@ -192,7 +191,7 @@ async def fire(conn: AsyncConnection, schema: str, due: Iterable[tuple[Open, Due
 
 
 class Unfilled(NamedTuple):
-    """An entry with an encrypted payload, and the keys of its handler that must be filled from it."""
+    """A schedule with an encrypted payload, and the handler's key templates that must be filled in from it."""
 
     name: str
     revision: int
@@ -201,12 +200,12 @@ class Unfilled(NamedTuple):
 
 
 async def unfilled(conn: AsyncConnection, schema: str, *, name: str | None = None, after: str = "") -> list[Unfilled]:
-    """The next entries whose keys must be filled, in the order of their names; or only the one with this *name*."""
+    """The next page of schedules with outdated keys, ordered by name, or only the schedule *name*."""
     return [Unfilled(*row) for row in await rows(conn, schema, "unfilled_schedules", name=name, after=after)]
 
 
 async def store_keys(conn: AsyncConnection, schema: str, made: Sequence[tuple[Unfilled, Mapping[str, Any]]]) -> None:
-    """Store for each entry what `filled_for_schedule` has made."""
+    """Store the result of `filled_for_schedule` for each schedule."""
     given = [{"name": entry.name, "revision": entry.revision, "filled": filled} for entry, filled in made]
     await rows(conn, schema, "store_schedule_keys", made=json.dumps(given))
 
@@ -216,7 +215,7 @@ def _text(at: datetime | None) -> str | None:
 
 
 class Counts(NamedTuple):
-    """How many entries are in each state; how many are late, and for how long the oldest has been due."""
+    """The number of schedules in each state, how many are late, and how long the oldest has been due."""
 
     open: int
     paused: int
@@ -233,18 +232,18 @@ async def counts(conn: AsyncConnection, schema: str, *, late_s: float) -> Counts
 
 
 def counts_sync(conn: SyncConn, schema: str, *, late_s: float) -> Counts:
-    """Do what `counts` does, on a sync connection."""
+    """Synchronous version of `counts`."""
     [row] = rows_sync(conn, schema, "schedule_counts", late_s=late_s)
     return Counts(*row)
 
 
 def entries(schema: str, prefix: str | None = None, most: int | None = None) -> Operation[list[Schedule]]:
-    """List the first *most* entries whose names begin with *prefix*, retired ones last. None: all."""
+    """List up to *most* schedules whose names start with *prefix*, with retired ones last."""
     return read_schedules((yield from ask(schema, "schedules", prefix=prefix, most=most)))
 
 
 def listed(conn: SyncConn, schema: str, *, prefix: str | None = None, most: int | None = None) -> list[Schedule]:
-    """Do what `entries` does, on a connection of the service."""
+    """Run `entries` on one of our own connections."""
     return PsycopgAdapter(conn).run(entries(schema, prefix, most))
 
 
@@ -261,10 +260,10 @@ def read_schedules(found_rows: Iterable[Sequence[Any]]) -> list[Schedule]:
 
 
 def command(schema: str, name: str, /, **arguments: object) -> Operation[Row]:
-    """Send the command *name* (pause_schedule, ...) and return its row.
+    """Send the command *name*, such as `pause_schedule`, and return its row.
 
     Raises:
-        InvalidSchedule: The database refused the command. Its error aborted the transaction.
+        InvalidSchedule: The database rejected the command, which aborted the transaction.
     """
     try:
         [row] = yield from ask(schema, name, **arguments)

@@ -1,4 +1,4 @@
-"""When a cron entry is due: expressions, time zones and clock changes.
+"""Computes the ticks (scheduled times) of a schedule, across time zones and daylight saving changes.
 
     Timetable("30 2 * * *", "Europe/Paris").after(moment) --> the next tick, a moment in UTC
     Timetable(...).due(first, now, most)                  --> the ticks to fire now, and the next one
@@ -8,20 +8,19 @@
     also          names (MON, JAN), ranges, lists, */15, L and LW (last day, last weekday), 1#2, 5L
     in crontabs   @daily and similar words, CRON_TZ=Europe/Paris before the fields, ? for * (model/cron.py)
 
-An entry for only some hours (`30 2 * * *`) follows the local clock: each of its times comes once a day. In spring, some
-local times do not exist. Such a tick comes at the clock change itself (02:30 in Paris: at 03:00), and several of them
-become one. In autumn, some local times come twice. Then the tick is at the first of them.
+A schedule restricted to certain hours (`30 2 * * *`) follows the wall clock, and each of its times occurs once a day. A
+time that the spring change skips fires at the change itself (in Paris, 02:30 fires at 03:00), and several such ticks
+merge into one. A time that the autumn change repeats fires at its first occurrence.
 
-An entry for every hour (`*/15 * * * *`) follows elapsed time. It skips local times that do not exist, and fires again
-in the hour that is repeated.
+A schedule for all hours (`*/15 * * * *`) follows elapsed time. It skips local times that do not exist, and fires again
+in the repeated hour.
 
-An interval ("every 90m") has its ticks at its multiples since 1970 in UTC. No restart or clock change moves them.
+An interval ("every 90m") ticks at its multiples since 1970 in UTC. Restarts and clock changes do not affect it.
 
 Always true: ticks are whole seconds in UTC. They do not depend on where a search starts: for any moment between two
-ticks, `after` returns the later one. A search is bounded, however long ago the last one was.
+ticks, `after` returns the later one. The work of a search is bounded, however many ticks were missed.
 
-Elsewhere: parsing (cronsim); zones (zoneinfo, tzdata); entries of handlers (model/cron.py); who fires them
-(features/cron/parent.py).
+Elsewhere: parsing (cronsim); zones (zoneinfo, tzdata); handlers' schedules (model/cron.py); firing them (parent.py).
 """
 
 from __future__ import annotations
@@ -40,7 +39,7 @@ from supervisor.features.cron.intervals import interval_of
 
 MAX_EXPRESSION_BYTES: Final = 200
 SKIP_AFTER_S: Final = 60.0
-"""With missed="skip", a tick is not fired if it is later than this."""
+"""With missed="skip", a tick that is more than this many seconds late is not fired."""
 
 FORM: Final = "minute hour day month weekday, optionally a second before them"
 _HOURS: Final = 24
@@ -125,8 +124,7 @@ class Timetable:
     def _by_elapsed_time(self, last: datetime) -> Iterator[datetime]:
         """Yield ticks by elapsed time.
 
-        Between two clock changes, local times differ from UTC by a fixed offset. So this goes from one change to the
-        next.
+        The UTC offset is fixed between two clock changes, so this handles one such period at a time.
         """
         offset: timedelta | None = self._offset(last)
         while offset is not None:
@@ -134,7 +132,7 @@ class Timetable:
             for wall in CronSim(self._six, _plain(last + here)):
                 tick = wall.replace(tzinfo=UTC) - here
                 if tick - last > 2 * _DAY:
-                    # The offset may have changed twice in so long a gap. No tick is in it: go on a day before its end.
+                    # The offset may have changed twice in this gap. It has no ticks, so resume a day before its end.
                     last = tick - _DAY
                     offset = self._offset(last)
                     break
@@ -146,10 +144,9 @@ class Timetable:
                 yield tick
 
     def due(self, first: datetime, now: datetime, most: int) -> Due:
-        """Return which ticks from *first*, which is a tick itself, to *now* must be fired: the newest *most* of them.
+        """Return the newest *most* ticks between the tick *first* and *now*, which are the ones to fire.
 
-        Args:
-            most: With 0, a tick is fired only if it is at most SKIP_AFTER_S late.
+        If *most* is 0, the newest tick is fired only if it is at most SKIP_AFTER_S late.
         """
         if first > now:
             return Due((), 0, first)
@@ -197,7 +194,9 @@ class Timetable:
         return self._change(wall.replace(tzinfo=self._zone, fold=1).astimezone(UTC), moment)
 
     def _change(self, early: datetime, late: datetime) -> datetime:
-        """Return the first second whose offset differs from that of *early*. At *late* it must differ already."""
+        """Bisect for the first second whose UTC offset differs from that of *early*. The offset at *late*
+        must differ.
+        """
         early, before = early.replace(microsecond=0), self._offset(early)
         while late - early > _SECOND:
             middle = early + (late - early) // (2 * _SECOND) * _SECOND
@@ -242,17 +241,13 @@ def _plain(moment: datetime) -> datetime:
 
 
 def check_zone(zone: object) -> tzinfo:
-    """The time zone named *zone*.
-
-    Raises:
-        InvalidSchedule: it is unknown here; the field is `tz`.
-    """
+    """Return the time zone named *zone*. Raises InvalidSchedule for the field `tz` if this machine does not know it."""
     if not isinstance(zone, str):
         raise InvalidSchedule("tz", f"must be the name of a time zone, not {type(zone).__name__}")
     if zone == "UTC":
         return UTC
     try:
-        if zone != "localtime":  # this is another zone on each machine
+        if zone != "localtime":  # which differs between machines
             return ZoneInfo(zone)
     except (KeyError, ValueError, OSError):
         pass

@@ -1,9 +1,9 @@
-"""Which rules apply to what a job leaves behind: its failure handler (`when_dead`) and its child jobs.
+"""Decides whether a job's failure handler (`when_dead`) and child jobs follow the current rules or those of 0.3.0.
 
-Today a failure handler is treated as a compensation. It holds the keys of the failed job, and the child jobs are
-cancelled for it. In release 0.3.0 it was an ordinary job. Workers tell the database which rules each kind has.
+Under the current rules, a failure handler is treated as a compensation: it holds the keys of the failed job, and the
+child jobs are cancelled for it. In 0.3.0 it was an ordinary job. Workers declare which rules apply to each kind.
 
-Elsewhere: the same question in SQL (`keeps_follow_ups` in features/follow_ups/sql/lookups.sql).
+Elsewhere: the same decision in SQL (`keeps_follow_ups` in sql/lookups.sql).
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ def declaration(handler: Handler[...]) -> dict[str, Any] | None:
 
 
 def for_service(handler: Handler[...]) -> dict[str, Any]:
-    """The same, as a part of what a supervisor declares about *handler*."""
+    """Wrap `declaration` for inclusion in what a supervisor declares about *handler*."""
     return {"when_dead": row} if (row := declaration(handler)) else {}
 
 

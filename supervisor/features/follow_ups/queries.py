@@ -1,4 +1,4 @@
-"""Follow-ups of jobs that have ended badly (when_dead).
+"""The SQL statements for failure handlers (`when_dead`) and compensation.
 
 Elsewhere: what the statements do (features/follow_ups/sql/when_dead.sql).
 """
@@ -21,15 +21,15 @@ select array(select unnest(%s::text::text[])
 
 
 def step_undone(schema: str, job_id: int, follow_up: int, name: str, number: int) -> tuple[str, list[object]]:
-    """The statement, and its parameters, by which the job *follow_up* says that it has undone a step of *job_id*."""
+    """The statement and parameters that record that the job *follow_up* has compensated a step of *job_id*."""
     text = "select {schema}.step_undone(%s::bigint, %s::bigint, %s::text, %s::integer)"
     return render(text, schema), [job_id, follow_up, name, number]
 
 
 def declare(schema: str, kinds: Mapping[str, Mapping[str, Any] | None]) -> Operation[None]:
-    """Declare the follow-up of each of *kinds*, or that it has none, as a service would have done before.
+    """For tests: declare the failure handler of each of *kinds*, or None, as a running supervisor would have.
 
-    So jobs that a test has cancelled before its first drain get their follow-ups now.
+    Jobs that the test cancelled before its first drain get their follow-ups now.
     """
     [(new,)] = yield from send(schema, _UNDECLARED, array(kind for kind in kinds if kinds[kind]))
     yield from send(schema, "select {schema}.declare_follow_ups(%s::text::jsonb)", json.dumps(kinds))

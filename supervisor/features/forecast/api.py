@@ -1,11 +1,11 @@
-"""Ask when a job will run.
+"""The public function `forecast`, which estimates when a job will run.
 
     found = await forecast(conn, job)
     found.start, found.end        # ranges of time; None if unknown, and then found.unknown says why
 
-The function accepts any connection that `enqueue` takes. With a sync connection it returns the answer at once.
+The function accepts the same connections as `enqueue`, and is awaited only with an async one.
 
-Elsewhere: the estimate (features/forecast/estimate.py); what it is made of (features/forecast/queries.py).
+Elsewhere: the calculation (estimate.py); its input (queries.py).
 """
 
 from __future__ import annotations

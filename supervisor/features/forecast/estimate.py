@@ -1,14 +1,14 @@
-"""Estimates when a job will run, from the jobs ahead of it and from the runs of the last minutes.
+"""Estimates when a job will run, from the jobs ahead of it and from recent run times.
 
-    work before the job   /  slots that it gets   =  its wait  -->  a range for its start
-    run times of its kind                                      -->  a range for its end
+    work ahead of the job  /  available slots  =  its wait  -->  a range for its start
+    run times of its kind                                   -->  a range for its end
 
-The slots that a job gets are all slots, without those that other queues and earlier priorities keep busy. They are at
-least the slots that its own lane has lately used.
+The available slots are all slots minus those kept busy by other queues and more urgent priorities, but at least as many
+as the job's own lane has recently used.
 
-Always true: an answer is a range, or the reason why there is none. The ranges are meant to be right nine times in ten.
+Always true: the result is a range, or the reason why there is none. The ranges aim to be right nine times out of ten.
 
-Elsewhere: the facts (features/forecast/queries.py); the function for programs (features/forecast/api.py).
+Elsewhere: reading the input (queries.py); the public function (api.py).
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ from supervisor.runtime.formatting import length
 _WAKE_S: Final = 2.0  # for notifications, polls and claims
 _EARLY: Final = 0.7
 _LATE: Final = 1.6
-_GAPS: Final = 1.5  # a dead worker is replaced, and its jobs run again
+_GAPS: Final = 1.5  # allows for a dead worker being replaced and its jobs rerun
 _LEAST_SHARE: Final = 0.1
 _FEW: Final = 5
-_LONG: Final = 2.0  # a few runs do not show the longest one
+_LONG: Final = 2.0  # a small sample underestimates the longest run
 
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """The runs of one kind in one lane that ended lately: how many, and how long they took together."""
+    """The number and total duration of the recent runs of one kind in one lane."""
 
     queue: str
     priority: int
@@ -43,18 +43,18 @@ class Load:
 
 @dataclass(frozen=True, slots=True)
 class ForecastFacts:
-    """What a forecast needs. Times are seconds since 1970.
+    """The input of a forecast. Times are seconds since 1970.
 
     Attributes:
         waits_for: The gate or the step that the job waits for.
-        held: Why its queue starts no jobs.
-        before: How many jobs of each kind start before it.
-        uncounted: Whether there are more than these.
-        slots: How many jobs the running services can run at a time.
+        held: Why the job cannot start, such as a paused queue.
+        before: The number of jobs ahead of it, by kind.
+        uncounted: Whether more jobs are ahead of it than were counted.
+        slots: The total number of slots of the running supervisors.
         most_running: The queue's max_running.
         rate: How many jobs of the queue may start in a second.
-        seen_s: The time that `load` covers.
-        runs_s: Evenly spaced quantiles of its kind's run times, the shortest first. Empty: none has ended lately.
+        seen_s: The period that `load` covers.
+        runs_s: Evenly spaced quantiles of its kind's run times, ascending. Empty if there were no recent runs.
         runs: How many runs `runs_s` is based on.
     """
 
@@ -97,7 +97,7 @@ def forecast(facts: ForecastFacts) -> Forecast:
 
 
 def _held(facts: ForecastFacts) -> str | None:
-    """Why it cannot be known when the job starts."""
+    """The reason why the job's start cannot be estimated, or None."""
     if facts.waits_for is not None:
         return f"the job waits for {facts.waits_for}"
     if facts.held is not None:
@@ -126,12 +126,12 @@ def _wait(facts: ForecastFacts) -> tuple[float, float]:
     mine = sum(one.took_s for one in facts.load if not _goes_first(one, facts)) / max(facts.seen_s, 1.0)
     free = max(facts.slots - others, min(mine, facts.slots), _LEAST_SHARE * facts.slots)
     most = min(free, facts.most_running or free)
-    all_s = work_s / min(facts.slots, facts.most_running or facts.slots)  # if no others come
+    all_s = work_s / min(facts.slots, facts.most_running or facts.slots)  # if it had all slots to itself
     early_s, late_s = _EARLY * all_s, _LATE * work_s / most
     if facts.rate:
         paced_s = sum(facts.before.values()) / facts.rate
         early_s, late_s = max(early_s, _EARLY * paced_s), max(late_s, _LATE * paced_s)
-    busy = (others + mine) / facts.slots  # if all slots are busy, the first one must become free
+    busy = (others + mine) / facts.slots  # if all slots are busy, the job must wait for one
     late_s += _WAKE_S + _GAPS * busy * max(means.values(), default=0.0)
     due_s = max(0.0, facts.run_at - facts.now)
     return max(due_s, early_s), max(due_s + _WAKE_S, late_s)
@@ -161,7 +161,7 @@ def _range(earliest: float, latest: float) -> Range:
 
 
 def words(found: Forecast, now: datetime) -> str:
-    """A forecast of a job that has not ended, as text."""
+    """Format the forecast of an unfinished job as text."""
     parts = []
     for word, one in (("starts", found.start), ("finishes", found.end)):
         if one is not None and one.latest > now:

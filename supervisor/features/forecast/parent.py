@@ -21,14 +21,14 @@ async def gauges(link: Caller, settings: Settings, queues: Iterable[QueueSetting
 
 
 def of_wanted(recent: Recent, settings: Iterable[QueueSettings], depths: Depths, slots: int, target_s: float) -> Values:
-    """Return how many workers each queue needs, so that its jobs start within the target.
+    """Return how many workers each queue needs for its jobs to start within *target_s*.
 
-    They must do what is due in half of that time, so that more of them come before the target is missed. They must also
-    do as much as the workers have done lately, and keep the jobs that run now. Beyond that, no more are wanted than a
-    queue's `max_running` or its rate can use.
+    The workers must clear the due jobs in half that time, so that there is time to scale up. They must also sustain the
+    recent load. That number is capped by the queue's `max_running` and rate limit, but always covers the jobs that are
+    running now.
 
     Args:
-        slots: How many jobs a worker runs at a time.
+        slots: The number of slots per worker.
     """
     limits = {one.name: one for one in settings}
     paused = {name for name, one in limits.items() if one.paused}

@@ -1,8 +1,8 @@
-"""Reads the input of forecasts: the runs of the last minutes, and the jobs ahead of a job.
+"""Reads the input of forecasts: recent runs, and the jobs ahead of a job.
 
-Always true: nothing is written for a forecast, and claims do nothing for it. What each statement reads has a limit.
+Always true: a forecast writes nothing, and adds no work to claims. Each statement reads a bounded amount of data.
 
-Elsewhere: the estimate (features/forecast/estimate.py); the function for programs (features/forecast/api.py).
+Elsewhere: the calculation (estimate.py); the public function (api.py).
 """
 
 from __future__ import annotations
@@ -28,12 +28,12 @@ _MOST_BEFORE: Final = 50_000
 
 
 class Recent(NamedTuple):
-    """The runs that ended lately.
+    """Statistics of the recently finished runs.
 
     Attributes:
-        load: Their sums.
-        times: For each of these, evenly spaced quantiles of the run times, from the shortest to the longest.
-        seen_s: The time that they cover.
+        load: Totals by lane and kind.
+        times: For each item of `load`, evenly spaced quantiles of the run times, ascending.
+        seen_s: The period that the statistics cover.
     """
 
     load: list[Load]
@@ -42,13 +42,13 @@ class Recent(NamedTuple):
 
 
 def recent(schema: str) -> Operation[Recent]:
-    """Read the runs that ended lately."""
+    """Read the statistics of the recently finished runs."""
     rows = yield from look_up(schema, "recent_runs", pages=_MOST_PAGES)
     return Recent([Load(*row[:5]) for row in rows], [json.loads(row[5]) for row in rows], rows[0][6] if rows else 0.0)
 
 
 async def recent_async(conn: AsyncConnection, schema: str) -> Recent:
-    """Do what `recent` does, on an async connection of the service."""
+    """Run `recent` on one of our own async connections."""
     return await PsycopgAsyncAdapter(conn).run(recent(schema))
 
 
@@ -113,5 +113,5 @@ _WAITS: Final = {
 
 
 def forecast_of(conn: SyncConn, schema: str, job_id: int) -> Forecast:
-    """Do what `of_job` does, on a connection of the service."""
+    """Run `of_job` on one of our own connections."""
     return PsycopgAdapter(conn).run(of_job(schema, job_id))

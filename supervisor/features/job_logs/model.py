@@ -1,14 +1,14 @@
-"""The lines that are kept of one run's log: its first and its last ones.
+"""Keeps an excerpt of one run's log: its first and last lines.
 
     lines of the log --Excerpt.add--> the first 100, the last 100 --Excerpt.text--> JSON --read_lines--> LogLine
 
-A run keeps 64 KiB, and a line of more than 16 KiB loses its middle. Each job of a batch keeps the lines of the call.
+A run keeps 64 KiB, and a line over 16 KiB is cut in the middle. Each job of a batch gets a copy of the call's lines.
 These jobs share the 64 KiB, but each gets at least 4 KiB.
 
-Always true: lines are numbered as they come, so a gap in the numbers says how many are left out. The text is ASCII, so
-a database of any encoding can store any line. `add` takes no lock: threads and signal handlers log too.
+Always true: lines are numbered consecutively, so a gap shows how many were omitted. The text is ASCII, so it can be
+stored in any database encoding. `add` takes no lock, because threads and signal handlers log too.
 
-Elsewhere: hiding passwords (runtime/log.py); storing (features/job_logs/worker.py).
+Elsewhere: masking passwords (runtime/log.py); storing (worker.py).
 """
 
 import itertools
@@ -26,7 +26,7 @@ _HALF: Final = MOST_LINES // 2
 
 
 class LogLine(NamedTuple):
-    """One line of a run. `left_out` lines came right before it and are not kept."""
+    """One line of a run's log. `left_out` is the number of omitted lines just before it."""
 
     number: int
     at: datetime
@@ -44,14 +44,14 @@ class LogLine(NamedTuple):
 
 
 class Excerpt:
-    """Collects the lines of one run. Its text has at most *most_bytes*, and one line a quarter of them."""
+    """Collects the lines of one run, in at most *most_bytes*. A single line may use a quarter of that."""
 
     __slots__ = ("_lines", "_most_bytes", "_numbers")
 
     def __init__(self, most_bytes: int = MOST_BYTES) -> None:
         self._most_bytes = most_bytes
         self._numbers = itertools.count(1)
-        self._lines: dict[int, tuple[int, str]] = {}  # by place; the later half of the places is used in turns
+        self._lines: dict[int, tuple[int, str]] = {}  # keys <= 0 form a ring buffer for the last lines
 
     def add(self, line: Mapping[str, Any]) -> None:
         """Add a line of the log, whose values are JSON data."""
@@ -60,7 +60,7 @@ class Excerpt:
         self._lines[place] = number, _written(number, line, self._most_bytes // 4)
 
     def text(self) -> tuple[int, str]:
-        """How many lines were added, and those that are kept as a JSON array."""
+        """Return the number of lines added, and the kept lines as a JSON array."""
         lines = sorted(self._lines.copy().values())
         if len(lines) == 1:  # most runs log one line
             return lines[0][0], f"[{lines[0][1]}]"
@@ -103,7 +103,7 @@ def _array(head: str, texts: Iterable[str], fields: Mapping[str, Any]) -> str:
 
 
 def _cut(text: str, chars: int) -> str:
-    """*text* without its middle: a traceback has its cause at the end."""
+    """Shorten *text* in the middle, because the important part of a traceback is its end."""
     if len(text) <= chars:
         return text
     half = chars // 2
@@ -111,7 +111,7 @@ def _cut(text: str, chars: int) -> str:
 
 
 def read_lines(text: str) -> list[LogLine]:
-    """The lines in the *text* of an excerpt. NaN becomes text and half a surrogate pair "?", so all can be printed."""
+    """Parse the *text* of an excerpt. To make it printable, NaN becomes a string and a lone surrogate becomes "?"."""
     printable = json.dumps(json.loads(text, parse_constant=str), ensure_ascii=False).encode(errors="replace")
     lines, before = [], 0
     for number, at, level, logger, message, exception, fields in json.loads(printable):

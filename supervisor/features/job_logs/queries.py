@@ -1,7 +1,6 @@
-"""The statements about what handlers have logged: store the logs of runs, read those of a job.
+"""The SQL statements that store the logs of runs and read the logs of a job.
 
-Elsewhere: which lines are kept, and their form (features/job_logs/model.py); when they are stored
-(features/job_logs/worker.py).
+Elsewhere: which lines are kept, and their format (model.py); when they are stored (worker.py).
 """
 
 import json
@@ -20,7 +19,7 @@ MOST_RUNS: Final = 20
 
 
 class SharedCall(NamedTuple):
-    """One call of a batch handler: a number that no other call has, and the ids of its jobs."""
+    """One call of a batch handler: a unique id, and the ids of its jobs."""
 
     id: int
     jobs: tuple[int, ...]
@@ -38,12 +37,12 @@ class LogNote(NamedTuple):
 
 
 class RunLog(NamedTuple):
-    """What one run of a job has logged.
+    """The log of one run of a job.
 
     Attributes:
-        token: Names the run. Several runs may have the same attempt.
-        logged: How many lines it has logged, also those that are left out.
-        key_id: If the lines are still encrypted, their key. Then `lines` is empty.
+        token: Identifies the run. Several runs may have the same attempt.
+        logged: How many lines it logged, including omitted ones.
+        key_id: The encryption key's id if the lines were not decrypted. `lines` is then empty.
     """
 
     token: int
@@ -57,7 +56,7 @@ class RunLog(NamedTuple):
 async def store_logs(
     conn: AsyncConnection[Any], schema: str, notes: Sequence[LogNote], *, worker: str, for_s: float
 ) -> None:
-    """Store *notes*, at least one, for *for_s* seconds, encrypted if this process has keys. It may be sent again."""
+    """Store the non-empty *notes* for *for_s* seconds, encrypted if this process has keys. Safe to retry."""
     ids, tokens, attempts, logged, lines, shared = zip(*notes, strict=True)
     calls = dict(filter(None, shared))
     await rows(

@@ -1,12 +1,12 @@
-"""Stores what handlers log, so that people can read it with the job.
+"""Collects the lines that handlers log, and stores them with their jobs.
 
-    a line --keep, any thread--> excerpt of its run --tick--> notes that wait --> one statement for many runs
+    a line --keep, any thread--> excerpt of its run --tick--> pending notes --> one statement for many runs
 
-Always true: no job waits for this or fails because of it. It has a connection of its own, which is open only while jobs
-log. A job that logs nothing never gets here. While the database takes no logs, a limited number of bytes waits. The
-oldest logs beyond that are dropped, and the service's log says how many.
+Always true: storing logs never delays or fails a job, and a job that logs nothing never reaches this code. It uses a
+separate connection, which is open only while jobs log. If the database is unavailable, a bounded number of bytes is
+buffered. Beyond that the oldest logs are dropped, and the supervisor's log says how many.
 
-Elsewhere: which lines are kept (features/job_logs/model.py); the statement (features/job_logs/sql/store_logs.sql).
+Elsewhere: which lines are kept (model.py); the statement (sql/store_logs.sql).
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ log = get_logger("worker")
 
 
 class _Call:
-    """One call of a handler that has logged. The jobs of a batch all get its lines, so they share the bytes."""
+    """A handler call that has logged. All jobs of a batch get its lines, so they share the size limit."""
 
     __slots__ = ("changed", "due", "excerpt", "runs", "shared")
 
@@ -82,7 +82,7 @@ class LogStore:
         call.changed = True
 
     def tick(self) -> None:
-        """Begin to store what is due. Call it a few times a second."""
+        """Start storing the logs that are due. Call it a few times a second."""
         now = time.monotonic()
         self._collect(now)
         if self._dropped and self._repeats.allow("dropped") is not None:
@@ -95,7 +95,7 @@ class LogStore:
             self._task = asyncio.create_task(self._link.close())
 
     async def close(self, patience_s: float) -> None:
-        """Store all that is left, within *patience_s*. Call it before the process ends."""
+        """Store all remaining logs within *patience_s*. Call it before the process exits."""
         self._collect(float("inf"))
         self._task = asyncio.create_task(self._finish(self._task))
         await asyncio.wait([self._task], timeout=patience_s)
@@ -111,12 +111,12 @@ class LogStore:
         await self._link.close()
 
     def _collect(self, now: float) -> None:
-        """Make notes of the logs that have changed, and forget the calls that have ended."""
+        """Queue a note for each changed log, and forget the calls that have finished."""
         for key, call in self._calls.copy().items():
             if ended := _ended(call.runs):
                 del self._calls[key]
             if call.changed and (ended or now >= call.due):
-                call.changed = False  # first: a thread may add a line at any moment
+                call.changed = False  # reset first, because a thread may add a line at any moment
                 logged, lines = call.excerpt.text()
                 if not ended:
                     call.due = now + max(_EVERY_S, len(lines) * len(call.runs) / _BYTES_PER_S)

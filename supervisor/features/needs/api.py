@@ -1,16 +1,16 @@
-"""List unavailable dependencies, and mark a dependency as unavailable or available by hand.
+"""The public functions that list unavailable dependencies, and mark one as unavailable or available by hand.
 
     needs(conn)                                        # what is unavailable, since when, and how many jobs wait
     close_need(conn, "stripe", for_=timedelta(hours=2), by="ann")     # its maintenance begins
     open_need(conn, "stripe")                          # it is over: do not wait for the next probe
 
-Each function accepts any connection that `enqueue` takes. With an async connection the caller awaits the answer. A
-change is part of the caller's transaction.
+Each function accepts the same connections as `enqueue`, and is awaited with an async one. A change is part of the
+caller's transaction.
 
-Always true: bad input is refused before any statement is sent. A closed need never holds jobs for ever: after its time
-jobs probe.
+Always true: invalid arguments are rejected before any statement is sent. A closed need never blocks jobs forever,
+because probes begin once `for_` has passed.
 
-Elsewhere: the page for users (docs/outages.md); how a need closes by itself (features/needs/sql/circuit_breaker.sql).
+Elsewhere: the guide (docs/outages.md); how a need is closed automatically (sql/circuit_breaker.sql).
 """
 
 from __future__ import annotations

@@ -1,14 +1,14 @@
-"""What a handler needs outside of the database, and which errors mean that a need is unavailable.
+"""A handler's external dependencies (`needs=`), and the rules for which errors indicate an outage.
 
     @handler("invoice.send", needs="stripe")
     @handler("mail.send", needs="smtp:{tenant}")       # {tenant} is an argument of the job
 
-An error counts if it is about a connection, a time limit, or a server that cannot serve now (HTTP 429, 500 and above,
-SMTP 421). Its causes (`raise ... from error`) count too. All other errors are the handler's own.
+Connection errors, timeouts and temporary server failures (HTTP 429 and 5xx, SMTP 421) indicate an outage, also as the
+cause of another exception (`raise ... from error`). All other errors are ordinary failures.
 
-Always true: finding the names of a job raises nothing; a job whose payload cannot be read needs nothing.
+Always true: resolving a job's dependency names never raises. A job with an unreadable payload has no dependencies.
 
-Elsewhere: the exception Unavailable (outcome.py); what follows from it (features/needs/sql/circuit_breaker.sql).
+Elsewhere: the exception Unavailable (model/outcome.py); what happens after an outage (sql/circuit_breaker.sql).
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _AWAY: Final = frozenset(
 )  # fmt: skip
 """The exception classes by which common clients (httpx, requests, aiohttp, smtplib, botocore, ...) report an outage."""
 _MISUSED: Final = frozenset({"LocalProtocolError", "UnsupportedProtocol"})
-"""Subclasses of these that blame the caller."""
+"""Subclasses of those exceptions that indicate a mistake by the caller."""
 _THROTTLED: Final = frozenset(
     {
         "BandwidthLimitExceeded", "EC2ThrottledException", "ProvisionedThroughputExceededException",
@@ -47,9 +47,9 @@ _THROTTLED: Final = frozenset(
         "Throttling", "ThrottlingException", "TooManyRequestsException",
     }
 )  # fmt: skip
-"""The codes that mean at AWS what 429 means elsewhere. Most of them come with the status 400."""
+"""AWS error codes that are equivalent to HTTP 429. Most of them come with status 400."""
 _GAVE_UP: Final = re.compile(r"too many (\d{3}) error responses")
-"""Only this text has the status if the Retry of urllib3 has given up. requests then raises RetryError."""
+"""When urllib3's Retry gives up, requests raises RetryError, and the status appears only in this message."""
 _SMTP_CLOSING: Final = 421
 _ERRNOS: Final = frozenset(
     {errno.ENETDOWN, errno.ENETUNREACH, errno.EHOSTDOWN, errno.EHOSTUNREACH, errno.ETIMEDOUT, errno.ECONNREFUSED}
@@ -57,14 +57,14 @@ _ERRNOS: Final = frozenset(
 
 
 class Needs:
-    """The things that the jobs of a handler need.
+    """The dependencies that a handler declares.
 
     Args:
-        given: A name or several. A name may have arguments in braces.
-        fields: The arguments of the handler, with their default values.
+        given: One or more names, which may contain argument names in braces.
+        fields: The handler's arguments, with their default values.
 
     Raises:
-        InvalidJob: A name cannot be used.
+        InvalidJob: A name is invalid.
     """
 
     def __init__(self, given: str | Iterable[str] | None, fields: dict[str, Any]) -> None:
@@ -80,7 +80,7 @@ class Needs:
         return bool(self.names)
 
     def of(self, payload: str | bytes) -> tuple[str, ...]:
-        """The names for the job with this payload."""
+        """The dependency names for a job with this payload."""
         if self._plain:
             return self.names
         try:
@@ -90,7 +90,7 @@ class Needs:
                 else payload
             )
             values = self._fields | json.loads(text)
-        except Exception:  # the run ends with the reason
+        except Exception:  # the run itself will fail with this error
             return ()
         return tuple(
             need_name("".join(text + ("" if field is None else str(values[field])) for text, field in parts))
@@ -98,7 +98,7 @@ class Needs:
         )
 
     def lacked(self, payload: str | bytes, error: BaseException) -> str | None:
-        """The need that the job with this payload lacks, if *error* means an outage and only one need is possible."""
+        """The job's dependency, if it has exactly one and *error* indicates an outage. Otherwise None."""
         if not self.names or not says_away(error):
             return None
         names = self.of(payload)
@@ -106,10 +106,7 @@ class Needs:
 
 
 def name_parts(option: str, name: str, fields: Container[str]) -> list[tuple[str, str | None]]:
-    """Return *name*, the value of *option*, as pairs of a text and the argument that follows it.
-
-    Raises InvalidJob.
-    """
+    """Split the template *name*, given for *option*, into (literal text, argument name) pairs. Raises InvalidJob."""
     try:
         parts = [(text, field) for text, field, spec, change in Formatter().parse(name) if not (spec or change)]
         whole = len(parts) == len([*Formatter().parse(name)])
@@ -125,13 +122,13 @@ def name_parts(option: str, name: str, fields: Container[str]) -> list[tuple[str
 
 
 def says_away(error: BaseException | None) -> bool:
-    """Whether *error* says that something outside cannot be reached, or cannot serve now."""
+    """Whether *error* indicates that an external service is unreachable or temporarily unavailable."""
     if error is None:
         return False
     causes = with_causes(error, kept_in("reason"), depth=_CAUSES, members=True)  # urllib keeps the cause in `reason`
     try:
         return any(_is_about_connection(one) or _is_refusal_for_now(one) for one in causes)
-    except Exception:  # a property of the error has raised; the run then fails with that error like any other
+    except Exception:  # a property of the error raised, so treat it as an ordinary failure
         return False
 
 
@@ -145,9 +142,9 @@ def _is_about_connection(error: BaseException) -> bool:
 
 
 def _is_refusal_for_now(error: BaseException) -> bool:
-    """Whether *error* carries the answer of a server that cannot serve anybody now."""
+    """Whether *error* carries a server's response that indicates a temporary failure."""
     response, recipients = getattr(error, "response", None), getattr(error, "recipients", None)
-    if getattr(error, "smtp_code", None) is not None:  # a code from 500 on refuses this mail for good
+    if getattr(error, "smtp_code", None) is not None:  # SMTP codes from 500 up are permanent rejections
         return getattr(error, "smtp_code", None) == _SMTP_CLOSING
     if isinstance(recipients, dict):  # smtplib, at RCPT
         return any(answer[0] == _SMTP_CLOSING for answer in recipients.values())

@@ -1,6 +1,6 @@
-"""Needs in the parent: it passes their states on to its workers, and shows unavailable needs on /metrics.
+"""The parent's part of the circuit breaker: it sends the states of needs to its workers, and exports them as metrics.
 
-The states come with the result of each check of the database's timers, so they cost no statement of their own.
+The states arrive with the result of each check of the database's timers, so they cost no extra statement.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -16,7 +16,7 @@ _MOST_NEEDS: Final = 20  # there may be one need for each customer
 
 
 class NeedBroadcast:
-    """Keeps the workers up to date on the needs that jobs have lacked lately.
+    """Keeps the workers up to date on the needs that have recently been unavailable.
 
     Args:
         workers: Returns the workers whose processes exist.

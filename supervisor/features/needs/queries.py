@@ -1,4 +1,4 @@
-"""Statements about needs: what workers report, and what people read and command.
+"""The SQL statements for needs: reports from workers, and queries for operators.
 
 Elsewhere: the functions (features/needs/sql/circuit_breaker.sql); the public module (supervisor/needs.py).
 """
@@ -70,7 +70,7 @@ class Evidence(NamedTuple):
 
 
 async def report(conn: AsyncConnection, schema: str, ages_s: Mapping[Evidence, float]) -> set[str]:
-    """Report evidence, each with the age of its latest call. Return the needs for which this must be repeated."""
+    """Report evidence, mapped to the age of its latest call. Return the needs whose evidence must be sent again."""
     names, whats, kinds, sites, jobs = zip(*ages_s, strict=True)
     texts = {"names": array(names), "whats": array(whats), "kinds": array(kinds), "sites": array(sites)}
     return set(await value(conn, schema, "need_seen", **texts, jobs=numbers(jobs), ages_s=numbers(ages_s.values())))
@@ -82,16 +82,16 @@ def of_job(conn: Connection, schema: str, job_id: int) -> str | None:
 
 
 def listed(schema: str) -> Operation[list[Need]]:
-    """List the needs that jobs lack or have lacked lately."""
+    """List the needs that are unavailable or recently were."""
     rows = yield from ask(schema, "needs")
     return [Need(row[0], row[1], datetime.fromisoformat(row[2]), moment(row[3]), *row[4:]) for row in rows]
 
 
 def needs(conn: SyncConn, schema: str) -> list[Need]:
-    """Do what `listed` does, on a connection of the service."""
+    """Run `listed` on one of our own connections."""
     return PsycopgAdapter(conn).run(listed(schema))
 
 
 async def needs_async(conn: AsyncConn, schema: str) -> list[Need]:
-    """Do what `needs` does, on an async connection."""
+    """Async version of `needs`."""
     return await PsycopgAsyncAdapter(conn).run(listed(schema))

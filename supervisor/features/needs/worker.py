@@ -1,4 +1,4 @@
-"""Needs in a worker: it holds back the jobs of closed needs, and reports which needs have failed or worked.
+"""The worker's part of the circuit breaker: it holds back jobs of closed needs, and reports failures and successes.
 
     learn        the parent sends the states of the needs
     closed_for   the executor asks before it starts a job, and returns the job to the database if its need is closed
@@ -40,13 +40,13 @@ log = get_logger("worker")
 
 
 class KnownNeeds:
-    """What one worker knows of needs."""
+    """A worker's view of the states of needs."""
 
     def __init__(self, link: Link, schema: str) -> None:
         self._link = link
         self._schema = schema
         self.known: Mapping[str, int | None] = {}
-        """Each need that jobs have lacked lately, with the time when it was closed; None if jobs may run."""
+        """Each recently unavailable need, with the time at which it was closed, or None if its jobs may run."""
         self._seen: dict[Evidence, float] = {}
         self._sending: asyncio.Task[None] | None = None
         self._not_before = 0.0
@@ -66,14 +66,14 @@ class KnownNeeds:
         return None
 
     def ended(self, run: Run) -> None:
-        """Note what the end of *run* shows about its needs."""
+        """Record the evidence that the outcome of *run* provides about its needs."""
         outcome, calls, kind = run.outcome, run.calls, run.job.kind
         if outcome is None or run.handler is None:
             return
         if outcome.event == JobEvent.UNAVAILABLE and outcome.need is not None:
             site = BETWEEN_STEPS if calls is None else calls.lacked_at(run.deadline)
             self._note(Evidence(outcome.need, "lacked", kind, site), run.started)
-            self._not_before = 0.0  # until this is known, successes at the site do not count
+            self._not_before = 0.0  # send at once: until then, successes at this site do not count
         self._note_steps(run)
         if outcome.event not in (JobEvent.DONE, JobEvent.WAITING):
             return
@@ -89,7 +89,7 @@ class KnownNeeds:
                     self._note(Evidence(name, "all steps", kind), run.started)
 
     def tick(self, running: Iterable[Run]) -> None:
-        """Report what is known of needs, also from the steps of the runs that go on. Call it a few times a second."""
+        """Send the collected evidence, including that from steps of running jobs. Call it a few times a second."""
         if self.known:
             for run in running:
                 self._note_steps(run)
@@ -105,7 +105,7 @@ class KnownNeeds:
                 self._note(Evidence(name, "site", run.job.kind, site), began)
 
     def _known_of(self, run: Run) -> list[str]:
-        """The needs of *run* that jobs have lacked lately."""
+        """The needs of *run* that have recently been unavailable."""
         declared = () if run.handler is None else run.handler.needs.of(run.job.payload)
         return [name for name in (*declared, *_admitted(run.job)) if name in self.known]
 

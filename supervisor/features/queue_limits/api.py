@@ -1,20 +1,19 @@
-"""Pause and resume queues, and set their concurrency limits and rate limits.
+"""The public functions that pause and resume queues, and set their concurrency limits and rate limits.
 
-    pause_queue(conn, "email", by="ann")          # no more jobs are claimed; running jobs go on
+    pause_queue(conn, "email", by="ann")          # no more jobs are claimed; running jobs continue
     resume_queue(conn, "email")
     set_queue(conn, "email", max_running=5)       # applies to all workers together
     set_queue(conn, "email", rate_limit=100, rate_period=60.0)
-    set_queue(conn, "video", max_per_worker=2)    # applies to each worker by itself
+    set_queue(conn, "video", max_per_worker=2)    # applies to each worker separately
     unset_queue(conn, "email")                    # or only one limit: what="rate", what="max_running"
     queue_settings(conn)                          # every queue that has settings
 
-Settings apply to the whole cluster. Each function accepts any connection that `enqueue` takes. With an async connection
-the caller awaits the answer. The change is part of the caller's transaction. It takes effect when that commits, and all
-workers know of it within a second.
+Settings apply to the whole cluster. Each function accepts the same connections as `enqueue`, and is awaited with an
+async one. A change is part of the caller's transaction, and all workers see it within a second of the commit.
 
-Always true: bad input is refused before any statement is sent, so the caller's transaction can go on.
+Always true: invalid arguments are rejected before any statement is sent, so the caller's transaction stays usable.
 
-Elsewhere: what the settings mean (docs/queues.md); the statements (features/queue_limits/queries.py).
+Elsewhere: what the settings mean (docs/queues.md); the statements (queries.py).
 """
 
 from __future__ import annotations
@@ -188,16 +187,13 @@ def check_settings(
         raise InvalidQueue(
             "rate_period", f"must be a number of seconds or a timedelta, not {type(rate_period).__name__}"
         )
-    if not RATE_PERIOD_S[0] <= period_s <= RATE_PERIOD_S[1]:  # NaN is refused too
+    if not RATE_PERIOD_S[0] <= period_s <= RATE_PERIOD_S[1]:  # also rejects NaN
         raise InvalidQueue("rate_period", f"is {period_s:g} s, must be 1 second to 366 days")
     return float(period_s)
 
 
 def read_rate(text: str) -> tuple[int, float]:
-    """Read a rate such as 10/s, 100/min, 1000/h, 5/d or 20/90s: how many jobs, in how many seconds.
-
-    Raises InvalidQueue if the text is not a rate.
-    """
+    """Parse a rate such as 10/s, 100/min, 1000/h, 5/d or 20/90s into (jobs, seconds). Raises InvalidQueue."""
     found = re.fullmatch(r"([0-9]{1,9})/(?:([A-Za-z]+)|(.+))", text.strip())
     period_s = None if found is None else sum_of(found[3] or f"1{found[2]}")
     if found is None or period_s is None:

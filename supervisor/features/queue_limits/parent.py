@@ -1,11 +1,11 @@
-"""The settings of queues as this supervisor knows them, and what it does when they change.
+"""The parent's cache of the queues' settings, and its reactions when they change.
 
     notification --heard---.        paused ---------------------------> workers release the jobs they have not started
     each tick ----refresh--+-->     resumed, limit raised or removed -> one worker looks for jobs
                                     limited for the first time -------> count the running jobs; claims wait for that
 
-Always true: each claim obeys the settings by itself (features/queue_limits/sql/settings.sql), so nothing here can
-exceed a limit. If a notification is lost, the next tick brings the change.
+Always true: each claim enforces the settings itself (sql/settings.sql), so a stale cache cannot cause a limit to be
+exceeded. If a notification is lost, the next tick picks up the change.
 
 Elsewhere: what its callbacks do (parent/dispatch/dispatch.py).
 """
@@ -40,12 +40,12 @@ _COUNT_S: Final = 1.0
 
 
 class KnownQueues:
-    """The settings of queues.
+    """Caches the settings of all queues.
 
     Args:
-        on_paused: Called with a queue that was paused: no more of its jobs may start.
-        on_opened: Called with a queue of which more jobs may be claimed than before.
-        on_limited: Called when running jobs must be counted: see `count`.
+        on_paused: Called with a queue that was paused.
+        on_opened: Called with a queue that now allows more jobs to be claimed.
+        on_limited: Called when running jobs must be counted for a new limit. See `count`.
     """
 
     def __init__(
@@ -71,7 +71,7 @@ class KnownQueues:
         return self._known.get(queue, _NOTHING).paused
 
     def heard(self, queue: str, settings: dict[str, Any]) -> None:
-        """Take over the settings of *queue* from a notification."""
+        """Update the settings of *queue* from a notification."""
         limit = settings.get("max_running")
         counted = limit is None or bool(settings.get("counted"))
         fresh = _Known(
@@ -100,9 +100,9 @@ class KnownQueues:
             await self.count(stored)
 
     def refresh(self, stored: Iterable[QueueSettings], asked_at: float) -> None:
-        """Take over the table, which was read at some time after *asked_at* (monotonic seconds).
+        """Update the cache from *stored*, which was read some time after *asked_at* (monotonic).
 
-        Notifications that have arrived since then are newer and stay valid.
+        Notifications that have arrived since then take precedence.
         """
         newer = {queue for queue, at in self._heard_at.items() if at >= asked_at}
         self._heard_at = {queue: self._heard_at[queue] for queue in newer}
@@ -148,7 +148,7 @@ class KnownQueues:
             self._on_opened(queue)
 
     async def count(self, stored: Iterable[QueueSettings]) -> None:
-        """Count the jobs that ran before a new limit was set. This takes a second at most; the next tick goes on."""
+        """Count the jobs that were running when a new limit was set. Stops after a second, and resumes next tick."""
         todo = {one.name: one for one in stored if one.max_running is not None and not one.counted}
         self._counting = {
             name: one
@@ -175,10 +175,9 @@ class KnownQueues:
 
 
 def _more(before: _Known, fresh: _Known) -> bool:
-    """Whether more jobs may run than before. After a new limit, claims begin again when the running jobs are counted.
+    """Whether more jobs may run than before. After a new limit, claims resume once the running jobs are counted.
 
-    A changed rate counts as more: the next claim finds out when the next job may start. So does a changed limit within
-    each worker.
+    Any change to a rate limit or to `max_per_worker` counts, and the next claim finds out whether a job can start.
     """
     if fresh.counted and before.rate_limit is not None and fresh[3:5] != before[3:5]:
         return True
@@ -190,8 +189,10 @@ def _more(before: _Known, fresh: _Known) -> bool:
 
 
 def of_settings(settings: Iterable[QueueSettings], depths: Depths) -> Values:
-    """Return the gauges of the queues' settings, and of the jobs that these hold back. "other" is paused if one of its
-    queues is."""
+    """Return the gauges for the queues' settings and the jobs that they block.
+
+    The label "other" counts as paused if any of its queues is.
+    """
     paused: dict[tuple[str, ...], float] = {(queue,): 0.0 for queue in known_labels("queue")}
     since = dict(paused)
     limits: dict[tuple[str, ...], float] = {}
@@ -218,7 +219,7 @@ def of_settings(settings: Iterable[QueueSettings], depths: Depths) -> Values:
 
 
 def _held(queue: QueueSettings) -> Iterator[tuple[str, bool]]:
-    """Yield each setting of a queue, and whether it lets no job start now."""
+    """Yield each setting of a queue, and whether it currently blocks all jobs."""
     if queue.paused:
         yield "paused", True
     if queue.max_running is not None:

@@ -1,9 +1,9 @@
-"""Read the settings of queues, and count the jobs that already run when a queue gets a new max_running.
+"""Reads the settings of queues, and counts the jobs that are already running when a queue gets a new `max_running`.
 
-    set_queue --> not counted: nothing is claimed --> await_claims, running_of ..., count_queue --> claims go on
+    set_queue --> not counted: nothing is claimed --> await_claims, running_of ..., count_queue --> claims resume
 
-Elsewhere: what the settings mean (features/queue_limits/sql/settings.sql); changing them (supervisor/queues.py); when
-the jobs are counted (features/queue_limits/parent.py, cli/queues.py).
+Elsewhere: what the settings mean (sql/settings.sql); changing them (api.py); when the jobs are counted (parent.py,
+cli/queues.py).
 """
 
 from __future__ import annotations
@@ -69,12 +69,12 @@ def listed(schema: str) -> Operation[list[QueueSettings]]:
 
 
 def settings(conn: SyncConn, schema: str) -> list[QueueSettings]:
-    """Do what `listed` does, on a connection of the service."""
+    """Run `listed` on one of our own connections."""
     return PsycopgAdapter(conn).run(listed(schema))
 
 
 async def settings_async(conn: AsyncConn, schema: str) -> list[QueueSettings]:
-    """Do what `settings` does, on an async connection."""
+    """Async version of `settings`."""
     return await PsycopgAsyncAdapter(conn).run(listed(schema))
 
 
@@ -85,11 +85,10 @@ def names(conn: SyncConn, schema: str) -> list[str]:
 
 
 class Counting:
-    """Counts the running jobs of a queue for its new max_running, statement by statement.
+    """Counts a queue's running jobs for its new `max_running`, one statement at a time.
 
-    Nothing is claimed from the queue until this ends. So the number of running jobs can only fall meanwhile. Each
-    statement reads up to 100,000 jobs of the queue, in a transaction of its own: the connection must be in autocommit
-    mode.
+    Nothing is claimed from the queue meanwhile, so the number of running jobs can only fall. Each statement reads up to
+    100,000 jobs in its own transaction, so the connection must be in autocommit mode.
     """
 
     def __init__(self, queue: QueueSettings) -> None:
@@ -101,30 +100,30 @@ class Counting:
 
     @property
     def reading(self) -> bool:
-        """Whether the first statement is done, which waits for claims that are under way."""
+        """Whether the first statement, which waits for claims in progress, has finished."""
         return self._next != "await_claims"
 
     def step(self, conn: SyncConn, schema: str) -> bool | None:
         """Send the next statement. Return None if more statements follow.
 
-        After the last statement, return whether this count was stored. It is not if the queue was counted already, or
-        if its limit has changed.
+        After the last one, return whether the count was stored. It is discarded if the queue was already counted, or if
+        its limit has changed.
 
         Raises:
-            psycopg.Error 55P03: A claim takes long. Call this method again.
+            psycopg.Error 55P03: The wait for a claim in progress timed out. Call this method again.
         """
         with Cursor(conn, row_factory=tuple_row) as cur:
             return self._took(cur.execute(*self._statement(schema), prepare=False).fetchone())
 
     def try_step(self, conn: SyncConn, schema: str) -> bool | None:
-        """Do what `step` does, but return None too if a claim takes long."""
+        """Like `step`, but also return None if the wait for a claim times out."""
         try:
             return self.step(conn, schema)
         except errors.LockNotAvailable:
             return None
 
     async def step_async(self, conn: AsyncConn, schema: str) -> bool | None:
-        """Do what `step` does, on an async connection."""
+        """Async version of `step`."""
         async with AsyncCursor(conn, row_factory=tuple_row) as cur:
             return self._took(await (await cur.execute(*self._statement(schema), prepare=False)).fetchone())
 

@@ -1,4 +1,4 @@
-"""Wait for a job's result: `await job.result(conn, timeout=10)`.
+"""The public functions that wait for a job's result: `await job.result(conn, timeout=10)`.
 
     @handler("sum", result_for=3600)
     async def add(a: int, b: int) -> int: ...
@@ -9,14 +9,13 @@
     async with Results(url) as results:                  # many waiters of a process, one connection
         await results.of(job, timeout=10)
 
-The end of a job is announced by a notification. In case one is lost, each wait also queries the database every 5 s or
-less often. Through PgBouncer in transaction mode no notification arrives. A wait then queries at least once a second,
-so give the server's direct address. A proxy that keeps sessions has to be named in SUPERVISOR_DIRECT_HOSTS.
+A notification announces that a job has finished. In case it is lost, each wait also polls every 5 to 7.5 s. PgBouncer
+in transaction mode delivers no notifications, so a wait through it polls at least once a second, and the server's
+direct address is better. A proxy that preserves sessions must be listed in SUPERVISOR_DIRECT_HOSTS.
 
-Always true: the answer says how the job itself ended. If the caller stops waiting, the job is not affected.
+Always true: the result reflects how the job itself finished. A caller that stops waiting does not affect the job.
 
-Elsewhere: storing results (worker/result_writer.py); listening (features/results/queries.py); the page for users
-(docs/results.md).
+Elsewhere: storing results (worker/result_writer.py); listening (queries.py); the guide (docs/results.md).
 """
 
 from __future__ import annotations
@@ -47,7 +46,7 @@ __all__ = ["Results", "result_of"]
 
 CONNECT_TIMEOUT_S: Final = 5.0
 _LEAST_POOL_S: Final = 0.25
-"""With no time at all, a pool would refuse even a connection that is free."""
+"""With a timeout of zero, a pool would fail even if it had a free connection."""
 
 
 @overload
@@ -142,7 +141,7 @@ async def _over_pool_async(pool: Any, schema: str, job_id: int, timeout: float |
 
 
 class PoolWait:
-    """The block in which a caller with a *timeout* waits for a connection. Without one, the pool's own applies."""
+    """Charges the wait for a pooled connection to the caller's *timeout*. With None, the pool's own timeout applies."""
 
     def __init__(self, timeout: float | None) -> None:
         self.seconds = None if timeout is None else min(max(timeout, _LEAST_POOL_S), threading.TIMEOUT_MAX)
@@ -161,7 +160,7 @@ class PoolWait:
         return self.in_vain
 
     def check(self, job_id: int) -> None:
-        """Raise TimeoutError if no connection came."""
+        """Raise TimeoutError if the pool provided no connection in time."""
         if self.in_vain:
             raise TimeoutError(f"the pool had no free connection for {self._timeout:g} s to wait for job {job_id}")
 
@@ -214,11 +213,11 @@ class Results:
 
     @property
     def _is_awaited(self) -> bool:
-        """Whether it is for an event loop, and not for threads."""
+        """Whether this object was opened with `async with`, rather than for threads."""
         return self._thread is None or self._guest is not None
 
     def _fill(self, reader: StreamReader, seconds: float) -> Any:
-        """Fetch the next events of *reader*. Await the answer if it `_is_awaited`."""
+        """Fetch the next events of *reader*. The result must be awaited if `_is_awaited`."""
 
         async def fill(_: results_sql.Hub) -> None:
             if self._streams is None:

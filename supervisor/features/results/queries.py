@@ -1,15 +1,15 @@
-"""Wait for the end of jobs by notifications, on the caller's connection or on one connection for a whole process.
+"""Waits for jobs to finish using LISTEN, on the caller's connection or on one that a whole process shares.
 
     result   LISTEN --> query (registers the waiter and reads the job) --> wait for a notification --> query again
     Hub      the same for many jobs at once; jobs that are added while a query runs go into the next query
 
-Always true: a waiter first listens, then registers, then reads the state of the job. If the job is about to end at that
-moment, it is queried again within milliseconds. features/results/sql/results.sql explains why no end can be missed. A
-query is sent after each notification, and also every 5 to 7.5 s, in case a notification was lost. Behind a pooler
-nothing listens, and a query is sent at least once a second. Afterwards the caller's connection is as before: not in a
-transaction, not listening, and with its own autocommit setting. If that cannot be achieved, it is closed.
+Always true: a waiter first listens, then registers, then reads the job's state. If the job is finishing at that moment,
+it is queried again within milliseconds. sql/results.sql explains why no completion can be missed. A query follows each
+notification, and is also sent every 5 to 7.5 s in case one was lost. Behind a pooler nothing listens, and a query is
+sent at least once a second. Afterwards the caller's connection is restored: not in a transaction, not listening, and
+with its original autocommit setting. If that fails, it is closed.
 
-Elsewhere: the public functions (supervisor/features/results/api.py).
+Elsewhere: the public functions (api.py).
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ class AwaitedJob:
         return min(most, max(least, (time.monotonic() - self._since) / 2))
 
     def learn(self, look: JobSeen) -> bool:
-        """Note what a query has found. Return whether the job has ended."""
+        """Process the result of a query. Return whether the job has finished."""
         match look.status:
             case "queued" | "running":
                 self.lived = True
@@ -112,7 +112,7 @@ class AwaitedJob:
             case _ if not self.lived:
                 self.error = JobUnknown(self.id)
             case _:
-                pass  # it was queued or running, and is neither dead nor cancelled now: done, and no history is kept
+                pass  # the job existed and has vanished, so it succeeded and no history is kept
         return True
 
     def answer(self) -> Any:
@@ -199,9 +199,9 @@ def is_pool_timeout(error: BaseException | None) -> bool:
 
 
 class Listening(ABC):
-    """One connection that hears of jobs on the channel *waiter*. If it is lost, it is opened again.
+    """A connection that listens for job notifications on the channel *waiter*, and reconnects if it is lost.
 
-    It must be made, used and closed on one event loop.
+    It must be created, used and closed on one event loop.
     """
 
     NOT_YET: Final = "not connected yet"
@@ -237,7 +237,7 @@ class Listening(ABC):
 
     @abstractmethod
     def _fail(self, error: SupervisorError) -> None:
-        """Let the callers that wait raise *error*."""
+        """Raise *error* in all waiting callers."""
 
     @abstractmethod
     def _cancel(self) -> None:

@@ -1,10 +1,10 @@
-"""Ask where a running job is, from any machine.
+"""The public function `job_stack`, which gets the stack traces of a running job from any machine.
 
-    job_stack --question--> database --> the job's supervisor --> its worker --answer--> database --> job_stack
+    job_stack --request--> database --> the job's supervisor --> its worker --answer--> database --> job_stack
 
-Always true: an answer is about the job's present run, and `job_stack` takes none that was stored before it asked.
+Always true: an answer refers to the job's current run, and `job_stack` ignores answers stored before its request.
 
-Elsewhere: who answers (features/stacks/parent.py); what a stack is (features/stacks/model.py).
+Elsewhere: answering requests (parent.py); the representation of a stack (model.py).
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ def job_stack(
 
 
 def _committing(adapter: Adapter, operation: Operation[JobStack | None]) -> Operation[JobStack | None]:
-    """Run *operation* so that each statement is committed by itself."""
+    """Run *operation* so that each statement commits immediately."""
     if not adapter.in_transaction:
         return (yield from operation)
     if adapter.listener is None or adapter.deaf is not None:
@@ -128,7 +128,7 @@ def _asked(schema: str, job_id: int, seconds: float) -> Operation[JobStack | Non
 
 
 def described(job_id: int, found: stacks_sql.StackLookup) -> JobStack:
-    """The answer that *found* has, or why it has none."""
+    """Build a `JobStack` from *found*, with an explanatory note if it has no answer."""
     if found.answer is not None:
         said = json.loads(found.answer)
         stacks = tuple(from_data(said["stacks"]))

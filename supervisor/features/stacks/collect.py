@@ -1,11 +1,11 @@
-"""Reads where a run is: the stack of its handler, and those of the tasks and threads that work for it.
+"""Collects the stacks of a run: its handler's, and those of the tasks and threads that work for it.
 
     a task     works for the run if it has the run's context variables
-    a thread   if it has the run's mark, is a branch, was given the run's context, or is waited for by one of these
+    a thread   if it has the run's mark, is a branch, was given the run's context, or is awaited by one of these
 
-Always true: it only reads, and any thread may call it while the event loop runs or is blocked.
+Always true: this code only reads, and any thread may call it, whether the event loop is running or blocked.
 
-Elsewhere: its callers (worker.py, `Run.stop`); what happens if C code holds the interpreter (worker_socket.py).
+Elsewhere: its callers (worker.py, `Run.stop`); the fallback if C code holds the GIL (worker_socket.py).
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _census: Census | None = None
 
 
 def stacks_of(run: SoughtRun, loop: asyncio.AbstractEventLoop | None, *, since: float) -> list[Stack]:
-    """Where *run* is. What is read of threads is not older than *since* (monotonic)."""
+    """Return the stacks of *run*. A cached snapshot of the threads is reused if taken after *since* (monotonic)."""
     global _census
     if not patch.on:
         return []
@@ -73,7 +73,7 @@ def stacks_of(run: SoughtRun, loop: asyncio.AbstractEventLoop | None, *, since: 
 
 
 def last_stack(run: SoughtRun) -> str:
-    """Where *run* is, for its error. It never raises: the run must stop, whatever its objects do when they are read."""
+    """Format the stacks of *run* for its error text. Never raises, because the run must be stopped in any case."""
     try:
         loop = asyncio._get_running_loop()
         in_handler = loop is None or asyncio.current_task(loop) is not None

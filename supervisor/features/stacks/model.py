@@ -1,9 +1,9 @@
-"""Where a running job is: the stacks of its handler, and of the tasks and threads that work for it.
+"""Represents, filters and formats the stack traces of a running job.
 
-Always true: a stack has files, lines, functions and source text, and no value of a variable.
+Always true: a stack contains files, line numbers, function names and source text, but never the value of a variable.
 
-Elsewhere: reading them (features/stacks/collect.py, features/stacks/worker_socket.py); asking for them
-(features/stacks/api.py); the place by which failures are grouped (db/schema/functions/058_failures.sql).
+Elsewhere: reading stacks (collect.py, worker_socket.py); requesting them (api.py); grouping failures by location
+(db/schema/functions/058_failures.sql).
 """
 
 from __future__ import annotations
@@ -81,10 +81,10 @@ class Stack:
 
 
 def gathered(found: Iterable[tuple[str, Sequence[Position]]]) -> list[Stack]:
-    """Make stacks of what was *found*: whose each is, and its positions with the innermost last.
+    """Build stacks from *found*, pairs of an owner and its positions (innermost last).
 
-    The handler comes first, and equal ones are counted. The queue's own frames are left out, and so are tasks and
-    threads that are in no code of the application.
+    The handler comes first, and identical stacks are merged. Our own frames are omitted, and so are tasks and threads
+    without any frame in application code.
     """
     counted: Counter[tuple[str, tuple[Position, ...]]] = Counter()
     for of, positions in found:
@@ -101,7 +101,7 @@ def gathered(found: Iterable[tuple[str, Sequence[Position]]]) -> list[Stack]:
 
 
 def _has_own_code(stacks: Iterable[tuple[str, Sequence[Position]]]) -> bool:
-    """Whether the application can be told from its libraries. It cannot if it is installed like them."""
+    """Whether any frame is in application code. None is if the application is installed like a library."""
     return any(not _is_installed(file) and not _is_ours(file) for _, positions in stacks for file, *_ in positions)
 
 
@@ -124,7 +124,7 @@ def _storable(text: str) -> str:
 
 
 def for_error(stacks: Sequence[Stack]) -> str:
-    """*stacks* as the end of an error text. The last frame decides the group, so what is outermost is dropped first."""
+    """Format *stacks* for an error text. Outer frames are dropped first, since failures are grouped by the last one."""
     kept = sorted(stacks, key=lambda one: one.of != "unknown")
     while len((text := "\n".join(map(str, kept))).encode()) > _MOST_IN_ERROR:
         longest = max(range(len(kept)), key=lambda index: len(kept[index].frames))

@@ -66,7 +66,7 @@ class StackRequests:
         self._readers: dict[WorkerProcess, StackReader] = {}
 
     def worker_started(self, worker: WorkerProcess) -> None:
-        """Take over the socket for stacks of a new *worker*."""
+        """Start using the stack socket of a new *worker*."""
         spawned = worker.spawned
         reader = self._readers[worker] = StackReader(spawned.stack_socket, spawned.board, spawned.signal_thread)
         worker.record_last_stacks = partial(_record_last_stacks, reader, worker.last_stacks)
@@ -76,13 +76,13 @@ class StackRequests:
         self._readers.pop(worker).close()
 
     def heard(self, job_id: int) -> None:
-        """Act on a notification: somebody asks where this job is. It may run at another supervisor."""
+        """Handle a notification that requests a job's stack. The job may be running under another supervisor."""
         if len(self._asked) < _MOST:
             self._asked.add(job_id)
             self._wake.set()
 
     def look_now(self) -> None:
-        """Note that notifications may be lost from now on."""
+        """Wake the task so that it starts polling, because notifications may be lost from now on."""
         self._wake.set()
 
     async def run(self) -> None:
@@ -94,7 +94,7 @@ class StackRequests:
                 await wait_at_most(self._wake, self._settings.poll_without_listen_s)
             self._wake.clear()
             await self._periodic.run(self._answer_all, "stacks")
-            await asyncio.sleep(_PAUSE_S)  # any client can send notifications
+            await asyncio.sleep(_PAUSE_S)  # rate limit, because any client can send notifications
 
     async def _answer_all(self) -> None:
         asked, self._asked = self._asked, set()

@@ -30,24 +30,24 @@ class StackLookup(NamedTuple):
 
 
 def request(schema: str, job_id: int) -> Operation[None]:
-    """Ask the job's supervisor. It hears of that at the commit."""
+    """Request the job's stack. Its supervisor is notified at the commit."""
     yield from ask(schema, "ask_stack", id=job_id)
 
 
 def look_up(schema: str, job_id: int) -> Operation[StackLookup | None]:
-    """What is known now; None if there is no such job."""
+    """Read the job's state and latest answer, or None if the job does not exist."""
     for status, worker, version, alive, now, at, answer in (yield from ask(schema, "stack_of", id=job_id)):
         return StackLookup(status, worker, version, alive, datetime.fromisoformat(now), moment(at), answer)
     return None
 
 
 def pause(schema: str, seconds: float) -> Operation[None]:
-    """Wait in the server, which works with every library and through poolers."""
+    """Sleep on the server, which works with every driver and through poolers."""
     yield from send(schema, "select 1 from pg_sleep(%s::float8)", seconds)
 
 
 async def open_requests(conn: AsyncConnection[Any], schema: str, *, most: int) -> list[int]:
-    """The ids of the jobs about which somebody waits for an answer."""
+    """The ids of the jobs with an unanswered request."""
     return [job_id for (job_id,) in await rows(conn, schema, "open_stack_questions", most=most)]
 
 

@@ -36,13 +36,13 @@ log = get_logger("worker")
 
 def answer_requests(sock: socket.socket, running: Mapping[RunKey, Run]) -> None:
     """Answer on *sock* from now on. Call it on the event loop, when the application has set its signal handlers."""
-    # Other systems than Linux would give the signal to any thread, and cut a handler's system call short.
+    # Outside Linux, the signal could go to any thread and interrupt a handler's system call.
     dumps = patch.apply() and has_proc() and not this_process.handles(DUMP_SIGNAL)
     if dumps:
         faulthandler.register(DUMP_SIGNAL, sock.fileno())
     arguments = (sock, running, asyncio.get_running_loop(), dumps)
     try:
-        _thread.start_new_thread(_serve, arguments)  # Thread.start would wait until the thread has had a processor
+        _thread.start_new_thread(_serve, arguments)  # Thread.start would block until the thread is scheduled
     except (RuntimeError, MemoryError) as error:
         log.warning(
             "worker.no_stacks",
@@ -68,7 +68,7 @@ def _serve(sock: socket.socket, running: Mapping[RunKey, Run], loop: asyncio.Abs
             except Exception as error:
                 log.warning("job.stack_unread", job_id=job_id, reason=repr(error))
                 stacks = []
-            run = None  # its payload must not stay until the next question
+            run = None  # do not keep its payload alive until the next request
             send(number=number, stacks=to_data(stacks))
     except OSError:  # the parent is gone, so nobody asks any more
         return

@@ -1,14 +1,14 @@
-"""Asks one worker where a job is.
+"""The parent's client for requesting a job's stack from one worker.
 
-    a question --> the worker's thread answers with the job's stacks
+    a request ---> the worker's thread answers with the job's stacks
         |
-        '-- no Python code has run for a while: C code holds the interpreter
-                --> a signal --> faulthandler writes all threads --> the job's mark says which one is its own
+        '-- no Python code has run for a while, so C code holds the GIL
+                --> a signal --> faulthandler dumps all threads --> the job's mark identifies its thread
 
-Always true: the signal is the last resort, because faulthandler reads frames without a lock. It goes to the
-thread that answers, so it interrupts no system call of a job. Every wait has a limit.
+Always true: the signal is a last resort, because faulthandler reads frames without a lock. It is sent to the answering
+thread, so it does not interrupt a job's system calls. Every wait has a timeout.
 
-Elsewhere: the worker's side and the lines (features/stacks/worker.py); the marks (patches/stacks.py).
+Elsewhere: the worker's side and the protocol (worker.py); the marks (patches/stacks.py).
 """
 
 import asyncio
@@ -38,11 +38,11 @@ log = get_logger("fleet")
 
 
 class Sighting(NamedTuple):
-    """Where a job is.
+    """The stacks found for a job.
 
     Attributes:
-        held: C code holds the interpreter, so only threads could be read.
-        on_loop: Then the other job in which the event loop is, if any.
+        held: C code holds the GIL, so only threads could be read.
+        on_loop: If `held`, the id of another job that is blocking the event loop, if any.
     """
 
     stacks: list[Stack]
@@ -51,10 +51,10 @@ class Sighting(NamedTuple):
 
 
 class StackReader:
-    """The parent's end of a worker's socket for stacks. It is read only while a question is open.
+    """The parent's end of a worker's stack socket. It is read only while a request is pending.
 
     Args:
-        send_signal: Sends a signal to the worker, and to its thread with this id if the system can.
+        send_signal: Sends a signal to the worker, directed at the given thread if the platform supports that.
     """
 
     def __init__(self, sock: socket.socket, board: Scoreboard, send_signal: Callable[[int, int], None]) -> None:
@@ -73,15 +73,15 @@ class StackReader:
         self._closed = False
 
     async def read(self, entry: ScoreboardEntry, *, patience_s: float) -> Sighting | None:
-        """Where the run of *entry* is; None if the worker does not say.
+        """Return the stacks of the run of *entry*, or None if the worker does not provide them.
 
         Args:
-            patience_s: After so many seconds without a sign of Python code, the interpreter counts as held.
+            patience_s: If no Python code has run for this long, assume that C code holds the GIL.
         """
         number, asked_at = next(self._numbers), time.monotonic()
         self._answers[number] = None
         try:
-            with contextlib.suppress(OSError):  # it has ended, or has not read for very long: then it does not answer
+            with contextlib.suppress(OSError):  # the worker is dead or stuck, so it will not answer
                 self._sock.send(f"{number} {entry.job_id} {entry.token}\n".encode())
             while not self._closed and time.monotonic() < asked_at + patience_s + _ANSWER_S:
                 self._receive()
@@ -102,7 +102,7 @@ class StackReader:
             del self._answers[number]
 
     def close(self) -> None:
-        """Note that the worker is gone. Open questions get no answer."""
+        """Mark the worker as gone. Pending requests return None."""
         self._closed = True
 
     def _receive(self) -> None:
@@ -132,7 +132,7 @@ class StackReader:
             self._dump_whole = found[3] == _LAST_FRAME
 
     def _from_dump(self, entry: ScoreboardEntry) -> Sighting | None:
-        """The thread with the job's mark, and those without any mark: these may work for any job."""
+        """Select the thread with the job's mark, and all unmarked threads, which may be working for any job."""
         started = self._board.started()
         if not self._dump or all((one.job_id, one.token) != (entry.job_id, entry.token) for one in started):
             return None
@@ -145,5 +145,5 @@ class StackReader:
 
 
 def _unescaped(text: str) -> str:
-    """faulthandler writes only ASCII."""
+    """Decode the backslash escapes in faulthandler's ASCII output."""
     return _ESCAPE.sub(lambda found: chr(int(found[1] or found[2] or found[3], 16)), text)
