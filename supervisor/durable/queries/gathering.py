@@ -1,4 +1,4 @@
-"""The statements of `job.gather`, with one operation for each. A member is a job that is gathered.
+"""The SQL statements of `job.gather`, with one operation for each. A *member* is one of the gathered jobs.
 
 Elsewhere: the SQL functions (durable/sql/child_jobs.sql); the caller (durable/calls/gather.py).
 """
@@ -13,12 +13,12 @@ from supervisor.runtime.encryption import open_
 
 
 class GatheredJob(NamedTuple):
-    """How a gathered job has ended.
+    """The outcome of a gathered job.
 
     Attributes:
-        kind, status: None if its record is gone.
-        value: Its result as JSON text. None if none is stored.
-        owed: Whether its worker is still to store the result.
+        kind, status: None if its record has been deleted.
+        value: Its result as JSON text, or None if none is stored.
+        owed: Whether its worker has yet to store the result.
     """
 
     id: int
@@ -31,14 +31,14 @@ class GatheredJob(NamedTuple):
 
 
 class Circle(NamedTuple):
-    """A member that waits for the job that gathers it, and the ordering_key on the way, if there is one."""
+    """A deadlock: a member that waits for the job that gathers it, and the `ordering_key` involved, if any."""
 
     member: int
     ordering_key: str | None
 
 
 def resume(schema: str, session: int, job_id: int, token: int, name: str, number: int) -> Operation[bool | None]:
-    """Lock the job and repair the links. Return whether the gather has members; None if the run has lost its job."""
+    """Lock the job and repair its links. Return whether the gather has members, or None if the lease is lost."""
     [row] = yield from ask(schema, "resume_gather", session=session, id=job_id, claims=token, name=name, number=number)
     return None if row[0] is None else bool(row[0])
 
@@ -46,7 +46,7 @@ def resume(schema: str, session: int, job_id: int, token: int, name: str, number
 def begin(
     schema: str, job_id: int, name: str, number: int, members: Sequence[int], found: Sequence[int]
 ) -> Operation[Circle | None]:
-    """Store *members*, of which *found* were there before. After a Circle the caller must undo its transaction."""
+    """Store *members*, of which *found* already existed. If this returns a `Circle`, the caller must roll back."""
     rows = yield from ask(
         schema, "begin_gather", id=job_id, name=name, number=number, members=numbers(members), found=numbers(found)
     )
@@ -54,12 +54,12 @@ def begin(
 
 
 def members(schema: str, job_id: int, name: str, number: int) -> Operation[list[int]]:
-    """The members of a gather that has not ended, in their order."""
+    """The members of an unfinished gather, in order."""
     return [row[0] for row in (yield from ask(schema, "gather_members", id=job_id, name=name, number=number))]
 
 
 def first_ends(schema: str, job_id: int, ids: Sequence[int]) -> Operation[list[GatheredJob]]:
-    """How the first of *ids* have ended: as many as fit into one answer. Their values may be encrypted."""
+    """The outcomes of as many of *ids*, in order, as fit into one reply. Their values may be encrypted."""
     return [GatheredJob(*row) for row in (yield from ask(schema, "gathered_ends", id=job_id, members=numbers(ids)))]
 
 
@@ -69,10 +69,10 @@ def readable(ended: Sequence[GatheredJob]) -> list[GatheredJob]:
 
 
 def kinds(schema: str, ids: Sequence[int]) -> Operation[dict[int, str]]:
-    """The kind of each of these jobs whose record is there."""
+    """The kinds of the jobs *ids*, omitting jobs that no longer exist."""
     return {row[0]: row[1] for row in (yield from ask(schema, "gathered_kinds", ids=numbers(ids)))}
 
 
 def limit_lock_wait(schema: str, ms: int) -> Operation[None]:
-    """Let the rest of the transaction wait for a lock for at most *ms*."""
+    """Set the lock timeout to *ms* for the rest of the transaction."""
     yield from ask(schema, "limit_lock_wait", ms=str(ms))

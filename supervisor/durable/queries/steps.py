@@ -1,4 +1,4 @@
-"""The statements of a durable job's journal, with one typed function for each: store steps, read them, wait in them.
+"""The SQL statements for a job's journal (its recorded steps): storing steps, reading them, and waiting in them.
 
 Elsewhere: the SQL functions (durable/sql/journal.sql); what a run does with its steps (durable/).
 """
@@ -20,29 +20,29 @@ from supervisor.db.sending import array, ask
 from supervisor.runtime.encryption import keyring, open_, seal
 
 PAST: Final = "past"
-"""The kind of the rows of a journal that are no steps any more (`read_journals`)."""
+"""The kind of journal rows that no longer represent steps (see `read_journals`)."""
 
 _OF_ARGUMENTS: Final = re.compile(r"[0-9a-f]{12}")
 _OF_BRANCHES: Final = re.compile(r"(?<=~)[0-9a-f]{8,}|(?<=^/)[0-9a-f]{16}")
 
 
 class Identity(TypedDict, total=False):
-    """What is stored about a step, and may tell of its arguments. It is encrypted as its value is.
+    """Metadata of a step that may reveal its arguments, and is therefore encrypted like its value.
 
     Attributes:
         key: Its `step_key`.
         compensation: Its workflow declared a compensation for it.
         bound: As `Call.bound`.
-        item, use: What it is for, and which use of its name for that item it is.
-        item_path: What the database knows the item by.
-        at: When the handler got its outcome, in seconds since 1970.
-        due: In a test, the time to which the end of its wait moves the clock.
-        retried: Its time limit had passed, and has begun anew.
-        asked: Its workflow has stopped for it, after so many undos and at this follow-up (branches/kept_work.py).
+        item, use: The item that the step is for, and the occurrence of the step's name for that item.
+        item_path: The item's identifier in the database.
+        at: When the handler received its outcome, in seconds since 1970.
+        due: In a test, the time to which the clock advances when its wait ends.
+        retried: Its timeout had expired, and was restarted.
+        asked: Its workflow stopped for it, at this undo count and follow-up (branches/kept_work.py).
         jobs: For a gather, a digest of each of its jobs.
-        result: What its function has made the result of the job, as JSON text.
-        hidden: The digest and the branch of its origin, if the row has asterisks for what is made from arguments.
-        in_clear: Nothing is hidden, because release 0.3.0 has stored steps of the job, and may have to go on with it.
+        result: The job result that its function set, as JSON text.
+        hidden: The digest and branch of its origin, whose argument-derived parts are masked by asterisks in the row.
+        in_clear: Nothing is masked, because release 0.3.0 has stored steps of the job and may have to resume it.
     """
 
     key: str
@@ -86,16 +86,16 @@ _NOTHING: Final = (None,) * len(StoredStep._fields)
 
 
 def step_of(*fields: Any, identity: Identity | None = None) -> StoredStep:
-    """The same as `StoredStep(*fields)`, in half the time. Each step of a job makes several."""
+    """Equivalent to `StoredStep(*fields)`, but twice as fast. Each step creates several."""
     return tuple.__new__(StoredStep, (*fields, *_NOTHING[len(fields) : -1], identity))
 
 
 class StepNote(NamedTuple):
-    """What a run has to store about one of its steps. `id` and `token` name the run.
+    """An update to one step that a run has to store. `id` and `token` identify the run.
 
     Attributes:
-        error, ran_s: Of a try that has just ended. `ran_s` is None if the note is about none.
-        pause_s: For so long the step is not tried again.
+        error, ran_s: The error and duration of the attempt that just finished. `ran_s` is None if there was none.
+        pause_s: The delay before the step is retried.
     """
 
     id: int
@@ -111,7 +111,7 @@ class StepNote(NamedTuple):
 
 
 class Wait(NamedTuple):
-    """Where a job waits, and for what. Without *until* and *for_s* there is no limit."""
+    """A step in which a job waits. Without *until* or *for_s*, the wait has no timeout."""
 
     name: str
     number: int
@@ -125,7 +125,7 @@ class Wait(NamedTuple):
 
 
 class WaitAnswer(NamedTuple):
-    """How a wait has ended (done or failed; None if it goes on), and how long ago. Or how long it may still take."""
+    """The state of a wait: "done" or "failed" since `ago_s`, or None with `left_s` remaining."""
 
     ends: str | None
     value: str | None
@@ -134,7 +134,7 @@ class WaitAnswer(NamedTuple):
 
 
 class EndOfJob(NamedTuple):
-    """How a job has ended. `value` is JSON text."""
+    """The outcome of a job. `value` is JSON text."""
 
     id: int
     status: str | None
@@ -145,12 +145,12 @@ class EndOfJob(NamedTuple):
 
 
 async def store_steps(conn: ServiceConnection, schema: str, session: int, notes: Sequence[StepNote]) -> set[int]:
-    """Store *notes*. Return the indexes of those that were stored. The others are of runs that have lost their jobs."""
+    """Store *notes*, and return the indexes of those stored. The others belong to runs that have lost their leases."""
     return _stored(await conn.fetch(prepared("store_steps", schema), noted(session, notes)))
 
 
 def store_steps_sync(conn: Connection[Any], schema: str, session: int, notes: Sequence[StepNote]) -> set[int]:
-    """Do what `store_steps` does, on a sync connection."""
+    """Synchronous version of `store_steps`."""
     return _stored(rows_sync(conn, schema, "store_steps", **noted(session, notes)))
 
 
@@ -190,7 +190,7 @@ def _identified(steps: Sequence[StoredStep | Wait]) -> dict[str, str]:
 
 
 def _sealed(origin: str | None, identity: Identity | None) -> tuple[str | None, str | None]:
-    """Encrypt *identity*, with the digests of *origin*: by these, a reader could confirm a guess of an argument."""
+    """Encrypt *identity* together with the digests in *origin*, which would let a reader verify a guessed argument."""
     if identity is None:
         return origin, None
     if origin is not None and "in_clear" not in identity:
@@ -211,7 +211,7 @@ def read_step(row: Sequence[Any]) -> StoredStep:
 
 
 def _rare(values: Sequence[str | None]) -> str:
-    """An array of texts that are mostly missing. The server reads null beyond the end of an array."""
+    """Encode a mostly empty text array. "{}" suffices if all are missing, since out-of-range elements read as null."""
     return array(values) if any(values) else "{}"
 
 
@@ -219,7 +219,7 @@ T = TypeVar("T", StoredStep, WaitAnswer, EndOfJob)
 
 
 def readable(found: T) -> T:
-    """Return what the database has answered, with its value decrypted. Raises CannotDecrypt."""
+    """Return *found* with its value decrypted. Raises CannotDecrypt."""
     return found if found.value is None or (value := open_(found.value)) is found.value else found._replace(value=value)
 
 
@@ -228,12 +228,12 @@ def _stored(found: Sequence[FetchedRow]) -> set[int]:
 
 
 def journal_of(schema: str, job_id: int) -> Operation[list[StoredStep]]:
-    """The steps that a job has begun, in their order. Then those of the kind PAST."""
+    """The job's recorded steps in order, followed by its rows of the kind PAST."""
     return [read_step(row[1:]) for row in (yield from ask(schema, "journal_of", ids=numbers([job_id])))]
 
 
 async def journals(conn: ServiceConnection, schema: str, ids: Collection[int]) -> dict[int, list[FetchedRow]]:
-    """Do that for several jobs. The rows of each are for `read_step`."""
+    """Read the journals of several jobs. Pass each row to `read_step`."""
     found = _by_job(await conn.fetch(prepared("journal_of", schema), {"ids": numbers(sorted(ids))}))
     return {job_id: found.get(job_id, []) for job_id in ids}
 
@@ -241,7 +241,7 @@ async def journals(conn: ServiceConnection, schema: str, ids: Collection[int]) -
 def await_steps(
     schema: str, session: int, job_id: int, token: int, waits: Sequence[Wait]
 ) -> Operation[list[WaitAnswer] | None]:
-    """Let a run wait in just these steps, and learn which are over. None if it has lost its job."""
+    """Record that a run waits in exactly these steps, and return their states, or None if its lease is lost."""
     found = yield from ask(schema, "await_steps", **_awaited(session, {(job_id, token): waits}))
     return read_answers([row[1:] for row in found]) if found else None
 
@@ -249,7 +249,7 @@ def await_steps(
 async def await_all(
     conn: ServiceConnection, schema: str, session: int, runs: Mapping[tuple[int, int], Sequence[Wait]]
 ) -> dict[int, list[FetchedRow]]:
-    """Do that for several *runs*, by id and token. The rows of each job that is still held are for `read_answers`."""
+    """`await_steps` for several *runs*, keyed by (id, token). Pass the rows of each held job to `read_answers`."""
     return _by_job(await conn.fetch(prepared("await_steps", schema), _awaited(session, runs)))
 
 
@@ -286,7 +286,7 @@ def _by_job(rows: Sequence[FetchedRow]) -> dict[int, list[FetchedRow]]:
 def start_afresh(
     schema: str, session: int, job_id: int, token: int, payload: str, headers: Mapping[str, object]
 ) -> Operation[bool | None]:
-    """Forget the steps of a run's job, and give it *payload* and further *headers*. None if it has lost its job."""
+    """Delete the job's steps, replace its payload and add *headers*. Return None if the run has lost its lease."""
     [row] = yield from ask(
         schema, "start_afresh", session=session, id=job_id, claims=token, payload=payload, headers=json.dumps(headers)
     )

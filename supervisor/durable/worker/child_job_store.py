@@ -1,12 +1,12 @@
-"""Enqueues the jobs of a gather, and reads how they have ended.
+"""Enqueues the child jobs of a gather, and reads their outcomes.
 
-    enqueue, ends     operations, for any connection; supervisor.testing runs them as they are
-    WorkerChildren    runs them on a worker's link, and asks again until the database has answered
+    enqueue, ends     operations for any connection, which supervisor.testing runs directly
+    WorkerChildren    runs them on a worker's link, and retries until the database answers
 
-Always true: all jobs of a gather are enqueued or none, once, and only by a run that holds its job. A gather that waits
-for a lock leaves the link to other runs meanwhile. A statement that the database refuses for good is not sent again.
+Always true: a gather's jobs are enqueued atomically, only once, and only by a run that holds its lease. A gather that
+is blocked by a lock frees the link for other runs meanwhile. A permanently rejected statement is not retried.
 
-Elsewhere: what becomes of the results (durable/calls/gather.py); the statements (durable/queries/gathering.py).
+Elsewhere: how the results are used (durable/calls/gather.py); the statements (durable/queries/gathering.py).
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ log = get_logger("worker")
 def enqueue(
     adapter: Adapter, schema: str, session: int, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]
 ) -> Operation[bool]:
-    """Do what `Store.gather` says. Return False if *session* does not hold the run."""
+    """Implement `Store.gather`. Return False if *session* does not hold the run."""
     held: bool = yield from _or_refused(run, name, _whole(_enqueue(adapter, schema, session, run, name, number, jobs)))
     return held
 
@@ -56,7 +56,7 @@ def enqueue(
 def ends(
     schema: str, run: HostedRun, name: str, number: int, ids: Sequence[int] | None
 ) -> Operation[list[GatheredJob]]:
-    """Do what `Store.gathered` says, where no other job runs meanwhile."""
+    """Implement `Store.gathered`, for callers that run no other job concurrently."""
     if ids is None:
         ids = yield from gathering.members(schema, run.job.id, name, number)
     ended: list[GatheredJob] = []
@@ -76,7 +76,7 @@ def _enqueue(
     begun = yield from gathering.resume(schema, session, run.job.id, run.job.token, name, number)
     if begun is None or begun:
         return begun is not None
-    # The jobs are judged as they are stored: with the keys that their handlers declare. A refusal undoes them.
+    # Validate the jobs after storing them, when they have their handlers' keys. A rejection rolls them back.
     added = yield from adding(adapter, schema, as_own(run, name, jobs))
     members = [one.id for one in added]
     found = [one.id for one in added if not one.created]
@@ -97,7 +97,7 @@ def _enqueue(
 
 
 def _in_circle(run: HostedRun, circle: Circle, *, created: bool) -> str:
-    """Say why a job could never end while *run* waits for it."""
+    """Explain why a child job would deadlock with *run*, which waits for it."""
     if circle.member == run.job.id:
         return "has the unique_key of this job, which would wait for itself: give it another key"
     if not created:
@@ -111,14 +111,14 @@ def _in_circle(run: HostedRun, circle: Circle, *, created: bool) -> str:
 
 
 def _or_refused(run: HostedRun, name: str, operation: Operation[T]) -> Operation[T]:
-    """Run *operation*. Raise InvalidStep for an error that each further try would get too."""
+    """Run *operation*, converting errors that a retry cannot fix to InvalidStep."""
     try:
         return (yield from operation)
     except InvalidJob as error:
         raise InvalidStep(run.job.kind, name, f"{error.field} {error.reason}") from error
     except Exception as error:
         state = sqlstate(error)
-        # Class 42 is a missing right or object. It stays until a person acts: too long to hold a slot.
+        # Classes 42 and 3F are a missing privilege or object. Waiting for an operator would hold a slot too long.
         if state is None or (of_the_moment(state) and state[:2] not in ("42", "3F")):
             raise
         reason = f"the database rejected it ({state}: {refusal(error)}). Fix the cause, then retry the job"
@@ -126,14 +126,14 @@ def _or_refused(run: HostedRun, name: str, operation: Operation[T]) -> Operation
 
 
 class WorkerChildren:
-    """The gathers of one worker's runs. `Store` describes the methods.
+    """Implements the gather methods of `Store` for a worker.
 
-    They also raise DatabaseUnavailable: if the run was asked to stop before the database had answered, or if a
-    statement runs out of time again and again.
+    They also raise DatabaseUnavailable if the run is asked to stop before the database has answered, or if a statement
+    times out repeatedly.
 
     Args:
-        link: The link of the worker's steps.
-        session: Returns the worker's session, or 0 while the worker has none or changes it.
+        link: The link of the worker's step store.
+        session: Returns the worker's session, or 0 while it has none or is moving to another.
     """
 
     def __init__(self, link: Link, schema: str, session: Callable[[], int]) -> None:
@@ -143,7 +143,7 @@ class WorkerChildren:
         self._repeats = LogThrottle()
 
     async def gather(self, run: HostedRun, name: str, number: int, jobs: Sequence[NewJob]) -> None:
-        """Enqueue *jobs* for a stored step, unless that has happened."""
+        """Enqueue *jobs* for a recorded step, unless they are already enqueued."""
         session = 0
 
         def impatient(adapter: Adapter) -> Operation[bool]:
@@ -165,7 +165,7 @@ class WorkerChildren:
     async def gathered(
         self, run: HostedRun, name: str, number: int, ids: Sequence[int] | None = None
     ) -> list[GatheredJob]:
-        """How the jobs of a step have ended. Other runs get the link between the parts of a large answer."""
+        """Read the outcomes of a step's jobs. Large results are paged, so that other runs can use the link."""
         if ids is None:
             ids = await self._read(run, name, partial(gathering.members, self._schema, run.job.id, name, number))
         ended: list[GatheredJob] = []
@@ -202,7 +202,7 @@ class WorkerChildren:
                         unsure=True,
                     ) from error
                 blocked += state == _LOCKED
-                if state != _LOCKED or blocked > 2:  # the service's own statements hold locks for moments too
+                if state != _LOCKED or blocked > 2:  # our own statements also hold locks briefly
                     self._repeats.tell(
                         log.warning,
                         "gather.blocked" if state == _LOCKED else "steps.delayed",
@@ -212,7 +212,7 @@ class WorkerChildren:
                     )
                 if run.stop_reason is not None:
                     raise DatabaseUnavailable(first_line(error), unsure=True) from error
-                # However many gathers are blocked, most of the link's time is left to the steps of other runs.
+                # Back off in proportion, so that blocked gathers leave most of the link's time to other runs.
                 await asyncio.sleep(min(_AGAIN_S + 10 * (time.monotonic() - began), _LONGEST_PAUSE_S))
             else:
                 if isinstance(answer, InvalidStep):
@@ -232,7 +232,7 @@ async def _carry_out(run: HostedRun, name: str, operation: Callable[[Adapter], O
 
 
 async def _or_error(work: Callable[[Any], Awaitable[T]], conn: Any) -> T | InvalidStep:
-    """Return a refusal instead of raising it: a link closes its connection after an error that it does not know."""
+    """Return InvalidStep instead of raising it, because a link closes its connection after an unknown exception."""
     try:
         return await work(conn)
     except InvalidStep as error:

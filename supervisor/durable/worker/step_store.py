@@ -1,14 +1,14 @@
-"""Stores and reads the steps of this worker's runs, and asks again until the database has answered.
+"""Stores and reads the steps of a worker's runs in batches, and retries until the database answers.
 
-    runs --store, load, wait--> requests --one statement at a time--> answered, or the run has lost its job
+    runs --store, load, wait--> requests --one statement at a time--> answered, or the run has lost its lease
          --start_afresh, write_streams--> a statement of their own
 
-While one statement is under way, requests collect. The next statement takes all that are of the same sort as the oldest
-one. So many runs share a round trip and a commit. The requests of one job keep their order.
+Requests queue up while a statement is in flight. The next statement takes all that have the same type as the oldest, so
+many runs share a round trip and a commit. The requests of one job keep their order.
 
-Always true: `store` returns only when its notes are stored, all or none. Every statement may be sent again. A run that
-has lost its job gets LeaseLost and stores nothing. If a run is cancelled while a step of it is being stored, it ends
-after that: the step has happened, and must not run again. A statement that is refused for good ends its job.
+Always true: `store` is atomic, and returns only once its notes are stored. Every statement is safe to retry. A run that
+has lost its lease gets LeaseLost and stores nothing. Cancelling a run waits for a step that is being stored, because
+that step has already executed and must not run again. A permanently rejected statement ends its job.
 
 Elsewhere: the statements (durable/queries/steps.py); the stores of tests (inline/job_services.py).
 """
@@ -46,7 +46,7 @@ _MOST_CHARS: Final = 64 * 1024 * 1024
 _AGAIN_S: Final = 0.1
 _MOVED_S: Final = 0.02
 _FOR_GOOD: Final = ("42", "3F", "XX")
-"""The classes of refusals that stay until a person acts: a missing right or object, or damaged data."""
+"""SQLSTATE classes that persist until an operator acts: a missing privilege or object, or corrupt data."""
 _FOR_GOOD_AFTER_S: Final = 5.0
 
 log = get_logger("worker")
@@ -63,13 +63,13 @@ class _Request:
     answered: bool = False
 
     def answer(self, rows: Sequence[Any] | Exception) -> None:
-        """Let the call return, or raise."""
+        """Complete the call with *rows*, or with an exception."""
         self.answered = True
         if not self.rows.done():
             self.rows.set_exception(rows) if isinstance(rows, Exception) else self.rows.set_result(rows)
 
     def refusal(self, error: Exception) -> InvalidStep:
-        """What the run gets if the database refuses this for good."""
+        """The exception for the run if the database permanently rejects this request."""
         if self.sort != "store":
             return _refusal(self.run, self.parts[0].name if self.parts else "any", "the database rejected it", error)
         note = self.parts[0]
@@ -78,12 +78,12 @@ class _Request:
 
 
 class StepStore:
-    """The steps of one worker's runs, as the database has them.
+    """The `Store` of a worker, which keeps the steps of its runs in the database.
 
     Args:
-        link: A connection of its own: steps must not wait for claims, nor claims for steps.
-        session: Returns the worker's session, or 0 while the worker has none or changes it.
-        ended: Called when a step has ended and this is stored: with its run, its kind, and done or failed.
+        link: A dedicated connection, so that steps and claims do not wait for each other.
+        session: Returns the worker's session, or 0 while it has none or is moving to another.
+        ended: Called when a finished step has been stored, with its run, its kind, and "done" or "failed".
         lease_until: Returns the monotonic time until which the worker certainly holds its leases.
         limits: Pauses the `progress_timeout` of a run while it waits for the database, or for a step's next attempt.
         loop: The worker's event loop. By default, the one that is running.
@@ -126,46 +126,46 @@ class StepStore:
         """Store *notes*, and return when they are stored.
 
         Raises:
-            LeaseLost: The run has lost its job.
+            LeaseLost: The run has lost its lease.
             DatabaseUnavailable: The run was asked to stop before the database had answered.
-            InvalidStep: The database refuses them for good.
+            InvalidStep: The database has permanently rejected them.
         """
         await self._shared(_Request("store", run, notes, self.loop.create_future()))
 
     async def load(self, run: HostedRun) -> list[StoredStep]:
-        """The steps that the job has begun. Raises as `store` does, and CannotDecrypt."""
+        """Read the job's recorded steps. Raises the same errors as `store`, and CannotDecrypt."""
         return [*map(steps_sql.read_step, await self._shared(_Request("load", run, (), self.loop.create_future())))]
 
     async def wait(self, run: HostedRun, waits: Sequence[Wait]) -> list[WaitAnswer]:
-        """Let *run* wait in just these steps, and learn which are over. Raises as `load` does."""
+        """Record that *run* waits in exactly these steps, and return their states. Raises like `load`."""
         return steps_sql.read_answers(await self._shared(_Request("wait", run, waits, self.loop.create_future())))
 
     async def _shared(self, request: _Request) -> Sequence[Any]:
         self._waiting.append(request)
         if self._sending is None:
-            self._sending = asyncio.Task(self._send())  # past the task factory: it is no branch of this run
+            self._sending = asyncio.Task(self._send())  # bypass the task factory: this is not a branch of the run
         try:
             if not isinstance(run := request.run, Run) or run.renewal is None:
                 return await request.rows
             if request.sort == "store" and (pause_s := max((one.pause_s or 0.0 for one in request.parts), default=0.0)):
-                self._limits.extend(run, min(pause_s, IN_PLACE_S))  # for a longer pause, the job leaves its worker
+                self._limits.extend(run, min(pause_s, IN_PLACE_S))  # in a longer pause, the job leaves the worker
             with self._limits.paused(run):
                 return await request.rows
         except asyncio.CancelledError:
             if request.sort != "store":
                 request.answered = True
-            elif not request.answered:  # this costs less than a shield around each step
+            elif not request.answered:  # cheaper than asyncio.shield around each step
                 request.rows = self.loop.create_future()
                 await asyncio.wait([request.rows])
-                request.rows.exception()  # the run ends in any case
+                request.rows.exception()  # mark it as retrieved; the run stops either way
             raise
 
     async def _send(self) -> None:
         batch: list[_Request] = []
         try:
             while self._waiting:
-                # Runs that are ready now join this statement: a commit costs more than one turn of the loop.
-                # More turns would let new jobs begin first, and if one kills the worker, these steps run again.
+                # Yield once so that ready runs join this statement, which is cheaper than another commit. Yielding more
+                # would let new jobs start first, and if one killed the worker, these steps would run again.
                 await asyncio.sleep(0)
                 batch = self._next_batch()
                 await self._send_batch(batch)
@@ -178,7 +178,7 @@ class StepStore:
                     one.answer(stopped)
 
     def _next_batch(self) -> list[_Request]:
-        """The requests of the next statement. Each is the first of its job: one statement cannot write a row twice."""
+        """Take the next batch, with at most one request per job, because a statement cannot write a row twice."""
         batch: list[_Request] = []
         left: list[_Request] = []
         first: dict[int, _Request] = {}
@@ -204,7 +204,7 @@ class StepStore:
                     await self._refused(batch, error)
                     return
                 self._delayed(error)
-                most = max(1, len(sent) // 2)  # all together may be too much for the time limit
+                most = max(1, len(sent) // 2)  # the batch may be too large for the statement timeout
                 for one in (*batch, *self._waiting):
                     if one.run.stop_reason is not None:
                         one.answer(_unavailable(error))
@@ -221,7 +221,7 @@ class StepStore:
                 await asyncio.sleep(_MOVED_S)
 
     async def _statement(self, session: int, batch: list[_Request], conn: Any) -> Mapping[int, Sequence[Any]]:
-        """Send *batch*. Return the rows for each job; one that *session* does not hold is missing."""
+        """Send *batch*, and return the rows by job id. Jobs that *session* does not hold are omitted."""
         if batch[0].sort == "load":
             return await steps_sql.journals(conn, self._schema, [one.run.job.id for one in batch])
         if batch[0].sort == "wait":
@@ -230,7 +230,7 @@ class StepStore:
         return {notes[index].id: () for index in await steps_sql.store_steps(conn, self._schema, session, notes)}
 
     async def _refused(self, batch: list[_Request], error: Exception) -> None:
-        """End the runs whose requests the database refuses for good."""
+        """Fail the requests that the database permanently rejects."""
         if len(batch) > 1 and not of_the_moment(getattr(error, "sqlstate", None)):  # one of them is the cause
             for one in batch:
                 await self._send_batch([one])
@@ -247,15 +247,15 @@ class StepStore:
                     self._ended(sent.run, step.kind, "failed")
 
     def _is_lost(self, run: HostedRun, session: int) -> bool:
-        """Whether *run* has lost its job, because the database has refused a write of it for *session*.
+        """Whether *run* has lost its lease, given that the database rejected its write for *session*.
 
-        The worker may just have moved its leases to another session. Then the write must be sent again for that one.
+        The worker may just have moved its leases to another session, in which case the write must be retried.
         """
         now = self._session()
         return run.lost or (session == now and (now != 0 or run.stop_reason is not None))
 
     async def start_afresh(self, run: HostedRun, payload: str, headers: Mapping[str, object]) -> None:
-        """Forget the steps of the job, and give it *payload* and further *headers*. Raises as `store` does."""
+        """Delete the job's steps, replace its payload and add *headers*. Raises the same errors as `store`."""
         await self._ask(
             run, "restart", lambda session: steps_sql.start_afresh(self._schema, session, *run.key, payload, headers)
         )
@@ -272,7 +272,7 @@ class StepStore:
     await_for_thread = finish
 
     async def _ask(self, run: HostedRun, name: str, operation: Callable[[int], Operation[T | None]]) -> T:
-        """The answer to *operation*, which takes a session. Its None says that this session does not hold the run."""
+        """Run *operation*, with retries. It takes a session, and returns None if that does not hold the run."""
         since = time.monotonic()
         while True:
             session = self._session()
@@ -308,12 +308,12 @@ class StepStore:
 async def _carry_out(operation: Operation[T], conn: Any) -> T:
     try:
         return await PsycopgAsyncAdapter(conn).run(operation)
-    except SchemaMissing as missing:  # the link judges the driver's own error
+    except SchemaMissing as missing:  # the link classifies the driver's original error
         raise missing.__cause__ or missing from None
 
 
 def _is_for_good(error: Exception, since: float) -> bool:
-    """Whether sending a statement again, which has been refused *since* then (monotonic), would not help."""
+    """Whether *error* is permanent, for a statement that was first sent at *since* (monotonic)."""
     if not isinstance(error, DatabaseError):
         return False
     stays = (error.sqlstate or "").startswith(_FOR_GOOD) and time.monotonic() - since > _FOR_GOOD_AFTER_S
