@@ -286,12 +286,12 @@ class LimitReached:
 
 @dataclass(frozen=True, slots=True)
 class Drained:
-    """The drain is over. The counts are of jobs since it began.
+    """The drain is over.
 
     Attributes:
-        finished: Their handlers ended before the deadline.
-        released: They had not started.
-        interrupted: They still ran at the deadline, or their results could not be stored.
+        finished: Jobs that finished during the drain, before its deadline.
+        released: Unstarted jobs released since the worker started, not only during the drain.
+        interrupted: Jobs that were still running at the deadline, or whose results could not be stored.
     """
 
     finished: int

@@ -505,7 +505,7 @@ class Executor:
         else:
             await call_together(self._calls, run.together, handler)
         task = run.task
-        self._clean_context.copy().run(self._returned, run)  # outside of this job's context: it may start the next job
+        self._clean_context.copy().run(self._returned, run)  # in a clean context, since it may start the next job
         if task is not None:
             task.remove_done_callback(self._on_task_cut)  # saves the loop one callback per job
 
