@@ -77,7 +77,7 @@ with transaction.atomic():
     with commit_with(None):
         note.delay("survivor")
     result = (note.si("never") | note.si("never"))()
-    with pytest.warns(RuntimeWarning, match="before the transaction"):
+    with pytest.warns(RuntimeWarning, match="until the transaction"):
         assert not any(result.ready() for _ in range(10))
     transaction.set_rollback(True)
 PeriodicTask.objects.create(

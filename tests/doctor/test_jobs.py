@@ -120,7 +120,7 @@ def test_kinds_that_nobody_here_knows(patient: Patient, service: Start) -> None:
     one = service(processes=1)
     db.wait_for("select count(*)::int from supervisor.job where unknown_since is not null", 1)
     one.stop()  # or it may hold the job for another try just when the doctor looks
-    finding = patient.finds("kinds", WARNING, "jobs of kind of another release were put back", kinds=known)
+    finding = patient.finds("kinds", WARNING, "jobs of kind of another release were returned to the queue", kinds=known)
     assert "the jobs are marked dead after 1 d" in finding.remedy
     db.execute("delete from supervisor.job")
     assert matching(patient.ask(kinds=known), "kinds", OK)

@@ -19,7 +19,7 @@ def test_failures_are_listed_and_retried(cli: Cli, db: Database) -> None:  # noq
     assert {one["last_error"] for one in jobs} == {"ValueError: order 17 is odd"}
     assert len(jobs) == 3
     assert cli("jobs", "retry", "--failure", odd["id"], "--dry-run").out.startswith("would retry 3 jobs")
-    cli("jobs", "retry", "--failure", "odd").refused(exit_codes.USAGE, "--failure", "12 of")
+    cli("jobs", "retry", "--failure", "odd").refused(exit_codes.USAGE, "--failure", "12 hexadecimal digits")
     cli("jobs", "retry", "--failure", odd["id"], "-s", "cancelled").refused(exit_codes.USAGE, "--failure")
     assert cli("jobs", "cancel", "--failure", odd["id"], "--yes").out == "0 cancelled\n", "they are dead"
     assert cli("jobs", "retry", "--failure", odd["id"], "--yes").out == "3 queued again\n"

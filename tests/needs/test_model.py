@@ -65,7 +65,7 @@ def test_names_with_arguments() -> None:
     assert mail.needs.of('{"text": "a"}') == ("smtp:3", "dns")
     assert mail.needs.of('{"text": "a", "tenant": 7}') == ("smtp:7", "dns")
     assert mails.needs.of("{}") == ("smtp:none",)
-    reasons = {"smtp:{host}": "'host' is none", "a{": "cannot be read", "": "needs", "{text!r}": "braces"}
+    reasons = {"smtp:{host}": "'host' is not an argument", "a{": "cannot be read", "": "needs", "{text!r}": "braces"}
     for bad, reason in reasons.items():
         with pytest.raises(InvalidHandler, match=reason):
             _declare(bad)
