@@ -2,6 +2,7 @@
 
 import re
 from collections import Counter
+from functools import cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -82,6 +83,7 @@ def anchors(text: str) -> list[str]:
     return found
 
 
-def targets(text: str) -> set[str]:
+@cache
+def targets(text: str) -> frozenset[str]:
     """All anchors of a page: those of its headings, and those that `<a id="..."></a>` keeps for older links."""
-    return {*anchors(text), *re.findall(r'<a id="([^"]+)"></a>', prose(text))}
+    return frozenset({*anchors(text), *re.findall(r'<a id="([^"]+)"></a>', prose(text))})

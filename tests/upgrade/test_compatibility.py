@@ -54,7 +54,8 @@ def test_the_manual_has_the_table_and_one_module_asks_for_each_point():
     rows = re.findall(r"^\| `(\w+)` \| (.+) \| (.+) \| (.+) \|$", (ROOT / "docs/upgrades.md").read_text(), re.MULTILINE)
     latest_first = sorted(compatibility.POINTS.items(), key=lambda item: item[1].since, reverse=True)
     assert rows == [(name, *point[:3]) for name, point in latest_first]
-    sources = [file.read_text() for file in (ROOT / "supervisor").rglob("*.py") if file.name != "compatibility.py"]
+    lists = ("compatibility.py", "function_files.py")  # the second names the folder follow_ups
+    sources = [file.read_text() for file in (ROOT / "supervisor").rglob("*.py") if file.name not in lists]
     asking = {
         name: sum(f'"{name}"' in text or f"'{name}'" in text for text in sources) for name in compatibility.POINTS
     }
