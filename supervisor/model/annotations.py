@@ -1,7 +1,7 @@
-"""Reads the parameters and annotations of functions, without an error for names that only type checkers import.
+"""Reads function signatures and annotations, tolerating names that are imported only under TYPE_CHECKING.
 
-Python 3.14 evaluates all annotations of a function when one of them is asked for. Here, a missing name becomes a
-forward reference instead. So it is an error only where its type is needed, as in older versions.
+Python 3.14 evaluates all annotations of a function together. Here a missing name becomes a forward reference, so it
+raises only where its type is needed, as in older versions.
 """
 
 import inspect
@@ -17,7 +17,7 @@ if sys.version_info >= (3, 14):
         return inspect.signature(fn, annotation_format=Format.FORWARDREF)
 
     def written_in(fn: Callable[..., object]) -> dict[str, Any]:
-        """The annotations of *fn*. They may be texts or forward references."""
+        """Return the annotations of *fn*, which may be strings or forward references."""
         return get_annotations(fn, format=Format.FORWARDREF)
 
 else:
@@ -27,5 +27,5 @@ else:
         return inspect.signature(fn)
 
     def written_in(fn: Callable[..., object]) -> dict[str, Any]:
-        """The annotations of *fn*. They may be texts."""
+        """Return the annotations of *fn*, which may be strings."""
         return inspect.get_annotations(fn)

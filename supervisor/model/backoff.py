@@ -1,17 +1,17 @@
-"""How long a failed job waits before its next attempt.
+"""Exponential backoff: the delay before a failed job's next attempt.
 
-The wait doubles with each attempt, up to a cap. It then varies at random (jitter), so that jobs that failed
-together do not come back together:
+The delay doubles with each attempt, up to a cap. Random jitter keeps jobs that failed together from being retried
+together:
 
     least(cap, base * 2^attempts) * uniform(1 - JITTER, 1 + JITTER)        seconds
 
-The database computes the wait in the statement that records the failure, by its own clock
-(db/schema/functions/010_backoff.sql, which takes JITTER from here). `Backoff` has the same formula.
+The database computes the delay when it records the failure, using its own clock (db/schema/functions/010_backoff.sql,
+which takes JITTER from here). `Backoff` has the same formula.
 
-A handler may use a function of the attempt instead, which `evaluate` calls in the worker. If this function raises or
-returns no usable wait, the job gets the default wait.
+A handler may supply a function of the attempt number instead, which `evaluate` calls in the worker. If that function
+raises or returns an invalid delay, the default backoff applies.
 
-Always true: a wait is finite and not negative, whatever the attempt.
+Always true: a delay is finite and not negative, for any attempt number.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from supervisor.runtime.clock import jitter
 #: The longest wait between two attempts, in seconds (30 days).
 MAX_DELAY_S: Final = 30 * 86_400.0
 
-#: By which share a wait varies in both directions.
+#: The fraction by which jitter may lengthen or shorten a delay.
 JITTER: Final = 0.5
 
 BackoffFunction: TypeAlias = "Callable[[int], float | timedelta]"
@@ -59,23 +59,23 @@ class Backoff:
             raise ValueError(f"backoff cap={self.cap:g} s is above the limit of {MAX_DELAY_S:g} s (30 days)")
 
     def upper(self, attempts: int) -> float:
-        """Return the wait in seconds after *attempts* attempts, before it varies. It is never above the cap."""
+        """Return the delay in seconds after *attempts* attempts, without jitter. It never exceeds the cap."""
         # The exponent is bounded first, because 2.0**1024 would raise.
         exponent = min(max(attempts, 0), 1000)
         return min(float(self.cap), float(self.base) * 2.0**exponent)
 
     def varied(self, attempts: int) -> float:
-        """Return a wait after *attempts* attempts, with its random part."""
+        """Return the delay in seconds after *attempts* attempts, with jitter."""
         return jitter.uniform(*jitter_range(self.upper(attempts)))
 
 
 def jitter_range(seconds: float) -> tuple[float, float]:
-    """Return the shortest and the longest wait that jitter makes of *seconds*."""
+    """Return the shortest and the longest delay that *seconds* can become with jitter."""
     return seconds * (1 - JITTER), seconds * (1 + JITTER)
 
 
 def evaluate(function: BackoffFunction, attempt: int) -> tuple[float | None, str | None]:
-    """Ask a handler's own backoff function for the wait after *attempt* (1 is the first). Never raises.
+    """Call a handler's backoff function for the delay after *attempt* (counted from 1). Never raises.
 
     Returns:
         (seconds, None), or (None, problem). With a problem the default wait applies, and the caller logs the problem.

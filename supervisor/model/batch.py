@@ -1,4 +1,4 @@
-"""Handlers that get many jobs in one call.
+"""Batch handlers, which process many jobs in one call.
 
     @dataclass
     class Document:
@@ -11,11 +11,11 @@
 
     await update.enqueue(conn, Document(id=7, text="..."))
 
-The payload of each job is one item, with its fields as names. What the function returns has one entry for each item, in
-the same order: the job's result, or the exception that a handler of single jobs would raise. None means that all are
-done. An exception that the function raises applies to all jobs.
+Each job's payload is one item, with the item's fields as keys. The handler returns one entry per item, in order: the
+job's result, or the exception that an ordinary handler would raise. Returning None means that all jobs succeeded. An
+exception that the handler raises applies to all jobs.
 
-Always true: an item is checked when it is written and when it is read back, as the parameters of other handlers are.
+Always true: an item is validated when it is written and when it is read back, like the arguments of other handlers.
 
 Elsewhere: parameters of other handlers (signature.py); which jobs are called together (worker/executor.py); the call
 (worker/batch_call.py).
@@ -87,7 +87,7 @@ class Batch(list[T]):
 
 
 def outcomes(answer: object, count: int) -> Sequence[object]:
-    """Return one entry for each of *count* jobs, from what their handler has returned: an exception or a result.
+    """Return the result or exception of each of *count* jobs, given the batch handler's return value.
 
     Raises:
         TypeError: It is neither None nor a list with an entry for each job.
@@ -104,11 +104,11 @@ def outcomes(answer: object, count: int) -> Sequence[object]:
 
 @dataclass(frozen=True, slots=True)
 class BatchSignature(Signature):
-    """The parameters of a batch handler. Its payload is an item.
+    """The signature of a batch handler, whose payload is one item.
 
     Attributes:
         parameter: The parameter that receives the batch.
-        one: The signature of a function whose only parameter is an item. It does the work.
+        one: The signature of a dummy function that takes one item. Encoding and decoding delegate to it.
     """
 
     parameter: str
@@ -119,7 +119,7 @@ class BatchSignature(Signature):
         """The fields of an item, each with its default value; None if it has none."""
         item: Any = self.one.model.model_fields["item"].annotation
         if typing.get_origin(item) is dict:
-            return {}  # it may have any names
+            return {}  # any key is allowed
         fields = getattr(item, "model_fields", {})
         return {
             name: fields[name].get_default() if name in fields else getattr(item, name, None)
@@ -127,7 +127,7 @@ class BatchSignature(Signature):
         }
 
     def given(self, args: Sequence[object], kwargs: Mapping[str, object]) -> Any:
-        """Return the item of a call."""
+        """Return the item from the arguments of an enqueue call."""
         if len(args) != 1 or kwargs:
             raise InvalidJob("payload", f"{self.kind} takes one item by position")
         return args[0]
@@ -145,7 +145,7 @@ class BatchSignature(Signature):
         return [self.encode(payload) for payload in payloads]
 
     def item(self, text: str | bytes) -> Any:
-        """Return the item that payload *text* stands for. Raises PayloadInvalid, UnknownArguments."""
+        """Decode the payload *text* into an item. Raises PayloadInvalid or UnknownArguments."""
         plain = text if isinstance(text, str) else text.decode()
         if plain.startswith(encryption.START):
             plain = encryption.open_(plain)
@@ -166,7 +166,7 @@ class BatchSignature(Signature):
 
 
 def signature_of(kind: str, fn: Callable[..., object], batch: object) -> Signature:
-    """Return the signature of *fn*, which gets up to *batch* jobs in a call, or one if that is None.
+    """Return the signature of *fn*. *batch* is its batch size, or None for an ordinary handler.
 
     Raises InvalidHandler.
     """
@@ -181,7 +181,7 @@ def signature_of(kind: str, fn: Callable[..., object], batch: object) -> Signatu
 
 
 def headers_of_batch(kind: str, batch: int | None, batch_by: object) -> tuple[str, ...] | None:
-    """Return the names of the headers that *batch_by* gives. Raises InvalidHandler."""
+    """Validate *batch_by* and return its header names. Raises InvalidHandler."""
     if batch_by is None:
         return None
     if batch is None:

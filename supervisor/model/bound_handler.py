@@ -1,11 +1,11 @@
-"""The methods of a handler that add its jobs.
+"""A handler's methods for enqueueing: `enqueue`, `enqueue_many`, `new_job` and `at`.
 
     await send_welcome.at(in_=3600, unique_key="welcome:7").enqueue(conn, user_id=7)
 
-Always true: arguments and options are checked before any statement is sent. Options of `at` replace the handler's own.
+Always true: arguments and options are validated before any statement is sent. Options of `at` override the handler's.
 
-Elsewhere: the statements (client/enqueueing.py, the layer above, which installs itself here because it also serves
-producers without handlers).
+Elsewhere: sending the jobs (client/enqueueing.py). That module is in a higher layer, so it registers itself here with
+`install_enqueuer`.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ P = ParamSpec("P")
 
 
 class Owner(Protocol):
-    """What a job takes from its handler."""
+    """The attributes of `Handler` that are needed to build its jobs."""
 
     kind: str
     unique_key: str | None
@@ -51,7 +51,7 @@ class Owner(Protocol):
 
 
 class Enqueuer(Protocol):
-    """What client/enqueueing.py offers to handlers: send jobs that are already checked."""
+    """Sends validated jobs to the database. client/enqueueing.py implements it."""
 
     def one(
         self,
@@ -71,7 +71,7 @@ _enqueuer: Enqueuer | None = None
 
 
 def install_enqueuer(enqueuer: Enqueuer) -> None:
-    """Give handlers their `.enqueue`. Called once by client/enqueueing.py."""
+    """Register the implementation of `Handler.enqueue`. Called once by client/enqueueing.py."""
     global _enqueuer
     _enqueuer = enqueuer
 
@@ -163,14 +163,14 @@ class BoundHandler(Generic[P]):
         return self._job(self._owner.signature.encode(_arguments(payload)))
 
     def _job(self, payload: JsonText) -> NewJob:
-        """Return the job with *payload*, which was checked before."""
+        """Return a job with the already validated *payload*, and with its key templates filled in."""
         job = (self._like or self._checked()).with_payload(payload)
         return job.with_keys(filled(self._unfilled, payload, self._owner.arguments)) if self._unfilled else job
 
     def _checked(self) -> NewJob:
-        """Check the options, and keep what all jobs have in common."""
+        """Validate the options, and cache a template job that has everything except the payload."""
         owner = self._owner
-        # The timeout is left out: the worker uses the one that the handler has when the job runs.
+        # The handler's timeout is not stored, so the worker applies the one that is declared when the job runs.
         options = combined({**owner.settled, "unique_key": owner.unique_key, **owner.more}, job_options(self._options))
         like = NewJob(owner.kind, EMPTY, **options)
         object.__setattr__(like, "as_given", True)

@@ -1,4 +1,4 @@
-"""What `job.spawn` and `job.timeout` return.
+"""The return types of `job.spawn` and `job.timeout`.
 
 Elsewhere: how they work (durable/calls/spawn.py, durable/calls/timeout.py).
 """

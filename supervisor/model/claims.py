@@ -1,4 +1,4 @@
-"""What a worker claims and gives back: lanes and their marks, claimed jobs, and the ends of their runs.
+"""The data types for claiming jobs and reporting their outcomes: lanes, lane marks, claimed jobs, acknowledgements.
 
 Elsewhere: the statements that take and return these (db/queries/worker.py).
 """
@@ -10,29 +10,29 @@ from typing import Final, NamedTuple
 from supervisor.model.outcome import Outcome
 
 SUSPECTS: Final = 1000
-"""Added to the priority of a suspect, which gives it a lane of its own. A priority above half of it means a suspect."""
+"""Added to a suspect's priority to put it in a separate lane. Any priority above half of this value means a suspect."""
 EPOCH: Final = "1970-01-01 00:00:00.000000+00"
 _AT: Final = "%Y-%m-%d %H:%M:%S.%f+00"
 _ZERO: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 CLAIM_BYTES: Final = 16 * 2**20
-"""A claim returns no further large payload once it has so many bytes of them."""
+"""A claim stops returning large payloads once their total size reaches this many bytes."""
 
 
 class Mark(NamedTuple):
-    """A place in a lane: run_at as UTC text of fixed width, and the id. Marks compare in the order of the lane."""
+    """A position in a lane: run_at as fixed-width UTC text, and the job's id. Marks sort in the order of the lane."""
 
     at: str = EPOCH
     id: int = 0
 
 
 def mark_at(epoch_us: int) -> str:
-    """The text that a mark has for *epoch_us* microseconds since 1970."""
+    """Convert microseconds since 1970 to the text format of `Mark.at`."""
     return (_ZERO + timedelta(microseconds=epoch_us)).strftime(_AT)
 
 
 def epoch_us(at: str) -> int:
-    """The microseconds since 1970 of a mark's text."""
+    """Convert `Mark.at` to microseconds since 1970."""
     when = datetime.strptime(at[:26], "%Y-%m-%d %H:%M:%S.%f").replace(tzinfo=UTC)
     return (when - _ZERO) // timedelta(microseconds=1)
 
@@ -50,16 +50,16 @@ class Lane(NamedTuple):
 
     @property
     def of_suspects(self) -> "Lane":
-        """The lane where the suspects among its jobs wait."""
+        """The lane that holds this lane's suspects."""
         return Lane(self.queue, self.priority + SUSPECTS)
 
 
 @dataclass(slots=True)
 class ClaimedJob:
-    """A job that this worker holds, as its claim returned it.
+    """A job that this worker has claimed.
 
-    Times are seconds since 1970. Only few handlers need them as datetimes. A timeout of 0 means that it is too late to
-    start the job (start_within).
+    Times are seconds since 1970, because few handlers need datetimes. A timeout of 0 means that the job's start_within
+    has passed, so it must not start.
     """
 
     id: int
@@ -76,11 +76,11 @@ class ClaimedJob:
     timeout_s: float | None
     created_at: float
     run_at: float
-    tid: str = ""  # the place of its row in the table (ctid); empty: not known
+    tid: str = ""  # the row's ctid, or empty if unknown
 
 
 class Ack(NamedTuple):
-    """A finished run: the job's id, the token, the seconds that it ran, and the place of its row at the claim."""
+    """The acknowledgement of a successful run. `tid` is the ctid that the job's row had when it was claimed."""
 
     id: int
     token: int
@@ -89,7 +89,7 @@ class Ack(NamedTuple):
 
 
 class UnfinishedLane(NamedTuple):
-    """A lane in which a claim left jobs: its position in the next call, and the database's time of that claim."""
+    """A lane in which a claim left jobs: its index in the next call, and the database's time of that claim."""
 
     position: int
     since: float
@@ -103,26 +103,26 @@ class Guard(NamedTuple):
 
 
 class WorkAnswer(NamedTuple):
-    """The answer of one call of `work`."""
+    """The result of one call of the SQL function `work()`."""
 
     jobs: list[ClaimedJob]
-    marks: dict[int, Mark]  # position of a lane in the call -> its new mark
+    marks: dict[int, Mark]  # the new lane marks, by the lane's index in the call
     acked: int
     lost: list[int]
     short: bool
     next_s: float | None
     now: float
-    unread: frozenset[int] = frozenset()  # positions of the lanes in the call that were not read to their end
+    unread: frozenset[int] = frozenset()  # indexes of the lanes that were not read to their end
     limited: frozenset[str] = frozenset()  # the queues in the call that have a limit
-    blocked: bool = False  # jobs are due that wait for a permit of their queue: claim again soon
-    left: bool = False  # jobs are due that could have a permit, but *hands* did not allow more
+    blocked: bool = False  # due jobs are waiting for a permit of their queue: claim again soon
+    left: bool = False  # permits were free for more due jobs than *hands* allowed
     bytes: int = 0  # the size of the large payloads of *jobs*
-    unloaded: tuple[ClaimedJob, ...] = ()  # further jobs, beyond CLAIM_BYTES or the Guard: release them
+    unloaded: tuple[ClaimedJob, ...] = ()  # claimed beyond CLAIM_BYTES or the Guard; the caller must release them
 
 
 @dataclass(frozen=True, slots=True)
 class Settlement:
-    """The end of a run that is not acknowledged by `work`, and the backoff for its retry."""
+    """The outcome of a run that goes to `settle()` instead of `work()`, and the backoff for its retry."""
 
     id: int
     token: int

@@ -1,6 +1,6 @@
-"""`@workflow(compensate=...)`: declares the `when_dead` handler that calls a function for each finished step.
+"""Implements `@workflow(compensate=...)` by generating a `when_dead` handler that compensates each finished step.
 
-Always true: a step that has a compensation, and has finished or was interrupted, is never skipped silently.
+Always true: a finished or interrupted step that has a compensation is never skipped silently.
 
 Elsewhere: what a compensation means for a retry (durable/calls/undo.py); misspelled names (inline/mistakes.py).
 """
@@ -34,7 +34,7 @@ _FORM: Final = (
 
 
 class Compensation:
-    """The function that reverses the step *name* of *workflow*. Raises InvalidHandler if it could not be called."""
+    """The function that reverses the step *name* of *workflow*. Raises InvalidHandler if its signature is unusable."""
 
     def __init__(self, workflow: Handler[...], name: str, function: Callable[..., Any]) -> None:
         self._kind, self._name, self.function = workflow.kind, name, function
@@ -54,7 +54,7 @@ class Compensation:
         self._defaults = workflow.model.model_construct().model_dump(mode="json", by_alias=True, include=wanted)
         result_type = self.result_name and read.model.model_fields[read.fields[self.result_name]].annotation
         self.takes_none = NoneType in get_args(result_type)
-        """Whether it is also called for a step that has no result."""
+        """Whether the function is also called for a step that has no result."""
 
     def bind(self, job: Job | None, payload: Mapping[str, Any], value: object, item: object) -> dict[str, Any]:
         """Return the arguments for a step whose result is the plain JSON *value*. Raises InvalidStep."""
@@ -62,7 +62,7 @@ class Compensation:
         given = {name: known[name] for name in self.signature.fields if name in known}
         if self.result_name is not None and value is None and self.takes_none:
             given[self.result_name] = None
-        # By `release(order_id)` one user means the step's result, and another the workflow's argument.
+        # In `release(order_id)`, the parameter could mean the step's result or the workflow's argument.
         if self.result_name is not None and given.setdefault(self.result_name, value) != value and value is not None:
             reason = f"{self.result_name!r} could mean the step's result or an argument, and these differ"
         else:
@@ -73,7 +73,7 @@ class Compensation:
         raise InvalidStep(self._kind, self._name, f"{self.function.__name__} cannot compensate it: {reason}. {_FORM}")
 
     def run(self, job: Job, ended: Ended, step: EndedStep, value: object, made: Mapping[str, Any]) -> Any:
-        """Call the function as a step of *job*. *made* has the values of start hooks."""
+        """Call the function as a step of *job*. *made* has the values of start hooks, by hook name."""
         provided = {name: made[hook.name] for name, hook in self.signature.provided.items()}
         call = inspected(self.function).bind(**self.bind(job, ended.payload, value, step.item), **provided)
         return job.undo(step, partial(self.function, **call.kwargs) if call.kwargs else self.function, *call.args)
@@ -108,7 +108,7 @@ def declare_compensations(workflow: Handler[...], functions: Mapping[str, Callab
 
 
 def _planned(by_name: Mapping[str, Compensation], ended: Ended) -> list[tuple[EndedStep, bool]]:
-    """The steps to compensate, in order, each with whether an operator has to give its result first."""
+    """Return the steps to compensate, in order. The flag is true if an operator must supply the step's result first."""
     for step in (*ended.steps, *ended.unfinished):
         if step.has_compensation and step.name not in by_name:
             remedy = "If the step was renamed, list its former name too. Then retry this job"
@@ -122,7 +122,7 @@ def _planned(by_name: Mapping[str, Compensation], ended: Ended) -> list[tuple[En
 
 
 def _ask(job: Job, ended_id: int, label: str) -> Any:
-    """Stop until an operator gives the step's result. False means that it has had no effect."""
+    """Raise InDoubt so that an operator supplies the step's result. Return False if the step did not take effect."""
     if getattr(inside_step.get(), "has_not_happened", False):
         return False
     raise InDoubt(

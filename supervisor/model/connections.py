@@ -1,7 +1,7 @@
-"""The types of connections that users may pass, and of the functions that take them, for type checkers.
+"""Static types for the connections that users may pass, and for the functions that accept them.
 
-They are protocols, so that neither this package nor its users need the libraries or their stubs. Each protocol names
-members that only one class of connections has. At run time the adapters check the class itself.
+They are protocols, so type checking does not need the libraries or their stubs. Each protocol lists members that only
+one connection class has. At run time the adapters check the actual class.
 """
 
 from __future__ import annotations

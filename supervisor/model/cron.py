@@ -1,7 +1,7 @@
-"""The schedules that handlers declare, and how their times are written.
+"""The schedules that handlers declare (`Cron`), and the parsing of their timing options.
 
-Elsewhere: when they are due (features/cron/timetable.py); intervals and jitter (features/cron/intervals.py); who fires
-them (features/cron/parent.py).
+Elsewhere: computing scheduled times (features/cron/timetable.py); intervals and jitter (features/cron/intervals.py);
+enqueueing the jobs (features/cron/parent.py).
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ _ZONE_BEFORE: Final = re.compile(r"""\s*(?:CRON_TZ|TZ)\s*=\s*(["']?)([^\s"']+)\1
 
 
 class _Default(str):
-    """A default that can be told from the same text as an argument."""
+    """Marks a default value, to distinguish it from an equal string that the caller passed."""
 
 
 _NO_ZONE: Final = _Default("UTC")
@@ -101,8 +101,8 @@ class Cron:
     every: timedelta | float | None = field(default=None, kw_only=True)
     jitter: timedelta | float | None = field(default=None, kw_only=True)
     names_zone: bool = field(init=False, repr=False, compare=False)
-    """Whether the zone was given, and is not UTC only by default."""
-    # For the warnings of the handler, which knows the entry's name.
+    """Whether the time zone was given explicitly."""
+    # Kept for the warnings that `Handler` emits, because only it knows the schedule's name.
     _typed: str = field(init=False, repr=False, compare=False)
     _year: str | None = field(init=False, repr=False, compare=False)
 
@@ -122,7 +122,7 @@ class Cron:
 
 
 class CronEntry(NamedTuple):
-    """A cron entry as a handler defines it, ready to be stored."""
+    """A handler's schedule in the form that is stored."""
 
     name: str  # the kind, or kind:name
     kind: str
@@ -140,7 +140,7 @@ class CronEntry(NamedTuple):
 
 
 def read_timing(cron: str | None, every: object, zone: str | None) -> tuple[str, str | None]:
-    """Return what is stored for an entry with *cron* or with *every*, and its time zone. Raises InvalidSchedule."""
+    """Return the stored expression and time zone for a schedule with *cron* or *every*. Raises InvalidSchedule."""
     if every is None:
         if cron is None:
             raise InvalidSchedule("cron", "or every must be given")
@@ -152,14 +152,13 @@ def read_timing(cron: str | None, every: object, zone: str | None) -> tuple[str,
 
 
 def read_line(line: Any, zone: str | None = None) -> tuple[Any, str | None]:
-    """Read *line* as crontabs have it, and return its expression and time zone. *zone* is a zone that was given
-    separately.
+    """Parse a crontab *line* into its expression and time zone. *zone* is the separately given zone, if any.
 
     Raises:
-        InvalidSchedule: it names no times, or another zone than *zone*.
+        InvalidSchedule: The line has an unsupported `@` shortcut, or a zone that conflicts with *zone*.
     """
     if not isinstance(line, str):
-        return line, zone  # Timetable refuses it
+        return line, zone  # Timetable rejects it
     found = _ZONE_BEFORE.fullmatch(line)
     if found is not None:
         named, line = found[2], found[3]
@@ -180,10 +179,10 @@ def read_line(line: Any, zone: str | None = None) -> tuple[Any, str | None]:
 
 
 def check_missed(missed: object) -> int:
-    """Return how many missed ticks are fired at most: 0 for "skip", 1 for "once", or the given number.
+    """Return the maximum number of missed runs to enqueue: 0 for "skip", 1 for "once", or the given number.
 
     Raises:
-        InvalidSchedule: it is none of them; the field is `missed`.
+        InvalidSchedule: *missed* has any other value.
     """
     if missed == "skip":
         return 0

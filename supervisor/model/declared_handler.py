@@ -1,8 +1,8 @@
-"""A function with all that was declared about it: its checked options, its parameters and its cron entries.
+"""The `Handler` class: a decorated function with its validated options, signature and schedules.
 
-Always true: an option that cannot be used raises InvalidHandler at the declaration, not when a job runs.
+Always true: an invalid option raises InvalidHandler when the handler is declared, not when a job runs.
 
-Elsewhere: the decorator and the registry (handler.py); adding jobs (bound_handler.py); parameters (signature.py).
+Elsewhere: the decorator and the registry (handler.py); enqueueing (bound_handler.py); parameters (signature.py).
 """
 
 from __future__ import annotations
@@ -183,7 +183,7 @@ class Handler(BoundHandler[P]):
         try:
             self.kind = check_name("kind", kind)
             self.aliases = tuple(dict.fromkeys(check_name("aliases", alias) for alias in aliases if alias != kind))
-            # Plain values, not those of USUAL: a handler's options count as set for its jobs, even the default ones.
+            # Strip the marker types of USUAL: a handler's options count as explicitly set, even the defaults.
             self.queue = str(_checked("queue", queue))
             self.priority = int(_checked("priority", priority))
             self.max_attempts = int(_checked("max_attempts", max_attempts))
@@ -197,7 +197,7 @@ class Handler(BoundHandler[P]):
             self.unique_key = None if unique_key is None else check_key("unique_key", unique_key)
             self.version = None if version is None else check_int("version", version, 1, 2**31 - 1)
             self.more = check_each(more)
-            # A key must come with its limits. Limits without a key are allowed, because a job may bring the key.
+            # A key requires its limits. Limits without a key are allowed, because each job may supply the key.
             own = combined(self.more, {"unique_key": unique_key})
             del own["unique_key"]
             check_more(own, unique_key)
@@ -253,7 +253,7 @@ class Handler(BoundHandler[P]):
         self.follow_up = None if when_dead is None else _follow_up_of(self.kind, "when_dead", when_dead)
 
     def _entries(self, cron: Sequence[Cron], options: Mapping[str, Any]) -> tuple[CronEntry, ...]:
-        """Return *cron* as it is stored. Names and payloads are checked against this handler."""
+        """Convert *cron* to its stored form, validating names and payloads against this handler."""
         if len(cron) > _MAX_ENTRIES:
             raise InvalidHandler(self.kind, f"cron: has {len(cron)} schedules, the limit is {_MAX_ENTRIES}")
         made: dict[str, CronEntry] = {}
@@ -291,27 +291,28 @@ class Handler(BoundHandler[P]):
 
     @property
     def settled(self) -> dict[str, str | int]:
-        """The handler's value for each name of USUAL."""
+        """The handler's value for each option in USUAL."""
         return {name: getattr(self, name) for name in USUAL}
 
     @property
     def declared(self) -> dict[str, Any]:
-        """The options for jobs that are added by the name of their kind, as enqueue_many takes them. Defaults are left
-        out. `arguments` has those that its keys name."""
+        """The options that apply to jobs enqueued by kind name, in the format of `enqueue_many`, without defaults.
+        `arguments` describes the arguments that the key templates use.
+        """
         named: dict[str, Any] = {name: value for name, value in self.settled.items() if value != USUAL[name]}
         named |= {"arguments": self._named} if self._named else {}
         return named | ({} if self.unique_key is None else {"unique_key": self.unique_key}) | dict(self.more)
 
     def for_service(self, kill_after_s: float) -> dict[str, Any]:
-        """What a service with this setting tells the database: `declared`, its parameters, and how its jobs end."""
+        """Return the declaration that a supervisor stores in the database: `declared`, and details about running."""
         ends: dict[str, Any] = {"kill_after": kill_after_s if self.own_kill_after is None else self.own_kill_after}
         ends |= {} if self.follow_up is None else {"when_dead": self.follow_up}
         timeouts = [seconds for seconds in (self.timeout, self.progress_timeout) if seconds is not None]
-        # The stored expression has lost the `?` by which the format of AWS can be told.
+        # The stored expression no longer has the `?` that identifies the AWS cron format.
         years = {entry.name: why for entry, one in zip(self.entries, self.cron, strict=True) if (why := one._year)}
         diagnostics = ({"timeout_s": min(timeouts)} if timeouts else {}) | ({"schedules": years} if years else {})
         ends |= {"diagnostics": diagnostics} if diagnostics else {}
-        # Only the class of an item knows which names it takes.
+        # A batch handler's parameters are not stored, because only the item class knows which fields it accepts.
         return self.declared | ends | ({"parameters": parameters_of(self.signature)} if self.batch is None else {})
 
     @property
@@ -322,15 +323,15 @@ class Handler(BoundHandler[P]):
         return f"{self.module}.{self.fn.__qualname__}{where}"
 
     def encode(self, /, *args: P.args, **kwargs: P.kwargs) -> JsonText:
-        """Return the payload of a call with these arguments as JSON text. InvalidJob names an argument that does not
-        fit."""
+        """Return the JSON payload for these arguments. Raises InvalidJob if an argument is invalid."""
         return self.signature.encode(self.signature.given(args, kwargs))
 
     def bind(
         self, payload_text: str | bytes, job: Job | None = None, made: Mapping[StartHook[Any], Any] | None = None
     ) -> dict[str, Any]:
-        """Return the keyword arguments to call `fn` with; *made* has what start hooks have made. Raises PayloadInvalid
-        if they do not fit; it quotes no value."""
+        """Decode a payload into keyword arguments for `fn`. *made* has the values of start hooks. Raises
+        PayloadInvalid, whose message never quotes a value.
+        """
         return self.signature.bind(payload_text, job, made)
 
     def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
@@ -370,7 +371,7 @@ def _returns(kind: str, fn: Callable[..., Any], result_for: object, max_bytes: o
 
 
 def _follow_up_of(kind: str, option: str, follows: Handler[...]) -> dict[str, Any]:
-    """What the database needs to add a job of *follows* for one of *kind*. Raises InvalidHandler for *option*."""
+    """Validate *follows* as the failure handler *option* of *kind*, and return what SQL needs to enqueue its job."""
     if not isinstance(follows, Handler):
         raise InvalidHandler(kind, f"{option} must be a function with @handler, not {type(follows).__name__}")
 

@@ -1,4 +1,4 @@
-"""What the handler of `when_dead` learns about a job that has ended badly, and which handlers can be one.
+"""`Ended`, which describes a dead or cancelled job to its failure handler (`when_dead`, `on_failure`).
 
     @handler("order.undo")
     async def undo(job: Job, ended: Ended) -> None: ...
@@ -6,10 +6,10 @@
     @handler("order.fulfil", when_dead=undo)
     async def fulfil(job: Job, order_id: int) -> None: ...
 
-The database writes the payload of the follow-up. It cannot decrypt, so it copies encrypted values as they are, and they
-are opened here.
+The database builds the payload of the failure handler's job. It cannot decrypt, so it copies encrypted values
+unchanged, and they are decrypted here.
 
-Elsewhere: adding the follow-up (features/follow_ups/sql/when_dead.sql); undoing a step (durable/calls/undo.py).
+Elsewhere: enqueueing that job (features/follow_ups/sql/when_dead.sql); compensating a step (durable/calls/undo.py).
 """
 
 from __future__ import annotations
@@ -150,7 +150,7 @@ class Ended(BaseModel):
 
 
 def _with_stored(given: Any, field: str) -> Any:
-    """Read the value that the database has added as a JSON text, which keeps the order of keys, or encrypted."""
+    """Decode the key `stored` into *field*. It is encrypted, or a JSON string, which preserves the order of keys."""
     if not isinstance(given, dict) or "stored" not in given:
         return given
     stored = given["stored"]

@@ -1,6 +1,6 @@
-"""Finds a handler that no module had declared when the worker started. Frameworks register how.
+"""Lets frameworks declare handlers on demand, for kinds that had no handler when the worker started.
 
-Always true: a finder is asked only for a kind without a handler, so other jobs pay nothing.
+Always true: finders are called only for a kind without a handler, so they do not slow down other jobs.
 
 Elsewhere: the finder of Django's tasks (django/discovery.py).
 """
@@ -13,9 +13,9 @@ from typing import Final
 from supervisor.model.handler import Handler, registry
 
 finders: Final[set[Callable[[str], None]]] = set()
-"""Each is called with a kind, and declares its handler if it can. None of them raises."""
+"""Each finder is called with a kind, and declares its handler if it can. A finder must not raise."""
 advisers: Final[list[Callable[[], Iterable[tuple[str, str]]]]] = []
-"""Each tells `supervisor check` what does not hold of a framework's settings: texts, each after its rule."""
+"""Each adviser returns (rule, message) pairs about a framework's settings, for `supervisor check`."""
 
 
 def find(kind: str) -> Handler[...] | None:

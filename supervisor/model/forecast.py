@@ -1,4 +1,4 @@
-"""What `forecast` returns.
+"""The return type of `forecast`.
 
 Elsewhere: how it is estimated (features/forecast/).
 """

@@ -1,4 +1,4 @@
-"""Handlers: functions that run jobs, each under a stable name.
+"""The `@handler` decorator, and the registry of handlers by kind.
 
     @handler("email.welcome", queue="email", max_attempts=5, timeout=30)
     async def send_welcome(user_id: int, lang: str = "en") -> None: ...
@@ -9,13 +9,13 @@
     @handler("report.daily", cron="0 3 * * *", tz="Europe/Paris")
     async def report_daily() -> None: ...
 
-The decorator reads the parameters (signature.py), registers the handler under its kind and aliases, and adds the
-methods that enqueue. Calling a handler calls the function, so a unit test needs nothing else.
+The decorator reads the function's parameters (signature.py), registers the handler under its kind and aliases, and adds
+the methods for enqueueing. Calling a handler calls the function, so a unit test needs no setup.
 
-Always true: a kind or alias names one function in a process. A second function with the same name is an error that
-names both places. If the same module is imported again, its handlers replace the old ones.
+Always true: a kind or alias refers to one function in a process. Declaring a second one raises an error that shows both
+locations. If a module is imported again, its handlers replace the old ones.
 
-Elsewhere: the checks of the options (declared_handler.py); adding jobs (bound_handler.py); running them (worker/).
+Elsewhere: validating options (declared_handler.py); enqueueing (bound_handler.py); running jobs (worker/).
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ def registry() -> Mapping[str, Handler[...]]:
 
 
 class HandlerDecorator(Protocol):
-    """Turns a function into a Handler. Callers of the Handler do not give a leading Job parameter."""
+    """The type of the decorator. A leading Job parameter is removed from the Handler's signature."""
 
     @overload
     def __call__(self, fn: Callable[Concatenate[J, P], T], /) -> HandlerWithResult[P, T]: ...
@@ -294,7 +294,7 @@ def handler(
 
 
 def _spelled_out(signature: inspect.Signature) -> inspect.Signature:
-    """Return *signature* with a parameter for each name of DECLARED in place of `**more`, for `help` and for shells."""
+    """Replace `**more` in *signature* with the options in DECLARED, so that `help()` and completion show them."""
     *named, more = signature.parameters.values()
     each = [inspect.Parameter(name, more.KEYWORD_ONLY, default=None) for name in DECLARED]
     return signature.replace(parameters=[*named, *each])
@@ -304,7 +304,7 @@ vars(handler)["__signature__"] = _spelled_out(inspect.signature(handler))
 
 
 def _cron(kind: str, cron: object, options: Mapping[str, Any]) -> tuple[Cron, ...]:
-    """Return the entries given as *cron*, with the *options* beside it."""
+    """Normalize the `cron` argument and its related *options*, such as `tz`, into `Cron` objects."""
     given = {name: value for name, value in options.items() if value is not None}
     if cron is None and "every" in given:
         cron = ""

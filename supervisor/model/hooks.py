@@ -1,4 +1,4 @@
-"""Hooks: functions that the service calls around jobs and at both ends of a worker's life.
+"""The decorators for hooks, which run when a worker starts or stops, around jobs, on errors and on enqueue.
 
     @on_worker_start
     async def http() -> AsyncIterator[httpx.AsyncClient]:
@@ -22,8 +22,8 @@
 Each decorator registers its function in this process. A process that only enqueues jobs calls only the
 hooks of `on_enqueue`.
 
-Always true: what a start hook has made reaches functions as a parameter whose default is `hook.provided`. Such a
-parameter is never part of a payload. A middleware cannot call a handler twice, because it only yields.
+Always true: a start hook's value is injected into parameters whose default is `hook.provided`. Such a parameter is
+never part of a payload. A middleware cannot call a handler twice, because it only yields.
 
 Elsewhere: when hooks run (worker/hooks.py); hooks in the tests of applications (inline/hooks.py).
 """
@@ -52,7 +52,7 @@ _MOST_TIMEOUT_S: Final = 86_400.0
 
 
 class Provided:
-    """The default of a parameter that a worker fills with what a start hook has made."""
+    """The value of `hook.provided`: a default that tells the worker to inject the start hook's value."""
 
     __slots__ = ("hook",)
 
@@ -70,7 +70,7 @@ class Provided:
 
 
 class Hook:
-    """A function that the service calls.
+    """A registered hook function.
 
     Attributes:
         fn: The function.
@@ -83,7 +83,7 @@ class Hook:
     takes: Mapping[str, StartHook[Any]]
 
     def __init__(self, fn: Callable[..., Any], *, given: int = 0) -> None:
-        """Check *fn*, which gets *given* arguments by position."""
+        """Validate *fn*, which will be called with *given* positional arguments."""
         if not callable(fn):
             raise InvalidHook(repr(fn), f"must be a function, not a {type(fn).__name__}")
         self.fn = fn
@@ -164,10 +164,10 @@ class Hooks:
     """The hooks of a process, each list in the order of declaration.
 
     Attributes:
-        life: The hooks of start and stop.
+        life: The `on_worker_start` and `on_worker_stop` hooks.
         around: The middleware.
-        errors: What is called with failed attempts.
-        enqueues: What gives headers to new jobs.
+        errors: The `on_error` hooks.
+        enqueues: The `on_enqueue` hooks.
     """
 
     life: list[Hook] = field(default_factory=list)
@@ -332,7 +332,7 @@ def provided_to(fn: Callable[..., Any]) -> Mapping[str, StartHook[Any]]:
 
 
 def _add(hooks: list[Hook], new: Hook) -> None:
-    """Add *new*. If its module is imported again, it replaces the old one."""
+    """Append *new*, or replace the hook of the same name if its module was imported again."""
     for index, old in enumerate(hooks):
         if old.name == new.name and "<locals>" not in new.name:
             hooks[index] = new

@@ -1,12 +1,12 @@
-"""Which headers of a job are inherited, and which must be equal in a batch.
+"""Determines which headers a job passes on to the jobs it enqueues, and which must match within a batch.
 
-One header names the inherited ones:
+The header `supervisor-inherited` lists the inherited headers, in one of three forms:
 
     ["tenant", "request"]      a list
-    '["tenant", "request"]'    its JSON text, as which it passes a broker
-    "tenant, request"          names with commas between them
+    '["tenant", "request"]'    the list as JSON text, to pass through a broker
+    "tenant, request"          comma-separated names
 
-Elsewhere: handing the headers on (client/inheriting.py).
+Elsewhere: adding the headers to new jobs (client/inheriting.py).
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ def inherited_names(headers: Mapping[str, Any]) -> list[str]:
     if isinstance(names, str):
         if not names.lstrip().startswith(("[", "{", '"')):
             return [name for part in names.split(",") if (name := part.strip())]
-        with suppress(ValueError, RecursionError):  # the text is refused below
+        with suppress(ValueError, RecursionError):  # invalid JSON is rejected below
             names = json.loads(names)
     if names is None:
         return []
@@ -43,17 +43,17 @@ def of_application(headers: Mapping[str, Any]) -> list[str]:
 
 
 def batch_key(headers: str, batch_by: Sequence[str] | None, *, has_hook: bool) -> str:
-    """A text that is equal for jobs which may share a call of a batch handler. *headers* is JSON.
+    """Return a grouping key: only jobs with equal keys may share a call of a batch handler. *headers* is JSON.
 
-    The inherited headers count. In a program with an `on_enqueue` hook all others do too, since any of them may name
-    a tenant. *batch_by* replaces them only for a job that has all of its headers, so a wrong name mixes no tenants.
+    The key covers the inherited headers. With an `on_enqueue` hook it covers all application headers, since any may
+    identify a tenant. *batch_by* replaces these only if the job has every header in it, so a typo cannot mix tenants.
     """
     if not (batch_by or has_hook or INHERITED_HEADER in headers):
         return ""
     own = json.loads(headers)
     try:
         names = inherited_names(own)
-    except InvalidJob:  # SQL has stored it, and any of the headers may be meant
+    except InvalidJob:  # an invalid list, stored through SQL: any header could be meant
         return headers
     if has_hook:
         names += of_application(own)
@@ -64,16 +64,16 @@ def batch_key(headers: str, batch_by: Sequence[str] | None, *, has_hook: bool) -
 
 
 def handed_on_by_all(headers: Sequence[str], batch_by: Sequence[str] | None) -> str:
-    """The headers that are equal in all jobs of one call. Those of *batch_by* count as inherited.
+    """Return the headers that all jobs of a batch share, as JSON. Those in *batch_by* count as inherited.
 
-    *headers* has those of each job, as JSON.
+    *headers* has one JSON text per job.
     """
     if batch_by is None:
         return headers[0]
     each = [json.loads(one) for one in dict.fromkeys(headers)]
     try:
         listed = {*batch_by, *(name for own in each for name in inherited_names(own))}
-    except InvalidJob:  # only jobs with the same headers share this call, and an enqueue in it raises the error
+    except InvalidJob:  # all jobs of this batch have identical headers, and an enqueue in it raises the error
         return headers[0]
     equal = {name: value for name, value in each[0].items() if all(own.get(name) == value for own in each)}
     names = [name for name in listed if all(own.get(name) == equal.get(name) for own in each)]

@@ -1,4 +1,4 @@
-"""What a step may name as its item: `job.step("charge", charge, order, item=order.id)`.
+"""Validates and normalizes the `item` of a step: `job.step("charge", charge, order, item=order.id)`.
 
 Always true: equal items have the same stored form in every process and release.
 """
@@ -22,7 +22,7 @@ MAX_ITEM_CHARS = 2048
 
 
 def check_item(item: object) -> int | str:
-    """Return *item* as it is stored: a whole number, or else a text. Raises InvalidJob."""
+    """Return the stored form of *item*, an integer or a string. Raises InvalidJob."""
     plain = _plain(item)
     if isinstance(plain, str) and re.search("[\\0\\ud800-\\udfff]", plain):  # PostgreSQL cannot read these
         plain = ascii(plain)
@@ -32,10 +32,10 @@ def check_item(item: object) -> int | str:
 
 
 def wholes_of(item: int | str) -> list[tuple[str, ...]]:
-    """The items of which the stored *item* is a part, and itself: for (7, "a"), those are 7 and (7, "a")."""
+    """Return every prefix of the stored *item*, as strings: for (7, "a"), these are ("7",) and ("7", "a")."""
     try:
         parts = json.loads(item) if isinstance(item, str) and item.startswith('["') else [item]
-    except ValueError:  # a text that only begins like a tuple
+    except ValueError:  # a string that only looks like a stored tuple
         parts = [item]
     return [tuple(map(str, parts[: end + 1])) for end in range(len(parts))]
 

@@ -1,4 +1,4 @@
-"""What a handler can learn about the run it is in.
+"""The `Job` object, through which a handler inspects and controls its current run.
 
 A parameter annotated `Job` receives it. It is never part of the payload:
 
@@ -8,10 +8,10 @@ A parameter annotated `Job` receives it. It is never part of the payload:
             job.raise_if_cancelled()
             ...
 
-The worker makes one Job per run and gives it its services. A Job without services, as in a unit test that calls a
-handler, is never cancelled and has no transaction.
+The worker creates one Job per run. Its methods delegate to a `RunServices` object. A Job without one, as in a unit test
+that calls a handler, is never cancelled and has no transaction.
 
-Elsewhere: the services (run_services.py); how the end of a run is judged (outcome.py).
+Elsewhere: the services (run_services.py); the outcome of a run (outcome.py).
 """
 
 from __future__ import annotations
@@ -215,7 +215,7 @@ class Job:
         if self.services is not None:
             self.services.spent(cost)
 
-    # ---- steps: what the job has done is stored, and a later run goes on from there (docs/durable.md)
+    # ---- workflow steps: their results are recorded, and a later run resumes after them (docs/durable.md)
 
     @overload
     def step(

@@ -1,6 +1,6 @@
-"""The answers of enqueues, and the checks of single values: numbers, lengths of time, parents.
+"""The return types of the enqueue functions, and validators for integers, durations and `after=`.
 
-Elsewhere: the table of options, and what must be given together (options.py).
+Elsewhere: the table of options, and the rules for combining them (options.py).
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ _waiter: Callable[..., Any] | None = None
 
 
 def install_waiter(waiter: Callable[..., Any]) -> None:
-    """Give the answers of enqueues their `.result`. Called once by features/results/api.py, the layer above."""
+    """Register the implementation of `Enqueued.result`. Called once by features/results/api.py, a higher layer."""
     global _waiter
     _waiter = waiter
 
@@ -72,8 +72,7 @@ class EnqueuedBatch(NamedTuple):
 
 
 def parents(value: object, most: int | None = MAX_PARENTS) -> list[int]:
-    """Return the ids in *value*, which holds answers of enqueues or ids. Each id comes once, and there are at most
-    *most*."""
+    """Return the distinct ids of the prerequisite jobs in *value*. Raises InvalidJob if there are more than *most*."""
     if isinstance(value, str | Enqueued) or not isinstance(value, Iterable):
         raise InvalidJob("after", f"must be several jobs, as in after=[job], not {type(value).__name__}")
     ids: dict[int, None] = {}
@@ -94,7 +93,7 @@ def check_int(name: str, value: object, least: int, most: int) -> int:
 
 
 def check_timeout(name: str, value: object, most: float) -> float:
-    """Return the seconds that a wait has left. A negative *value*, such as a deadline minus the time, leaves 0."""
+    """Return a timeout in seconds. A negative *value*, as computed from a past deadline, becomes 0."""
     seconds = value.total_seconds() if isinstance(value, timedelta) else value
     return 0.0 if isinstance(seconds, int | float) and seconds < 0 else check_seconds(name, value, most, zero=True)
 

@@ -1,17 +1,15 @@
-"""Checks whether an argument reaches the handler as it was given. It compares the argument with what its JSON text
-becomes.
+"""Detects arguments that would change on their way to the handler, by comparing them after a JSON round trip.
 
     value --its declared type--> JSON text --the same type--> the same value, or another one
 
-A type can lose something on this way without an error. A union reads the text as its first member that fits. A secret
-is written as asterisks. A model drops the fields that a subclass has added. The keys of an untyped dict become text.
+Serialization can lose data silently. A union is parsed as its first matching member. A secret is written as asterisks.
+A model drops the fields that a subclass has added. The keys of an untyped dict become strings.
 
-Always true: `change` returns None only for a value that is read back equal, or in a form that is documented. Such forms
-exist for places without a type of their own (Any, a bare dict or list). There, dates, times, UUIDs, decimals, paths and
-the like arrive as their text, enums as their value, models and dataclasses as mappings, and tuples and sets as lists.
-No value is quoted.
+Always true: `change` returns None only if the value is read back equal, or in a documented form. Those forms apply to
+untyped values (Any, a bare dict or list): dates, times, UUIDs, decimals, paths and the like arrive as strings, enums as
+their value, models and dataclasses as mappings, and tuples and sets as lists. No message quotes a value.
 
-Elsewhere: writing and reading (signature.py); what JSON text may hold at all (payload.py).
+Elsewhere: encoding and decoding (signature.py); which JSON can be stored (payload.py).
 """
 
 from __future__ import annotations
@@ -42,8 +40,7 @@ _MASKED: Final = (
 
 
 def change(sent: object, read: object, annotation: object) -> tuple[str, str] | None:
-    """Return where and how *read* differs from *sent*. *annotation* is the type of the parameter or field that accepted
-    *sent*.
+    """Return where and how *read* differs from *sent*. *annotation* is the declared type of the parameter or field.
 
     Returns:
         A path below the value, such as ".items[3]", and the reason; None if nothing is lost.
@@ -52,7 +49,7 @@ def change(sent: object, read: object, annotation: object) -> tuple[str, str] | 
 
 
 def _change(sent: object, read: object, untyped: bool) -> tuple[str, str] | None:
-    """Do the same as `change`. *untyped* says whether the place takes any value."""
+    """Like `change`. *untyped* says whether the declared type accepts any value here."""
     fields = _fields(sent)
     if fields is not None:
         return _of_fields(sent, fields, read, untyped)
@@ -76,7 +73,7 @@ def _change(sent: object, read: object, untyped: bool) -> tuple[str, str] | None
 
 
 def _fields(value: object) -> Mapping[str, object] | None:
-    """Return the fields of a model or dataclass that are written, each with its annotation; None for other values."""
+    """Return the serialized fields of a model or dataclass with their annotations, or None for other values."""
     if isinstance(value, BaseModel):
         fields = {name: field.annotation for name, field in type(value).model_fields.items() if not field.exclude}
         return {**fields, **dict.fromkeys(value.__pydantic_extra__ or {}, Any)}
@@ -124,7 +121,7 @@ def _of_mapping(sent: Mapping[Any, object], read: Mapping[Any, object], untyped:
 def _same(sent: object, read: object) -> bool:
     """Whether *read* is the value *sent*: equal, and of the same type or a base type of it."""
     if isinstance(sent, datetime) and isinstance(read, datetime):
-        # In the hour that a clock change repeats, times of two zones are never equal.
+        # During the repeated hour of a DST change, datetimes in different zones never compare equal.
         return sent.utcoffset() == read.utcoffset() and _on_the_clock(sent) == _on_the_clock(read)
     if isinstance(sent, float) and isinstance(read, int | float):
         return sent == read or (sent != sent and read != read)
@@ -141,7 +138,7 @@ def _on_the_clock(moment: datetime) -> datetime:
 
 
 def _is_usual_form(sent: object, read: object) -> bool:
-    """Whether *read* is what *sent* becomes in a place without a declared type."""
+    """Whether *read* is the documented form of *sent* where no type is declared."""
     if isinstance(sent, Enum):
         return _change(sent.value, read, True) is None
     if not isinstance(read, str) or isinstance(sent, bytes | bytearray | memoryview | SecretStr | SecretBytes | Secret):
@@ -152,7 +149,7 @@ def _is_usual_form(sent: object, read: object) -> bool:
 
 
 def _untyped(annotation: object) -> bool:
-    """Whether values of *annotation* have places that take anything. Models and dataclasses are checked by field."""
+    """Whether *annotation* has a part that accepts any value. Models and dataclasses are checked field by field."""
     try:
         return _cached_untyped(annotation)
     except TypeError:  # not hashable: metadata of Annotated

@@ -1,12 +1,12 @@
-"""Arguments in the keys and tags of a job: `unique_key="sync:{account}"` is "sync:7" for the job with account=7.
+"""Fills in templates in keys and tags: `unique_key="sync:{account}"` becomes "sync:7" for a job with account=7.
 
     a handler's own enqueue       --> filled here, and sent `as_given`
     by name, with encryption      --> filled here, from the stored declaration: the database cannot read the payload
     by name, from Python or SQL   --> filled by the database
 
-Always true: the database and this module make the same key of the same arguments. A value is put in once, and braces in
-it mean nothing. Braces that name no argument stay as they are. A key that names an argument is filled or refused.
-Only in a fair_key and in a tag, which cannot lose a job, braces that cannot be filled stay too, with a warning.
+Always true: this module and the database produce the same key from the same arguments. Substitution is not recursive,
+and braces that name no argument are kept. A key that names an argument is either filled or rejected. The exceptions are
+a fair_key and tags, where a wrong value cannot lose a job: they keep their braces, with a warning.
 
 Elsewhere: the same rule in SQL (filled_key in functions/025_kinds.sql); braces in `needs` (features/needs/model.py).
 """
@@ -31,17 +31,18 @@ from supervisor.model.payload import MAX_KEY_BYTES, encode
 from supervisor.model.payload_bulk import Columns
 
 Arguments: TypeAlias = Mapping[str, Mapping[str, Any]]
-"""What is known of a handler's arguments, by name, as JSON. `default`: the value if the payload has none. `position`:
-the payload has the form {"args": [...], "kwargs": {...}}; this is the index in args, or None."""
+"""A handler's arguments by name, in JSON form. `default` is used if the payload has no value. `position` is present if
+the payload has the form {"args": [...], "kwargs": {...}}, and is the index in args, or None.
+"""
 
 _BRACES: Final = re.compile(r"\{([^{}.\[!:]+)([.\[!:][^{} ]*)?\}")
 _DECLARED: Final = re.compile(r"\{([^\W\d]\w*)([.\[!:][^{}]*)?\}")
-_KEPT_CHARACTERS: Final = 200  # of a key that is too long; a digest of all of it follows
+_KEPT_CHARACTERS: Final = 200  # an overlong key is cut to this length, followed by a digest of the whole key
 _FORWARDED: Final = "_supervisor_arguments"
 
 
 def with_braces(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the keys among the checked *options* that may name arguments, and all tags if one of them may."""
+    """Return the keys in the validated *options* that contain braces, and all tags if any of them does."""
     found: dict[str, Any] = {name: key for name in KEYS if isinstance(key := options.get(name), str) and "{" in key}
     if any("{" in tag for tag in options.get("tags") or ()):
         found["tags"] = list(options["tags"])
@@ -49,7 +50,7 @@ def with_braces(options: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def filled(keys: Mapping[str, Any], payload: str, arguments: Arguments) -> dict[str, Any]:
-    """Return *keys* for the job whose *payload* is this JSON text. All names in the payload count as arguments.
+    """Fill in *keys* from the JSON text *payload*. Every name in the payload counts as an argument.
 
     Raises:
         InvalidJob: A key names an argument that is missing, or that cannot be part of a key.
@@ -64,14 +65,14 @@ def filled(keys: Mapping[str, Any], payload: str, arguments: Arguments) -> dict[
 
 
 def unfilled(keys: Mapping[str, str], payload: str, arguments: Arguments) -> list[tuple[str, str]]:
-    """Return the option and the name for all braces in *keys* that look like an argument, but that `filled` keeps."""
+    """Return (option, name) for each placeholder in *keys* that matches no argument, so that `filled` keeps it."""
     named = [(option, name) for option, key in keys.items() for name, _ in _DECLARED.findall(key)]
     values = json.loads(payload, parse_float=Decimal) if named else {}
     return [(option, name) for option, name in named if name not in arguments and name not in values]
 
 
 def filled_many(keys: Mapping[str, str], payloads: Sequence[str], arguments: Arguments) -> dict[str, list[str]]:
-    """Do what `filled` does for each of *payloads*. Return for each of *keys* a list, in the order of the payloads."""
+    """Like `filled`, for many *payloads*. Return one list per key, in the order of the payloads."""
     if isinstance(payloads, Columns):
         lists = {option: made for option, key in keys.items() if (made := _by_column(key, payloads, arguments))}
         if len(lists) == len(keys):
@@ -81,7 +82,7 @@ def filled_many(keys: Mapping[str, str], payloads: Sequence[str], arguments: Arg
 
 
 def _by_column(key: str, payloads: Columns, arguments: Arguments) -> list[str] | None:
-    """Fill *key* for all *payloads* at once. Return None unless all braces name a column, and each result is a key."""
+    """Fill *key* for all *payloads* at once. Return None unless each placeholder is a column and each key is valid."""
     parts = _BRACES.split(key)
     texts, names, more = parts[::3], parts[1::3], parts[2::3]
     columns = [payloads.column(name) for name in names]
@@ -93,7 +94,7 @@ def _by_column(key: str, payloads: Columns, arguments: Arguments) -> list[str] |
 
 
 def filled_for_schedule(declared: Mapping[str, Any], own: Container[str], payload: str) -> dict[str, Any]:
-    """Return the handler's keys for an encrypted schedule, and what they are made from (`keys_to_fill` in SQL).
+    """Return the handler's filled keys for an encrypted schedule, and their templates (`keys_to_fill` in SQL).
 
     Args:
         own: The keys that the schedule sets itself.
@@ -104,11 +105,11 @@ def filled_for_schedule(declared: Mapping[str, Any], own: Container[str], payloa
 
 
 def named_in(keys: Mapping[str, Any], arguments: Arguments) -> dict[str, Mapping[str, Any]]:
-    """Return the *arguments* that the declared *keys* of a handler name.
+    """Return the *arguments* that the templates in a handler's *keys* refer to.
 
     Raises:
-        InvalidJob: A key names an argument, and has other braces that cannot be filled. A fair_key has no use as a
-            constant, so all of its braces must name arguments.
+        InvalidJob: A key refers to an argument, but also has braces that cannot be filled. In a fair_key all braces
+            must refer to arguments, because a constant fair_key is useless.
     """
     named: dict[str, Mapping[str, Any]] = {}
     for option, key in keys.items():
@@ -127,7 +128,7 @@ def named_in(keys: Mapping[str, Any], arguments: Arguments) -> dict[str, Mapping
 
 
 def warn_if_named(option: str, text: str, arguments: Arguments) -> None:
-    """Warn if *text* names one of the *arguments*, although *option* is never filled."""
+    """Warn if *text* looks like a template, although *option* does not support templates."""
     if any(name in arguments for name, _ in _BRACES.findall(text)):
         said = f"{option}: {text!r} keeps its braces: only keys, tags and needs are filled. Use .at({option}=...)"
         warnings.warn(said, RuntimeWarning, stacklevel=1)
@@ -142,7 +143,7 @@ def arguments_of(fn: Callable[..., Any], defaults: Mapping[str, Any], required: 
 
 
 def arguments_of_call(target: Callable[..., Any], skipped: int) -> Arguments:
-    """Return the arguments of a payload with the args and kwargs for *target*, after its first *skipped* parameters."""
+    """Describe the parameters of *target*, except the first *skipped*, for a payload of `args` and `kwargs`."""
     found: dict[str, Mapping[str, Any]] = {}
     for position, one in enumerate([*inspect.signature(target).parameters.values()][skipped:]):
         if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD):
@@ -152,12 +153,12 @@ def arguments_of_call(target: Callable[..., Any], skipped: int) -> Arguments:
 
 
 def forward(fn: Callable[..., Any], arguments: Arguments) -> None:
-    """Let the keys of the handler *fn* name the *arguments* of the function that it calls, in place of its own."""
+    """Make the key templates of the handler *fn* refer to the *arguments* of the function that it wraps."""
     setattr(fn, _FORWARDED, arguments)
 
 
 def _default(value: object) -> dict[str, Any]:
-    with suppress(ValueError, InvalidJob):  # a default without a JSON form fills no key, so the job must give a value
+    with suppress(ValueError, InvalidJob):  # a default without a JSON form is ignored, so the job must give a value
         return dict(json.loads(encode({"default": to_jsonable_python(value, bytes_mode="base64")})))
     return {}
 
@@ -202,7 +203,7 @@ def _filled(option: str, key: str, values: Mapping[str, Any], arguments: Argumen
 
 
 def _given(name: str, values: Mapping[str, Any], argument: Mapping[str, Any]) -> list[Any]:
-    """Return the value of an argument in a list, or an empty list if it has none."""
+    """Return [value] for the argument *name*, or [] if it has no value. None is a valid value."""
     if "position" in argument:
         args, position = values.get("args"), argument["position"]
         values = kwargs if isinstance(kwargs := values.get("kwargs"), dict) else {}

@@ -1,10 +1,10 @@
-"""Lets pydantic before release 2.12 read a large float from JSON.
+"""A workaround that lets pydantic before 2.12 read large floats from JSON.
 
-Payloads and results hold 1e18 as 1000000000000000000, as jsonb does. These releases refuse a whole number of that
-length where a float is declared.
+Payloads and results store 1e18 as 1000000000000000000, as jsonb does. Those releases reject such a long integer where a
+float is declared.
 
-Always true: only a number that pydantic has refused as a float is changed. With newer releases nothing is added to a
-call.
+Always true: only a number that pydantic has rejected as a float is changed. Newer releases are called directly, without
+overhead.
 """
 
 import json
@@ -18,7 +18,7 @@ _REFUSES: Final = tuple(map(int, VERSION.split(".")[:2])) < (2, 12)
 
 
 def taking_large_floats(validate_json: Callable[..., Any]) -> Callable[..., Any]:
-    """*validate_json* of pydantic, so that it takes a whole number of any length as a float."""
+    """Wrap pydantic's *validate_json* so that it accepts an integer of any length as a float."""
     if not _REFUSES:
         return validate_json
 
@@ -39,7 +39,7 @@ def taking_large_floats(validate_json: Callable[..., Any]) -> Callable[..., Any]
 
 
 def _with_float(value: Any, path: tuple[int | str, ...], number: int) -> Any:
-    """*value* with the *number* at *path* as a float. A path also names members of unions, which are not in *value*."""
+    """Convert the *number* at *path* in *value* to a float. Path segments that name union members are skipped."""
     if not isinstance(value, dict | list):
         return float(number) if value == number else value
     for place, part in enumerate(path):

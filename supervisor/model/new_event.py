@@ -1,13 +1,12 @@
-"""An event before it is stored: its topic, key and headers, each checked, and its payload as JSON text.
+"""`NewEvent`: a validated outbox event that has not been stored yet.
 
     publish(conn, topic, {...})  --+--> NewEvent --> one row, or one element of a bulk
     NewEvent(topic, {...})       --'
 
-Always true: a NewEvent that exists can be stored. Its topic and header names suit all brokers, so that only a broker's
-own further rules can refuse it. The checks never touch the database.
+Always true: every NewEvent can be stored. Its topic and header names meet the rules that all brokers share, although a
+broker's additional rules may still reject it. Validation never uses the database.
 
-Elsewhere: what JSON and names may be (payload.py); sending it (client/publish.py); what brokers refuse
-(outbox/brokers).
+Elsewhere: valid JSON and names (payload.py); sending it (client/publish.py); each broker's rules (outbox/brokers).
 """
 
 from __future__ import annotations
@@ -26,16 +25,16 @@ from supervisor.model.payload import EMPTY, JsonText, check_json, check_key, che
 from supervisor.model.steps import INHERITED_HEADER
 
 MAX_TOPIC_BYTES: Final = 255
-"""The most that every broker accepts. Each broker has further rules of its own."""
+"""The longest topic that every broker accepts. Each broker has additional rules."""
 HEADER_NAME: Final = re.compile(r"(?!(?i:ce-)\Z)[!#$%&'*+\-.^_`|~0-9A-Za-z]{1,100}")
-"""What every broker accepts as a header's name, with our prefix: a token of HTTP. `ce-` needs a name after it."""
+"""A header name that every broker accepts once our prefix is added: an HTTP token, except a bare `ce-`."""
 HEADER_NAME_RULE: Final = "1 to 100 letters, digits and !#$%&'*+-.^_`|~"
 _RESERVED: Final = {"$JS", "$JSC", "$SYS", "$SRV", "$MQTT", "$NRG", "$GNR", "$LDS", "$GR", "_GR_", "_R_", "_INBOX"}
 RESERVED_RULE: Final = "one that NATS keeps for itself, such as $JS.>, $SYS.> and _INBOX.>"
 
 
 def is_reserved(topic: str) -> bool:
-    """Whether a NATS server would take an event of *topic* for a command or an answer."""
+    """Whether a NATS server would treat an event on *topic* as a command or a reply."""
     return topic.partition(".")[0] in _RESERVED
 
 
@@ -102,8 +101,7 @@ class NewEvent:
         derive(self, "event_id_text", _uuid_text(self.event_id))
 
     def with_headers(self, more: Mapping[str, str]) -> NewEvent:
-        """Return this event with *more* headers. If it has one of them already, or they do not fit, return it
-        unchanged."""
+        """Return a copy with *more* headers. Return self if one of them is already set, or they cannot be stored."""
         own = {} if self.headers_json == EMPTY else json.loads(self.headers_json)
         if any(name in own for name in more):
             return self
@@ -134,7 +132,7 @@ def _payload_json(payload: Mapping[str, Any] | str | None) -> JsonText:
 
 
 def _check_header(name: str, value: object) -> None:
-    """Check one header. Brokers send headers as lines of text or short fields, so a value has one line and no parts."""
+    """Validate one header. Brokers send headers as text lines or short fields, so values must be one-line scalars."""
     place = f"headers.{name}"
     if not HEADER_NAME.fullmatch(name):
         raise InvalidEvent(place, f"has a name that is not {HEADER_NAME_RULE}")

@@ -1,15 +1,14 @@
-"""A job before it is stored: its options, each checked, and its payload as JSON text.
+"""`NewJob`: a validated job that has not been stored yet, with its payload as JSON text.
 
     handler.enqueue(...)  --.
     enqueue(kind, {...})  --+--> NewJob --> one row, or one element of a bulk
     NewJob(kind, {...})   --'
     handler.enqueue_many(...)  ------> SimilarJobs: one NewJob, and many payloads and keys
 
-Always true: a NewJob that exists can be stored. Its names, numbers, times and JSON were checked when it was made, so no
-statement fails because of them. The checks never touch the database.
+Always true: every NewJob can be stored. Its names, numbers, times and JSON are validated on construction, so they
+cannot make a statement fail. Validation never uses the database.
 
-Elsewhere: what JSON and names may be (payload.py); the options (options.py); sending it
-(client/enqueueing.py).
+Elsewhere: valid JSON and names (payload.py); the options (options.py); sending it (client/enqueueing.py).
 """
 
 from __future__ import annotations
@@ -47,7 +46,7 @@ from supervisor.runtime import encryption
 
 _UNCHOSEN: Final = (UsualText, UsualNumber)
 
-_LATEST: Final = datetime(9999, 12, 31, tzinfo=UTC)  # every time zone can show it, and the table has the same bound
+_LATEST: Final = datetime(9999, 12, 31, tzinfo=UTC)  # representable in every time zone; the table has the same bound
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,9 +76,9 @@ class NewJob(JobFields, Generic[Result_co]):
     timeout_s: float | None = field(init=False, repr=False, compare=False)
     #: The options of MORE that were set, as enqueue_many takes them.
     more: Mapping[str, Any] = field(init=False, repr=False, compare=False)
-    #: Whether a handler has made it. Then it has all of its options, and its keys are filled.
+    #: Whether a handler built this job. If so, its options are complete and its key templates are filled.
     as_given: bool = field(default=False, init=False, repr=False, compare=False)
-    #: What the code that sends it has made of its options. A handler's jobs are all sent from one NewJob.
+    #: A cache for the code that sends the job. It pays off because a handler sends all its jobs from one NewJob.
     memo: dict[str, Any] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:
@@ -108,13 +107,12 @@ class NewJob(JobFields, Generic[Result_co]):
 
     @property
     def plain(self) -> bool:
-        """Whether the job needs nothing but a row of its own: it has no key, no parents, and may start at any time."""
+        """Whether the job has no unique key and none of the options in MORE, so that storing it is a simple insert."""
         return self.unique_key is None and not self.more
 
     @property
     def decided(self) -> dict[str, object]:
-        """The options of USUAL that were set. For the others the handler's declaration counts, as the database knows
-        it."""
+        """The options in USUAL that were set explicitly. The database takes the rest from the handler's declaration."""
         return {name: value for name in USUAL if type(value := getattr(self, name)) not in _UNCHOSEN}
 
     def _copy(self) -> NewJob:
@@ -123,8 +121,7 @@ class NewJob(JobFields, Generic[Result_co]):
         return made
 
     def with_headers(self, more: Mapping[str, str]) -> NewJob:
-        """Return this job with *more* headers. If it has one of them already, or they do not fit, return it
-        unchanged."""
+        """Return a copy with *more* headers. Return self if one of them is already set, or they cannot be stored."""
         own = {} if self.headers_json == EMPTY else json.loads(self.headers_json)
         if any(name in own for name in more):
             return self
@@ -137,7 +134,7 @@ class NewJob(JobFields, Generic[Result_co]):
         return made
 
     def inheriting(self, headers: Mapping[str, Any]) -> NewJob:
-        """Return this job with those *headers* that it lacks, and with their names, for its children.
+        """Return this job with *headers* added and listed as inherited. Its own values take precedence.
 
         Raises InvalidJob if they cannot be stored.
         """
@@ -151,7 +148,7 @@ class NewJob(JobFields, Generic[Result_co]):
         return made
 
     def with_header(self, name: str, value: str | float) -> NewJob:
-        """Return this job with the header *name*, in place of one that it has. Raises InvalidJob if it does not fit."""
+        """Return a copy with the header *name* set. Raises InvalidJob if the headers cannot be stored."""
         own = {} if self.headers_json == EMPTY else json.loads(self.headers_json)
         made = self._copy()
         object.__setattr__(made, "headers_json", encode_headers({**own, name: value}))
@@ -166,12 +163,12 @@ class NewJob(JobFields, Generic[Result_co]):
 
     @property
     def keys(self) -> dict[str, str]:
-        """The keys that it has, by the names of their options."""
+        """The job's keys, by option name."""
         own = {"unique_key": self.unique_key, **self.more}
         return {name: own[name] for name in KEYS if own.get(name) is not None}
 
     def with_keys(self, keys: Mapping[str, Any]) -> NewJob:
-        """Return this job with these *keys* and tags, which are checked."""
+        """Return a copy with these *keys* and tags, which must already be valid."""
         made = self._copy()
         for name, key in keys.items():
             object.__setattr__(made, name, key)
@@ -179,10 +176,10 @@ class NewJob(JobFields, Generic[Result_co]):
         return made
 
     def filled(self, declared: Mapping[str, Any]) -> NewJob:
-        """Return this job with the arguments in its keys and tags, also in those that it takes from its handler.
+        """Return this job with the templates in its keys and tags filled in, including those that its handler declares.
 
         Args:
-            declared: What the handler of its kind declares, in the form that the database has.
+            declared: The handler's declaration, as stored in the database.
 
         Raises:
             InvalidJob: A key cannot be filled.
@@ -197,12 +194,11 @@ class NewJob(JobFields, Generic[Result_co]):
         return self if encryption.keyring() is None else self.with_payload(sealed_payload(self.payload_json))
 
     def element(self, on_conflict: str) -> str:
-        """Return this job as an element of the JSON array that `enqueue_many` takes. Its payload is not parsed
-        again."""
+        """Return this job as an element of the JSON array for `enqueue_many`, without parsing the payload again."""
         return f"{self.element_head(on_conflict)}{self.payload_json}}}"
 
     def element_head(self, on_conflict: str) -> str:
-        """Return its element up to the payload."""
+        """Return the text of `element` up to the payload."""
         named = {"kind": self.kind, **self.chosen(on_conflict)}
         options = json.dumps(named, ensure_ascii=False, separators=(",", ":"))
         headers = "" if self.headers_json == EMPTY else f',"headers":{self.headers_json}'
@@ -229,12 +225,12 @@ class NewJob(JobFields, Generic[Result_co]):
 
 
 class SimilarJobs(Sequence[NewJob]):
-    """Jobs that differ only in payloads and keys. They are checked once, and a NewJob is made only when it is needed.
+    """Jobs that differ only in payloads and keys. They are validated once, and NewJob objects are created lazily.
 
     Args:
-        first: What they have in common, with any payload.
-        payloads: The payload of each, at least one.
-        keys: The keys of each, by option, for those keys of *first* in which they differ.
+        first: A job with the shared options. Its payload is ignored.
+        payloads: One payload per job; at least one.
+        keys: For each key option that differs between the jobs, one key per job.
     """
 
     __slots__ = ("first", "keys", "payloads")
@@ -260,7 +256,7 @@ class SimilarJobs(Sequence[NewJob]):
         return job.with_keys({name: keys[index] for name, keys in self.keys.items()}) if self.keys else job
 
     def document(self, on_conflict: str) -> str:
-        """Return them in the short form that the SQL function `enqueue_many` takes: `like` and `each`."""
+        """Return the jobs in the compact format of the SQL function `enqueue_many`: `like` and `each`."""
         keys = "".join(f',"{name}":{json.dumps(keys, ensure_ascii=False)}' for name, keys in self.keys.items())
         like = self.first.element_head(on_conflict)
         return f'{{"like":{like}{EMPTY}}},"each":{{"payload":[{",".join(self.texts())}]{keys}}}}}'
@@ -279,7 +275,7 @@ def similar(jobs: Sequence[NewJob]) -> SimilarJobs | None:
     own = {name: first.more[name] for name in keys if name in first.more}
     if (
         len(set(map(_common_of, jobs))) > 1
-        or any(len(set(map(type, map(attrgetter(name), jobs)))) > 1 for name in USUAL)  # some chose the default
+        or any(len(set(map(type, map(attrgetter(name), jobs)))) > 1 for name in USUAL)  # only some set the option
         or any(None in each for each in keys.values())
         or any(
             (job.unique_key is None) != (first.unique_key is None) or {**job.more, **own} != first.more for job in jobs
@@ -290,7 +286,7 @@ def similar(jobs: Sequence[NewJob]) -> SimilarJobs | None:
 
 
 def variants(jobs: Sequence[NewJob]) -> Sequence[NewJob]:
-    """Return some of *jobs* that together have all the options that any of *jobs* has."""
+    """Return a subset of *jobs* that covers every option in use, to avoid iterating over SimilarJobs."""
     return (jobs.first,) if isinstance(jobs, SimilarJobs) else jobs
 
 
@@ -328,7 +324,7 @@ def _payload_json(payload: Mapping[str, Any] | str | None) -> JsonText:
 
 
 def check_run_at(run_at: datetime) -> str:
-    """Return *run_at* as text in UTC, or raise InvalidJob if no job can be due then."""
+    """Return *run_at* as UTC text. Raises InvalidJob if it is naive or out of range."""
     if not isinstance(run_at, datetime):
         raise InvalidJob("run_at", f"must be a datetime with a time zone, not {type(run_at).__name__}")
     if run_at.utcoffset() is None:
@@ -343,6 +339,6 @@ def check_run_at(run_at: datetime) -> str:
 
 
 def job_options(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the *options* that are for the job itself. An unknown name stays, so that NewJob refuses it."""
+    """Return the *options* that are arguments of NewJob. Unknown names are kept, so that NewJob rejects them."""
     sending = ("on_conflict", "schema")
     return {name: value for name, value in options.items() if value is not None and name not in sending}

@@ -1,12 +1,12 @@
-"""The options of a job: one table of their names, types, limits and places, and their signatures for editors.
+"""The table of job options (names, types, limits and where each may be set), and their typed signatures.
 
     OPTIONS --> the checks in Python, the statements of clients, the lists in SQL, `supervisor enqueue`, `@handler`
             <-- the typed signatures at the end of this file, and the limits in SQL: tests compare them with the table
 
 A new option needs a row at the end of OPTIONS, a line in one of the TypedDicts and in JobFields, and its check in SQL.
 
-Always true: options that pass here are stored as they are. Only the database can say whether the parents are known. A
-key and its limits are given together or not at all. No check touches the database.
+Always true: options that pass validation here are stored unchanged. Only the database can check that prerequisite jobs
+exist. A key and its limits are given together or not at all. Validation never uses the database.
 
 Elsewhere: the job (new_job.py); the same rules in SQL (functions/028_options.sql); an option that is a column of the
 job (db/schema/job_columns.py); what the options do (docs/enqueue.md, docs/order.md).
@@ -41,13 +41,13 @@ _LIVING: Final = ("queued", "running")
 
 
 class UsualText(str):
-    """A default text, which was not set for the job. The handler of the job's kind may have declared another one."""
+    """Marks a string as an option's default. The handler's declaration overrides it, unlike an explicit value."""
 
     __slots__ = ()
 
 
 class UsualNumber(int):
-    """A default number, in the same way."""
+    """Like `UsualText`, for integers."""
 
     __slots__ = ()
 
@@ -59,7 +59,7 @@ DEFAULT_MAX_CRASHES: Final = UsualNumber(3)
 
 
 class Where(Flag):
-    """Where an option may be given besides SQL: for one JOB in Python or a shell, for a SCHEDULE, or on a HANDLER."""
+    """Where an option may be set besides SQL: on one JOB (in Python or the CLI), on a SCHEDULE, or on a HANDLER."""
 
     JOB = auto()
     SCHEDULE = auto()
@@ -67,14 +67,14 @@ class Where(Flag):
 
 
 class OptionType(NamedTuple):
-    """The values that an option takes.
+    """The type of an option's values.
 
     Attributes:
         sql: The type of the parameter of `enqueue`. In JSON an interval is a number of seconds.
-        check: Takes the name and a value, and returns the value as JSON has it. Raises InvalidJob. The default is for
-            options that NewJob checks itself.
-        limits: The least and the greatest value of a number, or of a length of time in seconds.
-        words: The only texts that it takes.
+        check: Takes the name and a value, and returns the value's JSON form. Raises InvalidJob. The default accepts
+            anything, and is for options that NewJob validates itself.
+        limits: The minimum and maximum of a number, or of a duration in seconds.
+        words: The allowed strings.
     """
 
     sql: str
@@ -104,7 +104,7 @@ class Option(NamedTuple):
 
     @property
     def in_a_shell(self) -> str:
-        """The option as it is typed."""
+        """The option's command-line flag."""
         return f"--{self.flag or self.name.replace('_', '-')}"
 
 
@@ -141,7 +141,7 @@ def _states(name: str, value: object) -> list[str]:
 
 
 def check_tags(name: str, value: object) -> list[str]:
-    """Return the tags *value* as they are stored: sorted, and each once."""
+    """Validate the tags *value*, and return them sorted and without duplicates."""
     if not _is_several(value):
         raise InvalidJob(name, f'must be a list, tuple or set of texts, as in ["vip"], not {type(value).__name__}')
     tags = sorted({check_name(name, tag, 4 * MAX_TAG_CHARACTERS) for tag in value})
@@ -156,7 +156,7 @@ def check_tags(name: str, value: object) -> list[str]:
 
 
 def _is_several(value: object) -> TypeGuard[Collection[object]]:
-    """An iterator is not, because options may be read more than once."""
+    """Whether *value* is a collection. An iterator is not accepted, because options may be read more than once."""
     return isinstance(value, Collection) and not isinstance(value, str | bytes | Mapping)
 
 
@@ -208,30 +208,30 @@ _TABLE: Final = (
 )  # fmt: skip
 
 OPTIONS: Final[Mapping[str, Option]] = {option.name: option for option in _TABLE}
-#: The defaults of options that a handler may declare for all its jobs. What a job sets itself comes first.
+#: The defaults of options that a handler may declare for all its jobs. A job's own value takes precedence.
 USUAL: Final[Mapping[str, UsualText | UsualNumber]] = {
     "queue": DEFAULT_QUEUE,
     "priority": DEFAULT_PRIORITY,
     "max_attempts": DEFAULT_MAX_ATTEMPTS,
     "max_crashes": DEFAULT_MAX_CRASHES,
 }
-#: The options of a plain job, which takes the quick ways into the table.
+#: The options that the fast paths for inserting jobs support.
 PLAIN: Final = ("queue", "priority", "run_at", "delay", "max_attempts", "max_crashes", "timeout", "headers")
-#: The others, such as keys, limits, parents and expiry. Only jobs that have one pay for their checks.
+#: The other options, such as keys, limits and deadlines. They are validated only for jobs that set one.
 MORE: Final = tuple(name for name in OPTIONS if name not in (*PLAIN, "unique_key", "on_conflict", "as_given"))
-#: Those of MORE that a handler may declare, and that are stored with its jobs. Workers know its time limits.
+#: The options in MORE that a handler may declare for storing with its jobs. Workers apply its timeouts themselves.
 DECLARED: Final = tuple(name for name in MORE if Where.HANDLER in OPTIONS[name].where and name != "progress_timeout")
-#: The keys. They and the tags may name arguments in braces.
+#: The key options. These and the tags may be templates.
 KEYS: Final = tuple(option.name for option in _TABLE if option.type is _KEY)
 BELONGS: Final[Mapping[str, str]] = {option.name: option.key for option in _TABLE if option.key}
 _TOGETHER: Final = (("concurrency_key", "concurrency_limit"), ("rate_key", "rate_limit"), ("rate_key", "rate_period"))
 
 
 def check_more(given: Mapping[str, Any], unique_key: str | None) -> dict[str, Any]:
-    """Return the *given* options of MORE, checked, as enqueue_many takes them: seconds, states, ids.
+    """Validate the *given* options of MORE, and return them in the format of `enqueue_many`.
 
     Raises:
-        InvalidJob: with the field that cannot be stored, or that is missing beside another.
+        InvalidJob: An option is invalid, or another option that it requires is missing.
     """
     made = check_each(given)
     if not made:
@@ -251,9 +251,9 @@ def check_more(given: Mapping[str, Any], unique_key: str | None) -> dict[str, An
 
 
 def check_each(given: Mapping[str, Any]) -> dict[str, Any]:
-    """Do the same as `check_more`, but do not check what must be given together: the rest may be given elsewhere."""
+    """Like `check_more`, but without checking for required companions, which may be set elsewhere."""
     made = {name: OPTIONS[name].type.check(name, value) for name, value in given.items() if value is not None}
-    made = {name: value for name, value in made.items() if value != []}  # no parents, no tags
+    made = {name: value for name, value in made.items() if value != []}  # an empty `after` or `tags`
     if "rate_cost" in made:
         if "rate_limit" in made and made["rate_cost"] > made["rate_limit"]:
             raise InvalidJob("rate_cost", f"must be at most {made['rate_limit']}, the rate_limit")
@@ -267,7 +267,7 @@ def check_each(given: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def overridden(earlier: Mapping[str, Any], later: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the options *earlier* with *later* in their place. Only tags add up; bad ones stay, to be refused."""
+    """Merge *later* into *earlier*. Only tags accumulate. Invalid tags are kept, so that validation rejects them."""
     made = {**earlier, **later}
     if (first := earlier.get("tags")) is not None and "tags" in later:
         second = () if later["tags"] is None else later["tags"]
@@ -276,7 +276,7 @@ def overridden(earlier: Mapping[str, Any], later: Mapping[str, Any]) -> dict[str
 
 
 def combined(own: Mapping[str, Any], chosen: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the options of a job: those *chosen* for it, and those of its handler's *own* whose key it has."""
+    """Merge a handler's *own* options with those *chosen* for a job. Drop its own ones whose key the job lacks."""
     made = overridden(own, chosen)
     return {
         name: value

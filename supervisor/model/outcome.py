@@ -1,33 +1,33 @@
-"""How a run ended, and what a handler may raise to choose its end.
+"""The outcome of a run, the exceptions with which a handler chooses one, and the formatting of stored errors.
 
     handler returns          -> done
     raises Retry             -> failed, at the time it asks for      counts an attempt
-    raises Snooze            -> snoozed                              gives the attempt back
-    raises Unavailable       -> unavailable: waits until what it needs is back; gives the attempt back
+    raises Snooze            -> snoozed                              does not count an attempt
+    raises Unavailable       -> unavailable: waits for the dependency to recover; does not count an attempt
     raises Cancel            -> dead, reason "cancel"
-    payload does not fit     -> dead, reason "payload"
+    payload is invalid       -> dead, reason "payload"
     kind has no handler      -> unknown, queued again for workers that have one
     is encrypted with a missing key -> unknown, reason "no_key"
     returns what cannot be stored as its result -> dead, reason "result"
     is claimed too late to start (start_within) -> expired: cancelled, without a run
-    waits in a step          -> waiting                              not a failure; the worker makes this outcome
-    a step is in doubt       -> dead, reason "in_doubt"              a person decides
+    waits in a step          -> waiting                              not a failure; the worker creates this outcome
+    a step is in doubt       -> dead, reason "in_doubt"              an operator decides
     a step cannot be stored or read             -> dead, reason "step"
     raises the error of a step after acting on it -> dead, reason "handled"
     a signal, a message or gathered jobs failed -> dead, reason "signal", "message", "jobs"
     raises anything else     -> failed, after the handler's backoff, or as its retry_on says: dead, reason "no_retry"
 
-An exception group ends the run as the first of its errors in this order would: InDoubt, InvalidStep, Cancel, other
-errors that make the job dead, errors that leave it to other workers, Unavailable, Retry, anything else, Snooze. Of
-several of one class, the longest wait counts. Tasks that were cancelled or wait do not count.
+For an exception group, the member that comes first in this order decides: InDoubt, InvalidStep, Cancel, other errors
+that make the job dead, errors that leave it to other workers, Unavailable, Retry, anything else, Snooze. Within one
+class, the longest delay wins. Cancelled and suspended tasks are ignored.
 
-"Anything else" includes SystemExit, KeyboardInterrupt and CancelledError: these end the job and never the worker. If
-the worker itself cancels a handler (timeout, drain, lost lease), it makes an Outcome that says so.
+"Anything else" includes SystemExit, KeyboardInterrupt and CancelledError: they fail the job and never stop the worker.
+If the worker itself cancels a handler (timeout, drain, lost lease), it creates the Outcome directly.
 
-Always true: making an Outcome never raises, even if the exception cannot be printed. Its texts fit the database: no
-NUL, no surrogates, 8 KiB at most. They hold no password that `secrets.mask` recognises.
+Always true: creating an Outcome never raises, even if the exception cannot be printed. Its texts can be stored: no NUL,
+no surrogates, 8 KiB at most. They contain no password that `secrets.mask` recognises.
 
-Elsewhere: what an event does to the job (model/transitions.py); the wait (backoff.py, retry_on.py).
+Elsewhere: the effect of an event on the job (model/transitions.py); the retry delay (backoff.py, retry_on.py).
 """
 
 from __future__ import annotations
@@ -60,13 +60,13 @@ from supervisor.runtime.causes import leaves, shown_before, with_causes
 from supervisor.runtime.secrets import mask
 from supervisor.runtime.tracebacks import cut_middle, is_application_file, shorten_traceback
 
-#: The most bytes of an error text that are kept, UTF-8.
+#: The maximum size of a stored error text, in UTF-8 bytes.
 MAX_ERROR_BYTES: Final = 8192
 
 #: The longest delay a handler may ask for, in seconds (366 days).
 MAX_DELAY_S: Final = 366 * 86_400.0
 
-#: The most bytes of the name of something that jobs need.
+#: The maximum size of a dependency's name, in bytes.
 MAX_NEED_BYTES: Final = 200
 
 # Markers in a stored error text. Code of this and earlier releases reads them back, so they must never be reworded.
@@ -80,7 +80,7 @@ TRACEBACK_HEADER: Final = "Traceback (most recent call last):"
 TRUNCATED: Final = "... ({length} characters)"
 UNPRINTABLE: Final = "(its message could not be printed)"
 
-#: The error of a run that outlasted the replacement of its worker.
+#: The error of a run that was interrupted because its worker was recycled.
 RECYCLED: Final = (
     f"{RECYCLED_PREFIX} its worker had reached a limit and was recycled. From the third time in a row, this "
     "counts as an attempt. Raise SUPERVISOR_DRAIN_TIMEOUT_S or the limit (SUPERVISOR_MAX_RSS_MB, _MAX_JOBS, "
@@ -97,7 +97,7 @@ _MAX_MEMBERS: Final = 3
 _MAX_MEMBER_CHARS: Final = 200
 _MAX_KNOWN_FRAMES: Final = 200
 
-# Each text is kept with its code objects, so that no other code can get the ids in its key.
+# A cache of formatted tracebacks. Each entry keeps its code objects alive, so the ids in its key cannot be reused.
 _known_frames: dict[tuple[tuple[int, int, int], ...], tuple[str, list[CodeType]]] = {}
 
 
@@ -112,10 +112,10 @@ def _seconds(after: timedelta | float) -> float:
 
 
 def _asked_for(after: timedelta | float | str | None) -> float | None:
-    """Return *after* in seconds. A text is a Retry-After header: seconds, or a date.
+    """Return *after* in seconds. A string is parsed as a Retry-After header: seconds, or a date.
 
-    The provider has written that text, so it raises nothing. One that cannot be read asks for no particular time.
-    Nor does one that asks for less than a second: a provider with a wrong clock would use up all attempts at once.
+    The header comes from a remote service, so an invalid one returns None instead of raising. So does a delay below one
+    second, because a service with a wrong clock would otherwise use up all attempts at once.
     """
     if not isinstance(after, str):
         return None if after is None else _seconds(after)
@@ -234,7 +234,7 @@ _PRECEDENCE: Final = (InDoubt, InvalidStep, Cancel, *_DEAD, *_FOR_OTHER_WORKERS,
 
 
 def decisive(error: BaseException) -> BaseException:
-    """The member of the group *error* that decides what becomes of the job; *error* itself if there is none."""
+    """Return the member of the group *error* that decides the outcome, or *error* itself if there is none."""
     if not isinstance(error, BaseExceptionGroup):
         return error
     members = errors_in(error)
@@ -247,37 +247,36 @@ def decisive(error: BaseException) -> BaseException:
 
 
 def errors_in(error: BaseException) -> list[BaseException]:
-    """*error*, or the members of this group, without those that only say that a task was cancelled or waits."""
+    """Flatten *error* into a list, omitting the exceptions of cancelled and suspended tasks."""
     return [one for one in leaves(error) if not isinstance(one, CancelledError | Waiting)]
 
 
 def _asked_s(error: BaseException) -> float:
-    """The wait that *error* asks for."""
+    """Return the delay that *error* requests, in seconds."""
     if isinstance(error, Unavailable):
         return error.retry_after or 0.0
     return (error.after or 0.0) if isinstance(error, Retry | Snooze) else 0.0
 
 
 def is_failure(error: BaseException | None) -> bool:
-    """Whether *error* is a failure of a step's code, and not an exception that decides what becomes of the job."""
+    """Whether *error* is an ordinary failure of a step, as opposed to a control-flow exception such as Retry."""
     decides = (Retry, Snooze, Cancel, InDoubt, InvalidStep, Unavailable)
     return isinstance(error, Exception) and not isinstance(decisive(error), decides)
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """How one run ended, ready to be written.
+    """The outcome of one run, ready to be stored.
 
     Attributes:
         event: One of RUN_ENDS (transitions.py).
-        error: A text for people, with several lines; None if nothing went wrong.
+        error: A human-readable, multi-line text, or None if nothing went wrong.
         delay: Seconds until the next run, if the handler chose it.
-        reason: A word from a small fixed set: error, retry, timeout, cancel, no_retry, payload, result, step, in_doubt,
-            handled, signal, message, jobs, need, unknown_kind, unknown_arguments, no_key, expired.
-            For a done run, "result" if there is a
-            result to store.
-        backoff: The wait that the handler declares for this error. None means its usual one.
-        need: What the job lacks, if the event is "unavailable" or "held".
+        reason: One of error, retry, timeout, cancel, no_retry, payload, result, step, in_doubt, handled, signal,
+            message, jobs, need, unknown_kind, unknown_arguments, no_key, expired. For a successful run, "result"
+            means that there is a result to store.
+        backoff: The backoff that `retry_on` declares for this error. None means the handler's usual backoff.
+        need: The unavailable dependency, if the event is "unavailable" or "held".
     """
 
     event: JobEvent
@@ -299,12 +298,12 @@ class Outcome:
 
     @classmethod
     def held(cls, need: str) -> Outcome:
-        """The job was not started, because what it needs is unavailable."""
+        """The job was not started, because the dependency *need* is unavailable."""
         return cls(JobEvent.HELD, reason="need", need=need)
 
     @classmethod
     def kept(cls) -> Outcome:
-        """The handler returned a result, which must be stored with the end of the run."""
+        """The handler returned a result, which must be stored together with the outcome."""
         return _KEPT
 
     @classmethod
@@ -314,7 +313,7 @@ class Outcome:
 
     @classmethod
     def handled(cls, exc: BaseException, step: str) -> Outcome:
-        """The handler has acted on the error of *step*, and then raised *exc*."""
+        """The handler caught the error of *step* and acted on it, and then raised *exc*."""
         headline, _, rest = _error_text(exc).partition("\n")
         why = f"  no retry: the handler has acted on the error of step {step!r}, so that step stays failed"
         return cls(JobEvent.DEAD, _fit("\n".join(filter(None, [headline, why, rest]))), None, "handled")
@@ -332,14 +331,14 @@ class Outcome:
         return cls(JobEvent.FAILED, said, None, "timeout")
 
     def at(self, stack: str) -> Outcome:
-        """This outcome of a run that was stopped, with the *stack* that it had then in place of a traceback."""
+        """Return this outcome with *stack*, captured when the run was stopped, in place of a traceback."""
         if not stack or self.error is None:
             return self
         return replace(self, error=_fit(self.error.partition("\n")[0] + "\n" + stack))
 
     @classmethod
     def from_exception(cls, exc: BaseException) -> Outcome:
-        """Return what *exc* means for the job. The handler raised it, or the preparation of its call."""
+        """Return the outcome for *exc*, which was raised by the handler or while preparing its call."""
         try:
             if (member := decisive(exc)) is not exc:
                 outcome = cls.from_exception(member)
@@ -445,7 +444,7 @@ def _left_out(causes: int) -> list[str]:
 
 
 def _notes(exc: BaseException) -> list[str]:
-    """Return the lines that `add_note` has added to *exc*. They are indented, so that none counts as a frame."""
+    """Format the notes of *exc* (`add_note`). They are indented, so that none is mistaken for a frame."""
     notes = getattr(exc, "__notes__", None)
     text = "\n".join(note for note in notes if isinstance(note, str)) if isinstance(notes, list | tuple) else ""
     return [f"    note: {line}" for line in cut_middle(mask(text), _MAX_NOTES_CHARS).splitlines()]
@@ -465,7 +464,7 @@ def _origin(exc: BaseException) -> str:
 
 
 def _frames(trace: TracebackType | None) -> str:
-    """Return the innermost frames as text. Many jobs fail at one place, and to write its text takes long."""
+    """Format the innermost frames. The text is cached, because formatting is slow and many jobs fail alike."""
     codes, lines, last = [], [], trace
     while last is not None:
         codes.append(code := last.tb_frame.f_code)
@@ -480,7 +479,7 @@ def _frames(trace: TracebackType | None) -> str:
 
 
 def _written(trace: TracebackType | None) -> str:
-    """Write the frames, with our own folded. Half of the space is left for the message."""
+    """Format the frames, collapsing this package's own. Half of MAX_ERROR_BYTES is left for the message."""
     frames = [mask(frame) for frame in traceback.format_tb(trace, limit=-_MAX_FRAMES)]
     if (outer := sum(1 for _ in traceback.walk_tb(trace)) - _MAX_FRAMES) > 0:
         frames.insert(0, f"  [... {outer} outer frames ...]\n")
@@ -501,15 +500,15 @@ def _headline(exc: BaseException) -> str:
 
 
 def _without_passwords(message: str) -> str:
-    """Return *message* without passwords in addresses. Drivers quote these, and the text is stored and shown."""
+    """Mask passwords in connection strings. Drivers quote these in errors, which are stored and displayed."""
     if len(message) <= _MAX_MASKED_CHARS:
         return mask(message)
-    # Mask more than is kept, since a cut may split a password. The rest is only counted.
+    # Mask more than will be kept, since truncation could split a password. The rest only counts towards the length.
     return mask(message[:_MAX_MASKED_CHARS]) + message[_MAX_MASKED_CHARS:]
 
 
 def _fit(text: str) -> str:
-    """Return *text* as the database can store it, at most MAX_ERROR_BYTES long. A longer text loses its middle."""
+    """Make *text* valid for PostgreSQL, and cut out its middle if it exceeds MAX_ERROR_BYTES."""
     fitting = whole = text.replace("\x00", "").encode("utf-8", "replace").decode()
     while (size := len(fitting.encode())) > MAX_ERROR_BYTES:
         fitting = cut_middle(whole, len(fitting) * MAX_ERROR_BYTES // size)

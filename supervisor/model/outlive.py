@@ -1,6 +1,6 @@
-"""`outlive`: how a handler says that a program is meant to stay.
+"""`outlive`, which lets a handler start subprocesses that keep running after the run or the worker ends.
 
-Elsewhere: ending the other programs (worker/leftovers/subprocesses.py).
+Elsewhere: terminating all other subprocesses (worker/leftovers/subprocesses.py).
 """
 
 from collections.abc import Iterator

@@ -1,6 +1,6 @@
-"""A handler's parameters as a supervisor stores them, so that a correction can be checked without the handler.
+"""Describes a handler's parameters for the database, so that an edited payload can be validated without the handler.
 
-Always true: the stored form refuses no value that the handler's own `enqueue` would have written.
+Always true: the description accepts every value that the handler's own `enqueue` could have written.
 
 Elsewhere: the check in SQL (check_arguments in functions/083_edit_job.sql).
 """
@@ -17,9 +17,9 @@ _JSON_TYPES: Final = (
 
 
 def parameters_of(signature: Signature) -> dict[str, dict[str, Any]]:
-    """Return for each parameter whether it is `required`, and its `types` in JSON; None if these are not certain.
+    """Return for each parameter whether it is `required`, and its JSON `types` (None if they are uncertain).
 
-    It is `plain` if it takes every value of these types.
+    A parameter is `plain` if it accepts every value of those types.
     """
     found = {}
     for name, field in signature.fields.items():

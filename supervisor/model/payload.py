@@ -1,12 +1,11 @@
-"""What may be stored in a job: its payload and headers as JSON text, and its names.
+"""Validates names, and encodes payloads and headers as JSON text that PostgreSQL can store.
 
-Everything is checked here before a statement is sent, because an error of the database would abort the caller's
-transaction. A value that passes is stored and read back equal. An error names the path of the value that does not:
+Validation happens before any statement is sent, because a database error would abort the caller's transaction. A valid
+value is read back equal. For an invalid one, the error shows its path:
 
     payload.items[3].name: holds a NUL character, which PostgreSQL cannot store
 
-Always true: a `JsonText` is the text of a JSON object that PostgreSQL takes as jsonb. No error of this module quotes a
-value.
+Always true: a `JsonText` is a JSON object that PostgreSQL accepts as jsonb. No error of this module quotes a value.
 
 Elsewhere: a handler's typed parameters (signature.py); all options of a job (new_job.py).
 """
@@ -37,7 +36,7 @@ MAX_KEY_BYTES: Final = 1024
 _MAX_INT_BITS: Final = 4096
 SIMPLE_INT_BITS: Final = 64
 
-#: From here on every float is a whole number.
+#: Every float of at least this magnitude is an integer.
 _FLOAT_IS_INTEGER: Final = 2.0**53
 
 #: The reason for rejecting JSON text that is valid, but not an object.
@@ -51,7 +50,7 @@ class JsonText(str):
 
 
 class _Refused(Exception):
-    """A value cannot be stored. Its path is collected on the way up."""
+    """A value cannot be stored. Its path is collected as the recursion unwinds."""
 
     def __init__(self, reason: str) -> None:
         self.reason = reason
@@ -75,10 +74,10 @@ def encode(payload: Mapping[str, Any], *, field: str = "payload", max_bytes: int
 
 
 def encode_value(value: Any, *, field: str, max_bytes: int, nul: bool = False) -> JsonText:
-    """Do the same as `encode`, for any value with a JSON form and not only for a mapping.
+    """Like `encode`, but for any JSON value, not only a mapping.
 
     Args:
-        nul: Texts may hold NUL. Only a column of type json keeps that, and no statement may look into the value.
+        nul: Allow NUL in strings. The column must be of type json, and no statement may inspect the value.
     """
     if type(value) is not dict or not _is_simple(value):
         try:
@@ -93,10 +92,10 @@ def encode_value(value: Any, *, field: str, max_bytes: int, nul: bool = False) -
 
 
 def encode_flat(payload: dict[str, Any], types: Mapping[str, Collection[type]]) -> JsonText | None:
-    """Do the same as `encode` for texts, numbers, booleans and None. *types* has the allowed types for each name.
+    """A fast path of `encode` for scalar values. *types* has the allowed types for each name.
 
-    Returns None if a value has another type or needs a closer check. Each value is checked only once, which makes bulks
-    fast.
+    Returns None if a value has another type or needs full validation. Each value is checked only once, which speeds up
+    bulk enqueues.
     """
     for name, item in payload.items():
         kind = type(item)
@@ -120,10 +119,10 @@ def encode_headers(headers: Mapping[str, Any] | None) -> JsonText:
 
 
 def json_text(data: bytes, field: str = "payload") -> str:
-    """Return the text of a JSON document from a file or another program. It may be in UTF-8 or another form of Unicode.
+    """Decode a JSON document from a file or another program, detecting UTF-8, UTF-16 or UTF-32.
 
     Raises:
-        InvalidJob: it is in none of them.
+        InvalidJob: The data is not valid in the detected encoding.
     """
     encoding = json.detect_encoding(data)
     try:
@@ -136,7 +135,7 @@ def json_text(data: bytes, field: str = "payload") -> str:
 
 
 def parse_json(text: str, field: str) -> Any:
-    """Parse *text* from an outside source. The error names the line. `encode_value` names what it cannot store."""
+    """Parse external JSON *text*. Syntax errors show the line; `encode_value` reports values that cannot be stored."""
     try:
         return json.loads(text.removeprefix("\ufeff"), parse_int=_parse_int)
     except RecursionError:
@@ -152,12 +151,12 @@ def syntax_problem(error: json.JSONDecodeError, place: str) -> str:
 
 
 def _parse_int(digits: str) -> int:
-    """Python refuses very long numbers without their place. They become one that `_plain` refuses with its path."""
+    """Replace an overlong number with one that `_plain` rejects, because Python's own error would not show its path."""
     return int(digits) if len(digits) < _MAX_INT_BITS // 3 else 1 << _MAX_INT_BITS
 
 
 def check_json(text: str, *, field: str = "payload", max_bytes: int = MAX_PAYLOAD_BYTES) -> JsonText:
-    """Parse *text* from an outside source and write it again. A JsonText is returned unchanged."""
+    """Validate and re-encode external JSON *text*. A JsonText is returned unchanged."""
     if isinstance(text, JsonText):
         return text
     value = parse_json(text, field)
@@ -248,7 +247,7 @@ def _plain(value: Any, depth: int, nul: bool) -> Any:
     if kind is float:
         if not math.isfinite(value):
             raise _Refused("is not a finite number, which JSON does not know")
-        # jsonb keeps 1e23 as 10^23 and gives back an integer that is not the same number.
+        # jsonb stores 1e23 as exactly 10^23, and returns an integer that differs from the float.
         return int(value) if abs(value) >= _FLOAT_IS_INTEGER else value
     if isinstance(value, Mapping):
         _check_depth(depth)
@@ -282,7 +281,7 @@ def _plain_key(key: Any, nul: bool) -> str:
 
 
 def _plain_other(value: Any, depth: int, nul: bool) -> Any:
-    """Convert enums, subclasses of the plain types, and other types that have one usual text."""
+    """Convert enums, subclasses of the JSON types, and types with a standard string form, such as dates."""
     if isinstance(value, Enum):
         return _plain(value.value, depth, nul)
     for base in (str, int, float):

@@ -1,13 +1,13 @@
-"""Encodes thousands of payloads with plain values. They are checked by column, and each is written when it is needed.
+"""A fast path for encoding thousands of flat payloads: they are validated by column, and serialized lazily.
 
     [{"n": 1, "note": "a"}, ...] --columns--> n: [1, ...], note: ["a", ...] --Columns--> '{"n":1,"note":"a"}', ...
 
-To check a column takes a few calls of C functions, however many rows there are. To check each row by itself would take
-a Python call for each value. So a whole bulk is checked before the first statement, in a fraction of the time. Its
-texts are written while the server stores the ones before.
+Validating a column takes a few C calls for any number of rows, instead of a Python call per value. So the whole bulk
+can be validated quickly before the first statement. Later payloads are serialized while the server stores the earlier
+ones.
 
-Always true: Columns yields the same JSON as `payload.encode`, except for spaces and the like, which have no meaning in
-JSON. It holds the values and not the caller's mappings, so later changes to these have no effect.
+Always true: Columns yields the same JSON as `payload.encode`, apart from insignificant formatting. It holds the values
+rather than the caller's mappings, so later changes to the mappings have no effect.
 
 Elsewhere: payloads with other values, and the errors (payload.py).
 """
@@ -67,7 +67,7 @@ class Columns(Sequence[JsonText]):
 
 
 def columns(payloads: Sequence[Mapping[str, Any]], types: Mapping[str, Collection[type]]) -> Columns | None:
-    """Return the texts of *payloads*, or None if one of them needs a closer check or has other names than the rest.
+    """Return *payloads* as Columns, or None if one of them needs full validation or has different keys.
 
     Args:
         payloads: At least one. The first has at least one name.
@@ -92,8 +92,7 @@ def columns(payloads: Sequence[Mapping[str, Any]], types: Mapping[str, Collectio
 
 
 def _size(column: Sequence[Any], types: Collection[type]) -> int | None:
-    """Return the most bytes that one value of *column* takes, or None if the column has other values than plain
-    ones."""
+    """Return an upper bound on the encoded size of a value in *column*, or None if one needs full validation."""
     found = set(map(type, column))
     if not found.issubset(types):
         return None

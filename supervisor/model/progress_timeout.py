@@ -1,4 +1,4 @@
-"""How a job carries its own `progress_timeout` to a worker: as a header, so that other jobs pay nothing for it.
+"""Reads a job's own `progress_timeout`. It is stored as a header, so that other jobs have no overhead.
 
 Elsewhere: writing the header (`enqueue` and `new_job` in SQL); applying the limit (worker/timeouts.py).
 """

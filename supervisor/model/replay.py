@@ -1,6 +1,6 @@
-"""How the later runs of a handler find their stored steps: by its word (strict), or also by guesses (inferred).
+"""The replay mode: whether a handler's recorded steps are matched strictly, or also by inference.
 
-Elsewhere: what follows from it (durable/README.md); the page for users (docs/durable.md).
+Elsewhere: the effects of each mode (durable/README.md); the page for users (docs/durable.md).
 """
 
 import os
@@ -16,13 +16,13 @@ _of_process: Replay | None = None
 
 
 def use(replay: Replay) -> None:
-    """Take the setting of the service for all handlers of this process that do not choose."""
+    """Set the default mode for this process, from the supervisor's settings."""
     global _of_process
     _of_process = replay
 
 
 def usual() -> str:
-    """The replay of handlers that do not choose. Tests have no settings, and take it from the environment."""
+    """Return the mode for handlers that declare none. Tests have no settings, so they use the environment."""
     replay = _of_process or os.environ.get(VARIABLE, "").strip() or "inferred"
     if replay not in REPLAYS:
         raise SettingsInvalid([f"{VARIABLE}: must be 'inferred' or 'strict', not {replay!r}"])

@@ -1,14 +1,14 @@
-"""Decides by the class of an error whether and when a job is tried again.
+"""Implements `retry_on`, which chooses by exception class whether and when a job is retried.
 
     retry_on={TimeoutError: Backoff(5), ValueError: None}
 
-An entry for a class counts for its subclasses too, and the most specific entry decides. The errors of an exception
-group are judged one by one: if one of them is final, another attempt cannot help; otherwise the longest wait counts.
-A final one also overrules a Retry or an Unavailable beside it.
+An entry also applies to subclasses, and the most specific entry wins. The members of an exception group are looked up
+separately. If one of them maps to None, the job is dead, even if the group also contains Retry or Unavailable.
+Otherwise the longest delay wins.
 
 Always true: the keys are exception classes that have no fixed outcome.
 
-Elsewhere: errors with a fixed outcome, such as Retry (outcome.py); which errors are judged (worker/invoke.py).
+Elsewhere: errors with a fixed outcome, such as Retry (outcome.py); where the rules are applied (worker/invoke.py).
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _DECIDE_THEMSELVES = (Retry, Snooze, Cancel, InDoubt, Unavailable)
 
 
 def check_retry_on(given: object) -> RetryOn:
-    """Return a copy of *given* that never changes. Raises ValueError with the entry that cannot be used."""
+    """Validate *given* and return an immutable copy. Raises ValueError for an invalid entry."""
     if not isinstance(given, Mapping):
         raise ValueError(f"retry_on must map exception classes to waits, not be a {type(given).__name__}")
     for error, wait in given.items():
@@ -45,7 +45,7 @@ def check_retry_on(given: object) -> RetryOn:
 
 
 def judged(outcome: Outcome, error: BaseException, rules: RetryOn, attempt: int) -> Outcome:
-    """Return *outcome*, the end of a run by *error*, as *rules* change it. Errors with a fixed outcome keep it."""
+    """Apply *rules* to the *outcome* that *error* caused. Errors with a fixed outcome keep it."""
     if outcome.event not in (JobEvent.FAILED, JobEvent.UNAVAILABLE):
         return outcome
     waits = list(_waits(error, rules))

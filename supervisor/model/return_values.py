@@ -1,12 +1,11 @@
-"""Turns what a function returns into JSON text that can be stored, by its return annotation, and reads it back.
+"""Encodes a function's return value as JSON according to its return annotation, and decodes it again.
 
     return value --pydantic, by the annotation--> plain values --payload.py--> JSON text --pydantic--> return value
 
-`Returned` is for any function; `Returns` adds what the results of a handler need.
+`Returned` works for any function. `Returns` adds the limits and errors for a handler's stored results.
 
-Always true: a value that passes is stored and read back equal. An error names the reason, and quotes no value. Without
-an annotation, the type of the value itself decides how it is written, as in pydantic for `Any`, and it is read back as
-plain JSON.
+Always true: an accepted value is stored and read back equal. Errors never quote a value. Without an annotation, a value
+is serialized by its own type, as pydantic does for `Any`, and is read back as plain JSON.
 
 Elsewhere: the option (handler.py); when a result is stored (worker/result_writer.py); reading it
 (features/results/api.py); the steps of a job (durable/).
@@ -41,7 +40,7 @@ class Unstorable(ValueError):
 
 
 class Unfit(Unstorable):
-    """A value is not of its function's return type, or of a type without a JSON form."""
+    """A value does not match its function's return type, or its type has no JSON form."""
 
 
 class Returned:
@@ -67,7 +66,7 @@ class Returned:
         self._as_it_is = tuple(kind for kind in (type(None), int) if annotation is kind or annotation is Any)
 
     def as_it_is(self, value: object) -> str | None:
-        """The JSON text of None or a whole number, if that is read back as it is. Many steps return just this."""
+        """Return the JSON text of None or an integer without using pydantic, if possible. Many steps return these."""
         if type(value) not in self._as_it_is:
             return None
         return "null" if not isinstance(value, int) else str(value) if value.bit_length() <= SIMPLE_INT_BITS else None
@@ -184,7 +183,7 @@ def _entry(annotation: Any) -> Any:
 
 
 def _first(error: BaseException, *, quoted: bool = False) -> str:
-    """Return the first line of *error*. If *quoted*, it may quote the value, so return only what was expected."""
+    """Return the first line of *error*. If *quoted*, it may contain the value, so return only the expected type."""
     text = (str(error).strip().splitlines() or [type(error).__name__])[0]
     if quoted:
         lines = [line.strip() for line in str(error).splitlines() if "Expected" in line]

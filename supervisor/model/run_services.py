@@ -1,6 +1,6 @@
-"""What stands behind a `Job`: the services of its run, its steps and its transactions.
+"""The interfaces to which a `Job` delegates: the services of its run, its steps and its transactions.
 
-Elsewhere: what handlers see of them (job.py); those of a worker (worker/job_services.py, durable/calls/steps.py).
+Elsewhere: the handler's API (job.py); the worker's implementations (worker/job_services.py, durable/calls/steps.py).
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ class StepTransaction(JobTransaction, Protocol):
 
 
 class InStep(ABC):
-    """A `JobTransaction` in a step. The end of its block does not commit yet."""
+    """A `JobTransaction` inside a step. Leaving its block does not commit yet."""
 
     @abstractmethod
     def after_commit(self, call: Callable[[], Any]) -> Any:
@@ -64,7 +64,7 @@ class InStep(ABC):
 
     @abstractmethod
     def has_committed(self) -> None:
-        """The library that has lent the connection has committed it."""
+        """Record that the library that lent the connection has committed."""
 
 
 class Steps(Protocol):
@@ -113,7 +113,7 @@ class Steps(Protocol):
 
 
 Lend: TypeAlias = Callable[[], AbstractContextManager[Any]]
-"""Begins a transaction of a library, and yields the psycopg connection that it is on. The end of the block commits."""
+"""Begins a transaction in a library such as Django, and yields its psycopg connection. Leaving the block commits."""
 
 
 class RunServices(Protocol):
@@ -125,7 +125,7 @@ class RunServices(Protocol):
 
     @property
     def rehearsal(self) -> bool:
-        """Whether the run is a rehearsal."""
+        """Whether this is a dry run."""
         ...
 
     @property
@@ -135,27 +135,27 @@ class RunServices(Protocol):
 
     @property
     def stands_in(self) -> bool:
-        """Whether that connection stands in for the application's own, as in a test or a rehearsal."""
+        """Whether the caller's connection replaces the application's own, as in a test or a dry run."""
         ...
 
     @property
     def undone(self) -> bool:
-        """Whether the run's transactions will be rolled back in any case, as in a rehearsal."""
+        """Whether the run's transactions will be rolled back in any case, as in a dry run."""
         ...
 
     def transaction(self, lend: Lend | None = None) -> JobTransaction:
         """Return a new transaction that finishes the job. The handler uses `with` or `async with`.
 
-        It is on a connection of the worker, or on that of *lend*.
+        It uses a connection from the worker's pool, or the one that *lend* yields.
         """
         ...
 
     def transaction_of_all(self) -> JobTransaction:
-        """Return a new transaction that finishes all jobs of the same call."""
+        """Return a new transaction that finishes all jobs of the batch."""
         ...
 
     def progress(self, share: float, note: str | None) -> None:
-        """Keep the progress, which is stored soon. Never waits."""
+        """Record the progress, which is written to the database later. Never blocks."""
         ...
 
     def set_result(self, value: object) -> None:
@@ -163,7 +163,7 @@ class RunServices(Protocol):
         ...
 
     def spent(self, cost: int) -> None:
-        """Keep *cost* as what the run has cost."""
+        """Record *cost* as the run's actual cost for its rate limit."""
         ...
 
     @property

@@ -1,14 +1,13 @@
-"""A handler's parameters as a pydantic model: from arguments to JSON, and back.
+"""Models a handler's parameters with pydantic, to encode arguments as a JSON payload and decode them again.
 
     enqueue:  (*args, **kwargs) --given--> {name: value} --encode--> JSON text
     run:      JSON text --bind--> {name: value} --> fn(**values)
 
-The model is made once, when the handler is declared. Parameters that cannot be a payload are refused then. Only the
-given arguments are stored. If a parameter was left out, it gets the default of the code that runs the job.
+The model is built when the handler is declared, and unsupported parameters are rejected then. Only the arguments that
+were passed are stored. An omitted one gets the default of the code that runs the job.
 
-Always true: an encoded payload was validated when it was written and when it was read back, and both values are equal
-(json_round_trip.py). So the handler gets the arguments of the call. A message about a payload names fields and error
-types, never values.
+Always true: `encode` accepts only arguments that survive a JSON round trip (json_round_trip.py), so the handler
+receives what the producer passed. Error messages show fields and error types, never values.
 
 Elsewhere: what JSON may hold (payload.py); registration (handler.py).
 """
@@ -43,14 +42,14 @@ _CONFIG: Final = ConfigDict(
     protected_namespaces=(),
     ser_json_bytes="base64",
     val_json_bytes="base64",
-    # NaN must not become null here, because the payload's own check refuses it.
+    # Do not convert NaN to null: payload.py must see it in order to reject it.
     ser_json_inf_nan="constants",
 )
 
-#: A value of exactly one of these types is written unchanged, whatever else its parameter may take.
+#: Values of exactly these types are serialized unchanged, whatever else the parameter accepts.
 _PLAIN_TYPES: Final = frozenset({str, int, bool, NoneType})
 _MAX_PROBLEMS: Final = 5
-_UNKNOWN: Final = ("extra_forbidden", "unexpected_keyword_argument")  # the second one: of a dataclass
+_UNKNOWN: Final = ("extra_forbidden", "unexpected_keyword_argument")  # the second is reported for dataclasses
 _PLAIN_SEGMENT: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,39}")
 
 
@@ -84,7 +83,7 @@ class Signature:
 
     @property
     def defaults(self) -> dict[str, Any]:
-        """What the payload may hold, each with its default value; None if it has none."""
+        """The default value of each payload field, or None if it has none."""
         found = {name: self.model.model_fields[field].default for name, field in self.fields.items()}
         return {name: None if name in self.required else default for name, default in found.items()}
 
@@ -108,7 +107,7 @@ class Signature:
             InvalidJob: a value is missing, unknown, of the wrong type, or cannot be stored; the field is named.
         """
         if type(values) is dict and (len(values) == len(self.fields) or self.required <= values.keys()):
-            flat = encode_flat(values, self.plain)  # if it fits, all names are parameters and none is missing
+            flat = encode_flat(values, self.plain)  # on success, no name is unknown or missing
             if flat is not None:
                 return flat
         try:
@@ -138,11 +137,10 @@ class Signature:
         return text
 
     def encode_many(self, payloads: Sequence[Mapping[str, object]]) -> Sequence[JsonText]:
-        """Do the same as `encode` for each of *payloads*, at least one. All are checked now; plain ones are written
-        when needed."""
+        """Like `encode`, for one or more *payloads*. All are validated now, but flat ones are serialized lazily."""
         first = payloads[0]
         if type(first) is dict and self.required <= first.keys():
-            plain = columns(payloads, self.plain)  # if it fits, all names are parameters and none is missing
+            plain = columns(payloads, self.plain)  # on success, no name is unknown or missing
             if plain is not None:
                 return plain
         return [self.encode(payload) for payload in payloads]
@@ -150,15 +148,15 @@ class Signature:
     def bind(
         self, text: str | bytes, job: Job | None, made: Mapping[StartHook[Any], Any] | None = None
     ) -> dict[str, Any]:
-        """Return the keyword arguments of the call that payload *text* stands for.
+        """Decode the payload *text* into keyword arguments for the handler.
 
         Args:
-            made: What the start hooks of this worker have made.
+            made: The values of this worker's start hooks.
 
         Raises:
-            UnknownArguments: it has everything that is needed, and names that are not known here.
-            PayloadInvalid: it does not fit; fields and error types are named.
-            CannotDecrypt: it is encrypted, and this process does not have the key.
+            UnknownArguments: The payload is valid, except that it has unknown fields.
+            PayloadInvalid: The payload does not match the parameters.
+            CannotDecrypt: The payload is encrypted, and this process does not have the key.
         """
         if isinstance(text, str) and text.startswith(encryption.START):
             text = encryption.open_(text)
@@ -167,7 +165,7 @@ class Signature:
         except ValidationError as error:
             newer = all(problem["type"] in _UNKNOWN for problem in error.errors(include_url=False))
             raise (UnknownArguments if newer else PayloadInvalid)(self.kind, _describe(error)) from None
-        except CannotDecrypt:  # a part of the payload of a follow-up (ended.py)
+        except CannotDecrypt:  # from an encrypted part of a failure handler's payload (ended.py)
             raise
         except Exception as error:  # a validator of the user's types
             raise PayloadInvalid(self.kind, f"a validator raised {type(error).__name__}") from None
@@ -197,7 +195,7 @@ def read(kind: str, fn: Callable[..., object]) -> Signature:
             star = "*" if parameter.kind is parameter.VAR_POSITIONAL else "**"
             raise InvalidHandler(kind, f"parameter '{star}{name}' has no fixed names; write each one, or take a dict")
         if name in provided:
-            by_position = False  # callers leave it out, so what follows needs its name
+            by_position = False  # callers omit this parameter, so later ones must be passed by name
             continue
         if name not in annotations:
             raise InvalidHandler(kind, f"parameter {name!r} has no type; annotate it (typing.Any takes any JSON value)")
@@ -231,16 +229,16 @@ def read(kind: str, fn: Callable[..., object]) -> Signature:
 
 
 def _plain_types(annotation: object) -> frozenset[type]:
-    """Return the types of values that the parameter takes and pydantic writes unchanged; none if pydantic must
-    decide."""
+    """Return the parameter's types if all of them can bypass pydantic, or else an empty set."""
     parts = typing.get_args(annotation) if typing.get_origin(annotation) in (typing.Union, UnionType) else (annotation,)
     found = frozenset(NoneType if part is None else part for part in parts)
     return found if found <= _PLAIN_TYPES else frozenset()
 
 
 def annotations_of(kind: str, fn: Callable[..., object], provided: Container[str]) -> dict[str, Any]:
-    """Return the types of *fn*'s parameters. The return type is left out: it may name what only type checkers
-    import. So are those of *provided* parameters."""
+    """Resolve the types of *fn*'s parameters. The return type and the *provided* parameters are skipped, because they
+    may use names that are imported only under TYPE_CHECKING.
+    """
     inner = inspect.unwrap(fn)
     try:
         written = {
@@ -262,7 +260,7 @@ def _is_job(annotation: object) -> bool:
 
 
 def _can_be_field(name: str) -> bool:
-    """Whether a pydantic model may have a field of this name without losing something of its own."""
+    """Whether *name* can be a field without colliding with pydantic's own attributes."""
     return not name.startswith("_") and not name.startswith("model_") and not hasattr(BaseModel, name)
 
 
@@ -291,16 +289,14 @@ def _unusable(definitions: Mapping[str, Any], error: Exception) -> str:
 
 
 def _of_json(problem: str) -> str:
-    """Return the *problem* that the parser reports. It reports an invalid escape if bytes are not text, so say that
-    too."""
+    """Add a hint to the JSON parser's *problem*: it reports invalid UTF-8 as an invalid escape."""
     return problem + ("; it has text that is not UTF-8" if "invalid escape" in problem else "")
 
 
 def _describe(error: ValidationError) -> str:
-    """Return the first few fields with their error types. Pydantic's messages are left out, because they may quote the
-    value.
+    """List the first few invalid fields with their error types. Pydantic's messages may quote values, so are omitted.
 
-    Only the message of the JSON parser is shown, because it names a place. Stored payloads are valid JSON, but may be
+    The JSON parser's message is included, because it gives a position. Stored payloads are valid JSON, but may be
     nested too deeply.
     """
     problems = error.errors(include_url=False, include_context=False, include_input=False)
@@ -322,8 +318,7 @@ def _first_problem(error: ValidationError) -> tuple[str, str]:
 
 
 def _path(segments: Sequence[str | int]) -> str:
-    """Return a path into the payload. Keys of a mapping are data, so a key that does not look like a name is not
-    shown."""
+    """Format a path into the payload. Mapping keys may be user data, so only those like identifiers are shown."""
     text = ""
     for segment in segments:
         if isinstance(segment, int):

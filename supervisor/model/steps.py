@@ -1,4 +1,4 @@
-"""Names and limits of the steps of a durable job.
+"""Constants, header names and small types for workflow steps, which the core shares with durable/.
 
 Elsewhere: what a handler can call (job.py); how steps run (durable/).
 """
@@ -22,7 +22,7 @@ STEP_KINDS: Final = ("step", "transaction", *WAITS)
 MAX_STEP_NAME_BYTES: Final = 512
 MAX_STEP_BYTES: Final = 1024 * 1024
 MAX_SERIES_STEP_BYTES: Final = 16 * 1024 * 1024
-"""A library cannot store a value elsewhere, and the tools of agents return images."""
+"""The higher limit for a library's steps: it cannot store values elsewhere, and agents' tools return images."""
 MAX_STEPS: Final = 100_000
 WARN_STEPS: Final = 10_000
 """A job logs a warning at each multiple of this many steps."""
@@ -30,33 +30,34 @@ MAX_SIGNALS: Final = 100
 MAX_MESSAGES: Final = 100_000
 """How many messages may wait for one job."""
 FIND_AFTER_S: Final = 30.0
-"""How long a call whose answer was lost may still be under way, unless its step says otherwise."""
+"""The default of `find_after`: how long a call whose response was lost may still be in progress."""
 ROUND_HEADER: Final = "supervisor-round"
-"""The header that says how often a job has started afresh."""
+"""The header that counts a job's calls of `job.restart`."""
 INHERITED_HEADER: Final = "supervisor-inherited"
-"""The header with the names of those other headers that the children of a job get too."""
+"""The header that lists the headers which the job's children inherit."""
 ALERT_HEADER: Final = "supervisor-alert"
-"""The header of a job that has been dead, with the id of its latest alert (on_failure)."""
+"""On a job that has been dead: the id of its latest `on_failure` job."""
 ALERT_OF_HEADER: Final = "supervisor-alert-of"
-"""The header of that alert, with the id of the job."""
+"""On an `on_failure` job: the id of the dead job."""
 FOLLOWS_HEADER: Final = "supervisor-follows"
-"""The header of a follow-up (when_dead), with the id of the job that has ended."""
+"""On a `when_dead` job: the id of the dead or cancelled job."""
 FOLLOW_UP_HEADER: Final = "supervisor-follow-up"
-"""The header of that job, with the id of its latest follow-up."""
+"""On a dead or cancelled job: the id of its latest `when_dead` job."""
 UNDONE_HEADER: Final = "supervisor-undone"
-"""Another one of that job: the names of its steps that were undone. Each has the follow-up that last did so: for all
-uses of the name, or in an object for each use ("TURN BRANCH") and perhaps for "all" others. Under "items" that
-object has the uses that were forgotten with them, by the digests of their arguments."""
+"""On the same job: maps each compensated step's name to the `when_dead` job that last compensated it. The value applies
+to all uses of the name, or is an object keyed by use ("TURN BRANCH"), with an optional "all" for the rest. Its key
+"items" has the uses that were discarded along with them, by the digest of their arguments.
+"""
 BEGUN_BY_HEADER: Final = "supervisor-begun-by"
-"""The header of a job whose steps release 0.2.0 has begun. It keeps the keys and the behaviour of that release."""
+"""Marks a job whose steps were begun by release 0.2.0. It keeps that release's step keys and behaviour."""
 FROM_TEXT: Final = "_supervisor_text"
-"""That release has stored only the text of a step's error. The class that is made for it has the text by this name."""
+"""Release 0.2.0 stored only the text of a step's error. The class generated for it keeps the text in this attribute."""
 MAX_ENDED_BYTES: Final = 32 * 1024 * 1024
-"""The most that a job's payload and steps may have together for the steps to reach its follow-up."""
+"""A job's steps are passed to its failure handler only if they and the payload fit in this many bytes."""
 MAX_GATHERED: Final = 10_000
 MAX_GATHERED_BYTES: Final = 16 * 1024 * 1024
 PARENT_HEADER: Final = "supervisor-parent-job"
-"""The header of a gathered job, with the id of the job that gathers it. A gathered job's result is always kept."""
+"""On a gathered job: the id of the job that gathers it. A gathered job's result is always stored."""
 GATHERED_FOR_S: Final = 30 * 86_400.0
 """How long the result of a gathered job is kept if its handler has no `result_for`."""
 
@@ -69,53 +70,53 @@ inside_step: Final[ContextVar[_Named | None]] = ContextVar("step", default=None)
 
 
 def current_step() -> str | None:
-    """The name of the step whose function or transaction the caller runs in. None if it is in none."""
+    """Return the name of the step that the caller is running in, or None."""
     step = inside_step.get()
     return None if step is None else step.name
 
 
 def round_of(headers: str) -> int:
-    """How often the job with these *headers* (JSON text) has started afresh."""
+    """Return how often the job with these *headers* (JSON text) has restarted."""
     found = json.loads(headers).get(ROUND_HEADER) if ROUND_HEADER in headers else 0
     return found if isinstance(found, int) else 0
 
 
 def undone_steps(headers: str) -> dict[str, Any]:
-    """What UNDONE_HEADER has among these *headers* (JSON text)."""
+    """Return the value of UNDONE_HEADER in *headers* (JSON text)."""
     found = json.loads(headers).get(UNDONE_HEADER) if UNDONE_HEADER in headers else None
     return found if isinstance(found, dict) else {}
 
 
 def undone_by(undone: dict[str, Any], name: str, branch: str, turn: int) -> object:
-    """The follow-up that last undid this use of the step *name*, or None. *undone* is from `undone_steps`."""
+    """Return the job that last compensated this use of the step *name*, or None. *undone* is from `undone_steps`."""
     found = undone.get(name)
     return found.get(f"{turn} {branch}", found.get("all")) if isinstance(found, dict) else found
 
 
 def forgotten_uses(undone: dict[str, Any], name: str) -> dict[str, str]:
-    """The uses of the step *name* that were forgotten with an undone one, by the digests of their arguments."""
+    """Return the uses of the step *name* that were discarded with a compensated one, by argument digest."""
     found = undone.get(name)
     return found.get("items", {}) if isinstance(found, dict) else {}
 
 
 class Waiting(BaseException):
-    """Ends a handler, or a thread of it, whose job goes on in another run.
+    """Unwinds a handler, or one of its threads, when the workflow is suspended until a later run.
 
-    It passes through `except Exception`. Code in `finally` runs, as at any other end, but no step begins there.
+    `except Exception` does not catch it. `finally` blocks run as usual, but cannot start a step.
     """
 
 
 class Afresh(Waiting):
-    """Ends a handler whose job starts afresh."""
+    """Unwinds a handler that has called `job.restart`."""
 
 
 def is_wait(error: BaseException) -> bool:
-    """Whether *error* only says that the job goes on in another run. A group of tasks raises it in a group."""
+    """Whether *error* is `Waiting`, or an exception group that contains nothing else."""
     return all(isinstance(one, Waiting) for one in leaves(error))
 
 
 class StepName(NamedTuple):
-    """What names one step of a job.
+    """The identifiers of one step of a job.
 
     Attributes:
         label: Its name as operators write it.
@@ -129,16 +130,16 @@ class StepName(NamedTuple):
 
 
 class Series(Protocol):
-    """The steps that a library takes for one branch of an async handler. Any task of the library may ask for them."""
+    """The steps that a library runs in one branch of an async handler. Any of the library's tasks may call it."""
 
     async def step(
         self, name: str, function: Callable[..., Awaitable[Any]], args: tuple[Any, ...], *, only_asks: bool = False
     ) -> tuple[StepName, Any]:
-        """Do what `Job.step` does.
+        """Like `Job.step`.
 
         Args:
-            only_asks: A call that fails has no effect. If several such steps in a row have failed, and the last error
-                ends the attempt, then the next attempt begins with the first of them.
+            only_asks: A failed call has no side effects. If several such steps fail in a row, and the last error
+                fails the attempt, then the next attempt resumes at the first of them.
         """
         ...
 
@@ -151,7 +152,7 @@ class Series(Protocol):
         ...
 
     async def take_back(self, name: str, number: int) -> None:
-        """Take back what a stored step has written to streams. This may be repeated."""
+        """Retract what a recorded step has written to streams. Idempotent."""
         ...
 
     @property
@@ -161,11 +162,11 @@ class Series(Protocol):
 
     @property
     def catches_up(self) -> bool:
-        """Whether earlier runs have gone further than this one has yet."""
+        """Whether this run is still replaying steps that earlier runs have recorded."""
         ...
 
     def no_retry_after(self, error: BaseException, advice: str) -> None:
-        """Say that *error* follows from stored values. If it ends the attempt, the job is dead with *advice*."""
+        """Mark *error* as caused by recorded values. If it fails the attempt, the job is dead with *advice*."""
         ...
 
 

@@ -1,4 +1,4 @@
-"""What a handler writes to a stream, and what readers get.
+"""The types and limits of streams: the writer for handlers, and the events that readers receive.
 
 Elsewhere: writing (durable/calls/stream.py); reading (client/streams.py); the page for users (docs/streams.md).
 """
@@ -12,7 +12,7 @@ MAIN: Final = "main"
 """The name of a stream unless one is given."""
 MAX_CHUNK_BYTES: Final = 64 * 1024
 MAX_TRY_BYTES: Final = 64 * 1024 * 1024
-"""What one try of a step may write. Writing never waits, so all of it may be in memory."""
+"""The limit for one attempt of a step. Writing never blocks, so this much may be buffered in memory."""
 KEPT_HOURS: Final = 24
 """For how long the streams of a done job can be read."""
 

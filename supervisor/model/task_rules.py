@@ -1,4 +1,4 @@
-"""How a worker treats the tasks of another framework, which were not written to be interrupted and run again.
+"""Special rules for running Celery tasks, which were not written to be interrupted and run again.
 
 supervisor/celery sets these rules on its handlers. Native handlers have none.
 """
@@ -8,14 +8,14 @@ from typing import NamedTuple
 
 
 class TaskRules(NamedTuple):
-    """The rules for one task. Recycling waits for a running task, and so does the kill of its worker for another job.
+    """The rules for one task. A worker is not recycled, or killed because of another job, while the task runs.
 
     Attributes:
-        at_most_once: Whether a task that was cut short never runs again. No second run can overlap it then, so it
+        at_most_once: Whether an interrupted task is never run again. No second run can overlap it then, so it
             keeps running without a lease.
         interrupt: Called on the event loop when a run has to stop, with the job's id, its token and the reason.
-        was_interrupted: Whether that has raised an exception in a task of this process, which is recycled then.
-        max_per_worker: A worker is recycled after so many tasks; 0 means never.
+        was_interrupted: Whether `interrupt` has raised an exception in a task. If so, the process is recycled.
+        max_per_worker: A worker is recycled after this many tasks; 0 means never.
         max_peak_bytes: A worker is recycled after a task if its peak resident memory is above this; 0 means never.
     """
 
@@ -27,5 +27,5 @@ class TaskRules(NamedTuple):
 
     @property
     def has_limits(self) -> bool:
-        """Whether the framework recycles workers. It leaves the subprocesses of finished tasks running then."""
+        """Whether the framework recycles workers. If so, the subprocesses of finished tasks are left running."""
         return bool(self.max_per_worker or self.max_peak_bytes)

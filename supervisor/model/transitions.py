@@ -1,4 +1,4 @@
-"""A job's states as data: which events can happen in which status, and what each event changes and says.
+"""The state machine of a job: which events are allowed in each status, and what each event changes.
 
     queued --claim--> running --done-----------------------------> done
       ^                  |------failed, snoozed, waiting, released, crashed,
@@ -7,12 +7,12 @@
       |                  '------cancel (queued too) --------------> cancelled
       '------------------------ retry (an operator's command) <---- dead, cancelled
 
-Always true: TRANSITIONS holds every change of a status. An event that is not allowed in a status is an error that names
-both. Attempts count failures of the handler, and crashes count deaths of its process. No event adds to both. A job with
-a run_at in the future is `queued`: there is no status "scheduled".
+Always true: TRANSITIONS lists every change of status, and any other event raises IllegalMove. Attempts count failures
+of the handler, and crashes count deaths of its process. No event increments both. There is no status "scheduled": a job
+with a future run_at is `queued`.
 
-Elsewhere: the same table in SQL (`move_jobs()` in db/schema/functions/060_settle.sql; the tests compare the two);
-how the end of a handler becomes an event (model/outcome.py); how long a job waits for its retry (model/backoff.py).
+Elsewhere: the same table in SQL (`move_jobs()` in db/schema/functions/060_settle.sql; the tests compare the two); which
+event a handler's exception causes (model/outcome.py); the delay before a retry (model/backoff.py).
 """
 
 from __future__ import annotations
@@ -42,38 +42,38 @@ class JobEvent(StrEnum):
     CLAIM = "claim"
     DONE = "done"
     FAILED = "failed"
-    EXHAUSTED = "exhausted"  # failed, and it was the last attempt
-    DEAD = "dead"  # Cancel(), or a payload that does not fit
+    EXHAUSTED = "exhausted"  # failed on its last attempt
+    DEAD = "dead"  # raised Cancel, or failed in a way that a retry cannot fix
     SNOOZED = "snoozed"
-    WAITING = "waiting"  # left its worker until a time, a signal or other jobs
+    WAITING = "waiting"  # a workflow is suspended until a time, a signal, a message or its child jobs
     RELEASED = "released"  # never started, or its result was lost with the worker
-    INTERRUPTED = "interrupted"  # ended early for a reason outside of the job, such as a drain
+    INTERRUPTED = "interrupted"  # stopped for an external reason, such as a drain
     CRASHED = "crashed"  # its process died while the job ran alone
-    CRASHED_OUT = "crashed_out"  # crashed, and it was the last allowed crash
+    CRASHED_OUT = "crashed_out"  # crashed, and reached max_crashes
     SUSPECT = "suspect"  # its process died while several jobs ran
     SUSPECT_OUT = "suspect_out"  # suspect, and its max_crashes is 0
-    REAPED = "reaped"  # its lease passed: the parent or the machine was lost
-    REAPED_SUSPECT = "reaped_suspect"  # reaped, and it may not have started, or it would be the last allowed crash
-    REAPED_OUT = "reaped_out"  # reaped while it ran alone, and it was the last allowed crash
+    REAPED = "reaped"  # its lease expired: the parent or the machine was lost
+    REAPED_SUSPECT = "reaped_suspect"  # reaped, but it may not have started, or this would be its last crash
+    REAPED_OUT = "reaped_out"  # reaped while it ran alone, and reached max_crashes
     UNKNOWN = "unknown"  # this worker has no handler for its kind
     UNKNOWN_OUT = "unknown_out"  # unknown, and no worker has had a handler for too long
-    EXPIRED = "expired"  # it was too late to start it (start_within)
-    UNAVAILABLE = "unavailable"  # what it needs outside of the database is unavailable
-    HELD = "held"  # not started, because what it needs is unavailable
+    EXPIRED = "expired"  # not started before its start_within passed
+    UNAVAILABLE = "unavailable"  # the handler raised Unavailable: a dependency is down
+    HELD = "held"  # not started, because a dependency is down
     CANCEL = "cancel"
     RETRY = "retry"
 
 
 @dataclass(frozen=True, slots=True)
 class Move:
-    """What an event does to a job.
+    """The effect of an event on a job.
 
     Attributes:
         to: The status after the event.
-        attempts: What is added to the job's attempts.
-        crashes: What is added to the job's crashes.
-        suspect: Whether the job runs alone next. None leaves this as it is.
-        later: Whether run_at moves into the future. Otherwise the job keeps its place in the queue.
+        attempts: Added to the job's attempts.
+        crashes: Added to the job's crashes.
+        suspect: Whether the job runs alone next. None leaves the flag unchanged.
+        later: Whether run_at moves into the future. Otherwise the job keeps its position in the queue.
         reset: Whether attempts and crashes are set to 0.
     """
 
@@ -86,14 +86,14 @@ class Move:
 
 
 class RunEnd(NamedTuple):
-    """All that follows from one way in which a run can end.
+    """How one outcome of a run is applied and reported.
 
     Attributes:
-        move: What it does to the job.
-        story: How the story of a job tells it. None: it stores no entry.
-        log: The level and the name of its log line, if the job is queued again. None: the worker logs none.
-        dead_of: Why the job is dead if this end was its last chance. None: the run names the reason.
-        on_board: What a scoreboard notes instead, because it has no room for the details of this end.
+        move: The effect on the job.
+        story: The text in the job's event history, or None for no entry.
+        log: The level and the event name to log if the job is queued again, or None.
+        dead_of: The reason to report if this outcome makes the job dead. None means that the run supplies it.
+        on_board: The event to record on the scoreboard instead, which has no room for this outcome's details.
     """
 
     move: Move
@@ -103,7 +103,7 @@ class RunEnd(NamedTuple):
     on_board: JobEvent | None = None
 
 
-# After an end of the handler that did not kill its worker, the job is no suspect.
+# `suspect=False`: a handler that has run without killing its worker is no longer a suspect.
 RUN_ENDS: Final[Mapping[JobEvent, RunEnd]] = {
     JobEvent.DONE: RunEnd(Move(Status.DONE)),
     JobEvent.FAILED: RunEnd(
@@ -141,7 +141,7 @@ RUN_ENDS: Final[Mapping[JobEvent, RunEnd]] = {
         ("warning", "job.unknown_kind"),
         "unknown_kind",
     ),
-    # A job waits in a step that it has reached, so its failures before that no longer count.
+    # The workflow has made progress by reaching this step, so its earlier failures no longer count.
     JobEvent.WAITING: RunEnd(Move(Status.QUEUED, suspect=False, later=True, reset=True), log=("debug", "job.waiting")),
     JobEvent.EXPIRED: RunEnd(Move(Status.CANCELLED, attempts=-1)),
     JobEvent.UNAVAILABLE: RunEnd(
@@ -153,8 +153,9 @@ RUN_ENDS: Final[Mapping[JobEvent, RunEnd]] = {
     ),
     JobEvent.HELD: RunEnd(Move(Status.QUEUED, attempts=-1, later=True), on_board=JobEvent.RELEASED),
 }
-"""The events that a run may report to the database. Only the database knows a job's counts. So it decides itself when
-`failed` becomes `exhausted`, `crashed` `crashed_out`, `suspect` `suspect_out`, and `unknown` `unknown_out`."""
+"""The events that a run may report. Only the database knows a job's counts, so it decides when `failed` becomes
+`exhausted`, and when `crashed`, `suspect` and `unknown` become their `_out` variants.
+"""
 
 TRANSITIONS: Final[Mapping[tuple[Status, JobEvent], Move]] = MappingProxyType(
     {
@@ -177,7 +178,7 @@ TRANSITIONS: Final[Mapping[tuple[Status, JobEvent], Move]] = MappingProxyType(
 
 
 def apply(status: Status, event: JobEvent) -> Move:
-    """What *event* does to a job in *status*.
+    """Return the effect of *event* on a job in *status*.
 
     Raises:
         IllegalMove: The event is not allowed in this status.
