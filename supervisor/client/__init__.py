@@ -1,4 +1,4 @@
-"""What an application calls: enqueueing, results, signals, events.
+"""The functions that producers call: enqueueing jobs, sending signals and messages, and publishing events.
 
 The names listed here are public names of the package.
 """

@@ -4,20 +4,19 @@
         create_user(conn, ...)
         enqueue(conn, "email.welcome", {"user_id": 7})      # exists exactly when the user does
 
-The functions accept connections of psycopg, Django, SQLAlchemy and asyncpg (adapters/). With an async connection the
-caller awaits the answer. The connection may be in a transaction, in a savepoint or in neither.
+The functions accept connections of psycopg, Django, SQLAlchemy and asyncpg (adapters/), and return a coroutine for an
+async connection. The connection may be in a transaction, in a savepoint or in neither.
 
-A producer that does not import the handlers names the job's kind. If it passes a Handler instead, the handler's
-defaults apply, and the payload is validated as the handler's arguments.
+A producer that does not import the handlers passes the job's kind. If it passes a Handler instead, the handler's
+defaults apply, and the payload is validated against the handler's parameters.
 
     enqueue, handler.enqueue ----> one ---> one statement
-    enqueue_many, .enqueue_many -> many --> one statement. A large bulk without keys and parents goes by COPY.
-                                            It goes as several statements if the role may only call the functions,
-                                            and on connections of other libraries than psycopg
+    enqueue_many, .enqueue_many -> many --> one statement, or COPY for a large bulk of plain jobs. If the role may
+                                            only call functions, or the driver is not psycopg, several statements
     enqueue_batch ---------------> many --> the same without COPY, and one more job that runs after all others
 
-Always true: after InvalidJob or UniqueConflict the caller's transaction is as it was, and it can go on and commit.
-This module never commits, rolls back or closes anything of the caller's. A bulk is stored whole or not at all.
+Always true: InvalidJob and UniqueConflict leave the caller's transaction unchanged, so it can continue and commit. This
+module never commits, rolls back or closes anything of the caller's. A bulk is stored atomically.
 
 Elsewhere: checks (model/new_job.py, model/payload.py); statements (db/queries/enqueue.py); trace spans (tracing.py).
 """
@@ -61,9 +60,9 @@ __all__ = [
     "EnqueueOptions", "Enqueued", "EnqueuedBatch", "JobOptions", "NewJob", "enqueue", "enqueue_batch", "enqueue_many",
 ]  # fmt: skip
 
-#: Above this many jobs, COPY is faster than one statement. It is possible only for jobs without keys and parents.
+#: Above this many jobs, COPY is faster than one statement. It works only for plain jobs (`NewJob.plain`).
 COPY_ABOVE: Final = 2000
-#: From so many similar jobs on, what they have in common is sent once.
+#: With at least this many similar jobs, their shared options are sent only once.
 _SHORT_FROM: Final = 20
 
 
@@ -201,7 +200,7 @@ def enqueue_batch(
 
 
 class _Client:
-    """Sends one job or many. This module and the methods of handlers use it."""
+    """Sends validated jobs, for the functions above and for the methods of handlers."""
 
     def one(
         self,
@@ -211,7 +210,7 @@ class _Client:
         on_conflict: str | None,
         schema: str | None,
     ) -> Enqueued | Coroutine[Any, Any, Enqueued]:
-        """Send a job like *like*, with *payload* instead of its own."""
+        """Send a job with the options of *like* and with *payload*."""
         where, word = queue_schema(schema), _conflict_word(on_conflict)
         [like] = with_inherited([like])
         return adapters.of(conn).run(_one(where, like, payload, word))
@@ -219,14 +218,14 @@ class _Client:
     def many(
         self, conn: UserConn | AsyncUserConn, jobs: Sequence[NewJob], on_conflict: str | None, schema: str | None
     ) -> list[Enqueued] | Coroutine[Any, Any, list[Enqueued]]:
-        """Send *jobs*, all or none."""
+        """Send *jobs* atomically."""
         where, word = queue_schema(schema), _conflict_word(on_conflict)
         adapter = adapters.of(conn)
         return adapter.run(_bulk(adapter, where, with_inherited(jobs), None, word))
 
 
 def adding(adapter: Adapter, schema: str, jobs: Sequence[NewJob]) -> Operation[list[Enqueued]]:
-    """What `enqueue_many` does, as a part of another operation on *adapter*. The jobs have all their headers."""
+    """Like `enqueue_many`, as part of another operation. The jobs must already have their inherited headers."""
     return _bulk(adapter, schema, jobs, None, "skip")
 
 
@@ -246,7 +245,7 @@ def _one(schema: str, like: NewJob, payload: JsonText, word: str) -> Operation[E
 def _bulk(
     adapter: Adapter, schema: str, jobs: Sequence[NewJob], last: NewJob | None, word: str
 ) -> Operation[list[Enqueued]]:
-    """Send *jobs*, and *last*, which runs after all of them. The answers are in this order."""
+    """Send *jobs*, and *last*, which runs after all of them. The results are in the same order."""
     if not jobs and last is None:
         return []
     jobs = yield from enqueue_sql.readable_keys(schema, jobs)
@@ -264,7 +263,7 @@ def _bulk(
 
 
 def _judge(jobs: Sequence[NewJob], word: str, answers: Sequence[EnqueueAnswer]) -> list[Enqueued]:
-    """Return the answers for the caller. Raise UniqueConflict if a key was taken and the caller asked for the error."""
+    """Convert the rows to `Enqueued`. With on_conflict="raise", raise UniqueConflict if a key was taken."""
     if word == "raise":
         taken = [index for index, (_, created) in enumerate(answers) if not created]
         if taken:
@@ -281,8 +280,7 @@ def _enqueued(answers: Iterable[EnqueueAnswer]) -> list[Enqueued]:
 
 
 def _asked(word: str) -> str:
-    # An error of the database would abort the caller's transaction. So the database skips the job, and the client
-    # raises the error.
+    # A database error would abort the caller's transaction. So the database skips the job, and the client raises.
     return "skip" if word == "raise" else word
 
 
@@ -299,7 +297,7 @@ def _carried(span: Sending, jobs: Sequence[NewJob], last: NewJob | None) -> tupl
 
 
 def _of_statements(adapter: Adapter, jobs: Sequence[NewJob], last: NewJob | None, word: str) -> Bulk | None:
-    """The bulk as statements, or None if COPY is to be tried first."""
+    """Return the bulk as statements, or None if COPY should be tried first."""
     copies = last is None and adapter.copies and all(job.plain for job in variants(jobs))
     if copies and len(jobs) > COPY_ABOVE:
         return None
@@ -308,7 +306,7 @@ def _of_statements(adapter: Adapter, jobs: Sequence[NewJob], last: NewJob | None
 
 
 def _of_parts(jobs: Sequence[NewJob], last: NewJob | None, word: str, most: int) -> Bulk:
-    """The bulk as statements of about *most* bytes."""
+    """Split the bulk into statements of about *most* bytes."""
     asked = _asked(word)
     asking = any("after" in job.more for job in _all(variants(jobs), last))
     question = enqueue_sql.question(_all(jobs, last), asked) if asking else None
@@ -322,9 +320,9 @@ def _of_parts(jobs: Sequence[NewJob], last: NewJob | None, word: str, most: int)
 
 
 def _parts(jobs: Sequence[NewJob], asked: str, most: int) -> list[str]:
-    """The bulk as JSON documents of about *most* bytes.
+    """Split the jobs into JSON documents of about *most* bytes.
 
-    Jobs with unique keys go in one of them: one statement takes all keys in the same order, so bulks cannot deadlock.
+    A bulk with unique keys is never split. A single statement locks keys in a fixed order, so bulks cannot deadlock.
     """
     keyed = any(job.unique_key is not None for job in variants(jobs))
     if keyed:

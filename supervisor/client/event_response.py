@@ -1,10 +1,10 @@
-"""Answers the request of a browser's EventSource for a stream.
+"""Builds the HTTP response that serves a job's stream to a browser's EventSource.
 
     no id, or that of an event --> 200: the next events, for a few seconds --> the browser asks again
     an id that the stream lacks --> 200: `reset`                           --> the browser asks from the start
     the id of `end`             --> 204                                    --> the browser stops
 
-Always true: a response ends by itself, so a web server that waits for its responses can stop.
+Always true: every response ends after a bounded time, so it cannot block a web server's graceful shutdown.
 
 Elsewhere: reading (streams.py); the page for users (docs/streams.md).
 """
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from supervisor.model.connections import AsyncSource, SyncSource
 
 _HEADERS: Final = {"Content-Type": "text/event-stream", "Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-_RETRY: Final = "retry: 250\n"  # milliseconds between two responses
+_RETRY: Final = "retry: 250\n"  # the browser's reconnection delay, in milliseconds
 _ID: Final = re.compile(r"([0-9]{1,18})(?:-([0-9a-f]{8}))?")
 _END: Final = "end"
 _RESET: Final = "id: 0\nevent: reset\ndata: {}\n\n"
@@ -97,14 +97,14 @@ def event_response(
     elif place is None:
         status, first = 200, [_RETRY + _RESET]
     else:
-        # By the standard, an empty line before the first id of a response makes the browser forget its place.
+        # The standard says that an empty line before a response's first id resets the browser's last event id.
         status, first, waits = 200, [f"{_RETRY}id: {place[0]}\n\n"], _waits(seconds)
         reader.verify(place[2])
     return EventResponse(streams.read(source, reader, waits, _as_text, missing, first), status, dict(_HEADERS))
 
 
 def _waits(seconds: float) -> Iterator[float]:
-    """How long each read may wait, until *seconds* have passed."""
+    """Yield the timeout for each read, until *seconds* have passed."""
     deadline = time.monotonic() + seconds
     while seconds > 0:
         yield streams.quiet_s(seconds)

@@ -1,15 +1,15 @@
-"""Handle an event once: note in the consumer's own transaction that it was handled.
+"""Deduplicates events by recording their ids in the consumer's own transaction.
 
     async with inbox(conn, "billing", event_id) as fresh:
         if fresh:
             await conn.execute("insert into invoice ...")
 
-Brokers deliver an event at least once, so an event may come again. The inbox recognises it. The note and the writes of
-the block commit together or not at all. An exception in the block undoes both, and the event is fresh again.
+Brokers deliver an event at least once, so it may arrive again. The inbox row and the block's writes commit atomically.
+An exception in the block rolls back both, and the event is fresh again.
 
 Always true: if several blocks for one event and consumer commit, exactly one of them was fresh. A block waits while
 another one for the same event is open. This module commits and rolls back only the block's own savepoint. On an
-autocommit connection the caller has no transaction, so the block is a transaction of its own.
+autocommit connection, the block is a transaction of its own.
 
 Elsewhere: the statement (outbox/queries/inbox.py); pruning (outbox/sql/inbox.sql); events as jobs
 (outbox/consumer.py).

@@ -1,14 +1,15 @@
-"""The headers that a job gets from where it is enqueued: from `on_enqueue` hooks, and from the job that adds it.
+"""Adds inherited headers to new jobs, from `on_enqueue` hooks and from the running job. The precedence is:
 
     the job's own headers  >  what the hooks return  >  the running job's, if it has inherited them or a hook names them
 
-A job names its inherited headers in one more header. So its children get them at any depth, also in a worker that has
-no such hook. If hooks and parent name no header at all, each of its own is inherited: any of them may be the tenant.
+A job lists its inherited headers in another header, so they reach all its descendants, even in workers without the
+hook. If hooks exist but neither they nor the parent name a header, all of the job's own are inherited, since any of
+them may identify the tenant.
 
-Always true: this is done in the caller's own thread or task, before any statement. A job that cannot get its headers is
-refused, since it would run for another tenant or for none.
+Always true: this runs in the caller's thread or task, before any statement. If the headers cannot be added, the job is
+rejected, because it would run for the wrong tenant or for none.
 
-Elsewhere: declaring hooks (model/hooks.py); trace contexts, which may be left out (tracing.py).
+Elsewhere: declaring hooks (model/hooks.py); trace contexts, which are best effort (tracing.py).
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ from supervisor.model.new_job import NewJob, SimilarJobs
 from supervisor.model.steps import INHERITED_HEADER
 
 parent_headers: Final[ContextVar[str | None]] = ContextVar("parent_headers", default=None)
-"""The headers, as JSON, of the job whose handler runs here. None if they hold nothing to inherit."""
+"""The headers of the currently running job, as JSON. None if there is nothing to inherit."""
 
 _HOOKS: Final = hooks().enqueues
 _of_test: Final[ContextVar[Context | None]] = ContextVar("of_test", default=None)
@@ -35,12 +36,12 @@ _of_test: Final[ContextVar[Context | None]] = ContextVar("of_test", default=None
 
 @contextmanager
 def hidden_from_hooks() -> Iterator[None]:
-    """Let hooks see only the context variables that are set in this block, as in a worker. Other code sees all.
+    """Hide context variables that were set before this block from hooks, as a worker would. Other code sees them.
 
-    A variable counts as set if it holds another object than before.
+    A variable counts as set in the block if the identity of its value has changed.
     """
     for variable, value in copy_context().items() if _HOOKS else ():
-        if type(value) is str:  # equal literals are one object, so the block gets a copy
+        if type(value) is str:  # copy the string, so that setting an equal literal changes its identity
             variable.set("".join([value, ""]))
     outer = _of_test.set(copy_context())
     try:
@@ -50,10 +51,10 @@ def hidden_from_hooks() -> Iterator[None]:
 
 
 def with_inherited(jobs: Sequence[NewJob], of_parent: str | None = None) -> Sequence[NewJob]:
-    """Return *jobs* with the headers of this context. Raises InvalidJob, InvalidHook, and what a hook raises.
+    """Return *jobs* with their inherited headers. Raises InvalidJob, InvalidHook, or a hook's own exception.
 
     Args:
-        of_parent: The headers of the job that adds them, if the context may not know it.
+        of_parent: The headers of the enqueueing job, for callers where `parent_headers` may not be set.
     """
     of_parent = of_parent or parent_headers.get()
     if not (_HOOKS or of_parent) or not jobs or not ((headers := _of_context(of_parent)) or _HOOKS):
@@ -64,13 +65,13 @@ def with_inherited(jobs: Sequence[NewJob], of_parent: str | None = None) -> Sequ
 
 
 def _all_of(job: NewJob) -> dict[str, Any]:
-    """The names of the headers of *job*, in the form of `_of_context`. None of them if it has a list of its own."""
+    """Map each application header of *job* to None, or return {} if the job already lists its inherited headers."""
     own = json.loads(job.headers_json)
     return {} if INHERITED_HEADER in own else dict.fromkeys(of_application(own))
 
 
 def _of_context(of_parent: str | None) -> dict[str, Any]:
-    """The headers to hand on. One whose value is None is not added, but is handed on if the job has it itself."""
+    """Return the headers to inherit. None means that a header is not added, but is inherited if the job sets it."""
     parent = json.loads(of_parent) if of_parent and (_HOOKS or INHERITED_HEADER in of_parent) else {}
     headers = {name: parent.get(name) for name in inherited_names(parent)}
     for hook in _HOOKS:

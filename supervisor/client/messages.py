@@ -4,8 +4,8 @@
 
 In the handler, `await job.receive("reply")` returns the value.
 
-Always true: the message counts when the caller's transaction commits, and not otherwise. The messages that one sender
-sends for a topic, one after the other, are received in that order.
+Always true: the message is delivered only if the caller's transaction commits. Messages that one sender sends to a
+topic in sequence are received in that order.
 
 Elsewhere: the same for SQL (durable/sql/messages_send.sql); receiving (durable/branches/waits.py); the
 page for users (docs/messages.md).

@@ -1,4 +1,4 @@
-"""Find the Citus node that has a tenant's rows. The tenant's jobs belong into the queue of that node.
+"""Find the Citus node that stores a tenant's rows, so that the tenant's jobs can be enqueued on that node.
 
     node = node_of(conn, "orders", tenant_id)       # on any server of the cluster
     with pools[node.host, node.port].connection() as conn: ...

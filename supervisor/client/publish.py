@@ -4,14 +4,14 @@
         create_order(conn, ...)
         publish(conn, "orders.created", {"order_id": 7}, key="order-7")     # published exactly when the order exists
 
-The event becomes a row of the outbox. After the transaction has committed, a relay sends the event to the broker. It
-sends each event at least once, and the events of one key in order. The functions accept connections of psycopg, Django,
-SQLAlchemy and asyncpg (adapters/). With an async connection the caller awaits the answer.
+The event is inserted into the outbox. After the commit, a relay sends it to the broker at least once, and in order with
+the other events of its key. The functions accept connections of psycopg, Django, SQLAlchemy and asyncpg (adapters/),
+and return a coroutine for an async connection.
 
 If Debezium is the relay, the database writes the event to its log instead (outbox/sql/debezium.sql).
 
-Always true: after InvalidEvent the caller's transaction is as it was. This module never commits, rolls back or closes
-anything of the caller's. A bulk is stored whole or not at all.
+Always true: InvalidEvent leaves the caller's transaction unchanged. This module never commits, rolls back or closes
+anything of the caller's. A bulk is stored atomically.
 
 Elsewhere: checks (model/new_event.py, model/payload.py); statements (outbox/queries/publish.py); the relay (outbox/).
 """

@@ -1,11 +1,11 @@
-"""Send a signal: jobs that wait for this name go on, with the value that it carries.
+"""Send a signal, which resumes the jobs that wait for its name and passes them a value.
 
     signal(conn, f"approval:{order_id}", {"by": "ann", "ok": True})      # in the transaction that stores the decision
 
 In the handler, `await job.wait_for(f"approval:{order_id}")` returns the value.
 
-Always true: the signal counts when the caller's transaction commits, and not otherwise. The first one of a name counts,
-and it also counts for jobs that begin to wait later.
+Always true: the signal takes effect only if the caller's transaction commits. The first signal of a name wins, and jobs
+that start waiting later receive it too.
 
 Elsewhere: the same for SQL (durable/sql/signals_and_waking.sql); waiting (durable/); the page for users
 (docs/durable.md).

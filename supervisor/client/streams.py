@@ -1,10 +1,10 @@
-"""Read what the steps of a job write, while it runs or afterwards.
+"""Read the stream that a job's steps write, while the job runs or afterwards.
 
     async for event in stream_of(results, job):      # Chunk, PartKept, TakenBack; at last StreamEnd
         ...
 
-Always true: a reader that removes the parts that are taken back ends with the chunks of the stored steps, wherever it
-has begun and however often it has gone on from its offset. Between two events it holds no connection of a pool.
+Always true: a reader that drops retracted parts (TakenBack) ends up with exactly the chunks of the recorded steps,
+wherever it started and however often it resumed. It holds no pooled connection between events.
 
 Elsewhere: the events (model/streams.py); fetching them (db/queries/streams.py); browsers (event_response.py); the
 page for users (docs/streams.md).
@@ -161,7 +161,7 @@ def server_sent_events(
 
 
 def quiet_s(most_s: float = math.inf) -> float:
-    """For how long a response may send nothing."""
+    """Return the longest time that a response may stay silent before a keep-alive, in seconds."""
     return min(most_s, _KEEP_ALIVE_S)
 
 
@@ -171,7 +171,7 @@ def as_text(events: list[StreamEvent], event_id: Callable[[StreamEvent], object]
 
 
 def missing_text(reader: StreamReader, error: Exception, event_id: object) -> str:
-    """The server-sent event which says that the job or its stream is not there."""
+    """Return the server-sent event that reports a missing job or stream."""
     status = "gone" if isinstance(error, StreamGone | InvalidJob) else "unknown"
     return _event(event_id, "end", {"offset": reader.after, "status": status})
 
@@ -195,10 +195,10 @@ def read(
     missing: Callable[[Exception], Iterable[T]],
     first: Iterable[T] = (),
 ) -> Any:
-    """A generator, or an async one, of *first* and then of what *shape* makes of each page.
+    """Return a sync or async generator that yields *first*, and then the items of `shape(page)` for each page.
 
-    It reads one page for each of *waits*, up to the end of the job. A page is empty if nothing came in so many seconds.
-    If the job, its stream or the reader's place is not there, it ends with what *missing* makes of that error.
+    It reads one page per timeout in *waits*, until the job finishes. A page is empty if the timeout passed. If the job,
+    the stream or the offset does not exist, it yields the items of `missing(error)` and stops.
     """
     waits = takewhile(lambda _: not reader.ended, waits)
 

@@ -6,9 +6,9 @@ The trace context travels in the job's headers, under the W3C names. So a job th
 is linked too. If the caller sets headers with these names, they stay as they are. Another tracer can add headers of its
 own with `carry` (sentry.py).
 
-Always true: a process without OpenTelemetry, or without a provider and outside of any trace, pays only for one look
-into a dictionary. Nothing is imported, and no headers are added. An error in tracing never fails the enqueue. A span
-holds only names, ids and the type of an error, never a payload, a unique key or an error's text.
+Always true: without OpenTelemetry, or with neither a provider nor a current trace, the cost is about one dictionary
+lookup: nothing is imported, and no headers are added. An error in tracing never fails the enqueue. A span holds only
+names, ids and the type of an error, never a payload, a unique key or an error's text.
 
 Elsewhere: the spans of runs (worker/tracing.py); what users read (docs/traces.md).
 """
@@ -53,7 +53,7 @@ _carriers: Final[list[Callable[[], Mapping[str, str]]]] = []
 
 
 def carry(headers: Callable[[], Mapping[str, str]]) -> None:
-    """Give each job that this process enqueues the headers that *headers* returns then. It must not raise."""
+    """Register a function that returns headers for each job that this process enqueues. It must not raise."""
     _carriers.append(headers)
 
 
@@ -80,7 +80,7 @@ class Sending:
         return jobs
 
     def stored(self, answers: Sequence[tuple[int, bool]]) -> None:
-        """Note that the database has stored the jobs. Each answer is (id, created)."""
+        """Record that the database has stored the jobs. Each of *answers* is (id, created)."""
 
 
 _UNTRACED: Final = Sending()
