@@ -1,19 +1,17 @@
-"""One way to send a statement on a caller's connection: psycopg, psycopg2, asyncpg, SQLAlchemy, Django.
+"""A common interface for sending statements on a caller's connection: psycopg, psycopg2, asyncpg, SQLAlchemy, Django.
 
     of(conn) --> Adapter.run(operation)   operation.py: what to send, and what to make of the answers
                        |
                        '--> psycopg.py | psycopg2.py | asyncpg.py | sqlalchemy.py | django.py: how it is sent
 
-A connection is recognised by its type. A library that the program has not imported cannot have made the connection. So
-this package imports only psycopg. It loads each other adapter with the first connection of its library.
+Connections are recognised by type. Only psycopg is imported eagerly. Each other adapter is loaded on demand, and only
+if the program has already imported its library.
 
-Always true: statements go through the caller's library, as the caller's own statements do. The library begins its
-transaction as usual, its hooks and logs show the statements, and errors are of the library's own classes. An adapter
-never commits, rolls back or closes anything of the caller's. Only on an autocommit connection, where the caller has no
-transaction, a block is a transaction of its own.
+Always true: statements go through the caller's library. So it begins its transaction as usual, its hooks and logs show
+the statements, and errors have its own classes. An adapter never commits, rolls back or closes anything of the
+caller's. On an autocommit connection, where the caller has no transaction, a block is a transaction of its own.
 
-Elsewhere: what an adapter offers (base.py); types of connections (model/connections.py); the statements
-(supervisor/db/queries).
+Elsewhere: the interface (base.py); types of connections (model/connections.py); the statements (db/queries).
 """
 
 from __future__ import annotations
@@ -45,11 +43,11 @@ SUPPORTED: Final = (
 
 
 def of(conn: object, refused: Callable[[str, str], Exception] = InvalidJob) -> SyncAdapter | AsyncAdapter:
-    """The adapter for *conn*.
+    """Return the adapter for *conn*.
 
     Raises:
-        refused: *conn* is not a connection, or it cannot be used: it is closed, not started, or not to PostgreSQL.
-            The error is made with the field's name, `conn`, and the reason.
+        refused: *conn* is not a connection, or is closed, not started, or not connected to PostgreSQL.
+            The exception is created as `refused("conn", reason)`.
     """
     found: SyncAdapter | AsyncAdapter | None = psycopg.adapt(conn)
     if found is not None:

@@ -66,7 +66,7 @@ class AsyncpgAdapter(AsyncAdapter):
         return list(await self._conn.fetch(statement.dollars, *statement.args))
 
     def block(self) -> AbstractAsyncContextManager[Any]:
-        # asyncpg's transaction() raises an error if the caller has begun a transaction by a statement.
+        # asyncpg's transaction() raises if the caller has begun a transaction with a plain BEGIN.
         block: AbstractAsyncContextManager[Any] = self.by_hand() if self.in_transaction else self._conn.transaction()
         return block
 
@@ -86,7 +86,7 @@ class AsyncpgAdapter(AsyncAdapter):
             case Unlisten(channel):
                 try:
                     await self._conn.remove_listener(channel, self._heard)
-                    if self._listens and not self._added:  # the driver does not know that the server may listen
+                    if self._listens and not self._added:  # LISTEN may have reached the server without asyncpg noticing
                         await self._conn.execute(f'unlisten "{channel}"')
                 except BaseException:
                     self._conn.terminate()
@@ -100,7 +100,7 @@ class AsyncpgAdapter(AsyncAdapter):
             return True
         if not hasattr(self._conn, "add_query_logger"):  # before asyncpg 0.29
             return False
-        # Only a logger of queries is told the address: a path, or a host and a port.
+        # asyncpg reveals the address (a path, or a host and a port) only to query loggers.
         logged: asyncio.Queue[Any] = asyncio.Queue()
         self._conn.add_query_logger(logged.put_nowait)
         try:

@@ -1,4 +1,4 @@
-"""What every adapter offers: it runs operations on one connection, and opens blocks there.
+"""The base classes of adapters. An adapter runs operations and opens atomic blocks on one connection.
 
     run(operation)   returns the result; on an async connection, a coroutine to await
     block()          a savepoint, or a transaction if the caller has none; use it by `with` or `async with`
@@ -46,11 +46,11 @@ SAVEPOINT: Final = (
 TRANSACTION: Final = ("begin", "commit", ("rollback",))
 
 drained_alias: Final[ContextVar[str | None]] = ContextVar("drained_alias", default=None)
-"""The alias of the Django database whose job runs here without a worker, as in a test."""
+"""The alias of the Django database whose job is currently running without a worker, as in a test."""
 
 
 class Adapter(ABC):
-    """One connection of the caller. It was checked and can be used."""
+    """Wraps a caller's connection, which `adapters.of` has validated."""
 
     is_async: ClassVar[bool]
 
@@ -79,25 +79,25 @@ class Adapter(ABC):
 
     @property
     def deaf(self) -> str | None:
-        """The reason why this connection cannot listen now. None if it can."""
+        """The reason why this connection cannot LISTEN now, or None if it can."""
         return None
 
     def take_rollback_mark(self) -> bool:
-        """Whether the library refuses statements until a rollback. It then takes them again: send that rollback."""
+        """Clear the library's "needs rollback" flag and return its old value. If true, the caller must roll back."""
         return False
 
     @contextmanager
     def kept_open(self) -> Iterator[None]:
-        """In this block, code that tidies up the library's connections does not close this one."""
+        """Keep the library's connection cleanup from closing this connection during the block."""
         yield
 
     @contextmanager
     def running_job(self) -> Iterator[None]:
-        """In this block, a handler runs for a job of this connection's database."""
+        """Mark the block as running a job from this connection's database."""
         yield
 
     def diverted_to(self) -> Any:
-        """The sync connection whose queue has got the tasks of this one's transactions, or None."""
+        """Return the sync connection to whose queue this connection's tasks were diverted, or None."""
         return None
 
     @abstractmethod
@@ -112,7 +112,7 @@ class SyncAdapter(Adapter):
 
     @property
     def has_failed(self) -> bool:
-        """Whether the open transaction can only roll back. False if the driver does not tell."""
+        """Whether the open transaction is aborted. False if the driver does not report it."""
         info = getattr(self.driver, "info", None)
         return info is not None and info.transaction_status == TransactionStatus.INERROR
 
@@ -125,9 +125,9 @@ class SyncAdapter(Adapter):
 
     @abstractmethod
     def block(self) -> AbstractContextManager[Any]:
-        """Open a block whose writes, the caller's too, are kept together or not at all.
+        """Open an atomic block, which also covers the caller's writes.
 
-        An exception undoes the writes of the block and is raised again.
+        An exception rolls back the block and propagates.
         """
 
     def _take_driver(self, instruction: DriverInstruction) -> bool | None:
@@ -135,7 +135,7 @@ class SyncAdapter(Adapter):
         raise NotImplementedError(type(instruction).__name__)
 
     def _guard(self) -> AbstractContextManager[Any]:
-        """A block that holds only an operation, and no writes of the caller."""
+        """Open an atomic block for an operation alone, without any writes of the caller."""
         return self.block()
 
     def _take(self, instruction: Instruction) -> Any:
@@ -154,7 +154,7 @@ class SyncAdapter(Adapter):
 
     @contextmanager
     def by_hand(self) -> Iterator[None]:
-        """A block made by plain statements, for a transaction that the library does not know of."""
+        """Open an atomic block with plain SQL, for a transaction that the library does not track."""
         begin, commit, undo = SAVEPOINT if self.in_transaction else TRANSACTION
         self.fetch(Statement(begin))
         try:
@@ -163,7 +163,7 @@ class SyncAdapter(Adapter):
             try:
                 for statement in undo:
                     self.fetch(Statement(statement))
-            except Exception as second:  # the first error matters more; if the connection is lost, the server undoes
+            except Exception as second:  # keep the first error; if the connection is lost, the server rolls back
                 error.add_note(_too(second))
             raise
         self.fetch(Statement(commit))
@@ -221,8 +221,8 @@ class AsyncAdapter(Adapter):
 
 
 async def _to_its_end(work: Coroutine[Any, Any, None]) -> None:
-    """Await *work*, and raise a cancellation only afterwards. A server that does not answer is not waited for long."""
-    task, cancelled = asyncio.Task(work), None  # past the task factory: it is no branch of a handler
+    """Await *work*, deferring any cancellation until it is done. Give up after _FINALLY_S."""
+    task, cancelled = asyncio.Task(work), None  # bypass the task factory: this is not a workflow branch
     loop = task.get_loop()
     give_up_at = loop.time() + _FINALLY_S
     while not task.done():

@@ -56,7 +56,7 @@ def adapt(conn: object) -> DjangoAdapter | None:
 
 
 def address(wrapper: Any) -> str:
-    """The address of the database that *wrapper* connects to, for connections that are not Django's."""
+    """Return a connection string for the database of *wrapper*, for connecting without Django."""
     known = {option.keyword.decode() for option in pq.Conninfo.get_defaults()} - {"client_encoding"}
     given = {name: value for name, value in wrapper.get_connection_params().items() if name in known}
     if role := wrapper.settings_dict["OPTIONS"].get("assume_role"):
@@ -65,16 +65,16 @@ def address(wrapper: Any) -> str:
 
 
 class DatabaseDifference(NamedTuple):
-    """How two databases differ, in words. It is not `certain` if one of the servers could not be asked."""
+    """A description of how two databases differ. `certain` is false if one of the servers was unreachable."""
 
     text: str
     certain: bool
 
 
 def differs(wrapper: Any, other: str) -> DatabaseDifference | None:
-    """How the database of *wrapper* differs from that of the address *other*; None if it is the same.
+    """Compare the database of *wrapper* with the connection string *other*. Return None if they are the same.
 
-    Two hosts or ports may lead to one server, such as a pooler and a direct address. So then both servers are asked.
+    Different hosts or ports may reach the same server, for example through a pooler, so both are queried in that case.
     """
     settings = wrapper.settings_dict
     if not (settings["NAME"] or settings["OPTIONS"].get("service")):
@@ -103,15 +103,15 @@ def _identity(conninfo: str) -> object:
 
 @contextmanager
 def own_transaction(alias: str, job: Job, read_committed: bool) -> Iterator[Any]:
-    """Run a transaction of Django, and yield the psycopg connection that it is on. The end of the block commits.
+    """Open a Django transaction, and yield its psycopg connection. Leaving the block commits.
 
     Args:
-        job: The job that is to end in it.
+        job: The job that the transaction will finish.
         read_committed: Lower the isolation level to READ COMMITTED.
 
     Raises:
-        NotExactlyOnce: The job could not end in this transaction.
-        RuntimeError: The caller is in `atomic()` already, so that the end of this block would not commit.
+        NotExactlyOnce: The connection's settings do not allow finishing the job in this transaction.
+        RuntimeError: The caller is already in `atomic()`, so leaving this block would not commit.
     """
     wrapper = connections[alias]
     if not wrapper.in_atomic_block and not wrapper.get_autocommit():
@@ -136,7 +136,7 @@ def own_transaction(alias: str, job: Job, read_committed: bool) -> Iterator[Any]
 
 
 def connected_like(conn: Any) -> Any:
-    """The project's connection to the database of the psycopg connection *conn*. None if it has none.
+    """Return the Django connection to the same database as the psycopg connection *conn*, or None.
 
     The project's apps are loaded only if its backend needs them, as that of django-tenants does.
     """
@@ -149,7 +149,7 @@ def connected_like(conn: Any) -> Any:
 
 def _connected_like(conn: Any) -> Any:
     wanted = conn.execute(_IDENTITY).fetchone()
-    # The likeliest first: another database may be down.
+    # Try the likeliest match first, because another database may be down.
     for wrapper in sorted(connections.all(), key=lambda one: one.settings_dict["NAME"] != wanted[0]):
         if wrapper.vendor == "postgresql":
             with suppress(DatabaseError), wrapper.wrap_database_errors:
@@ -161,14 +161,14 @@ def _connected_like(conn: Any) -> Any:
 
 
 def in_a_transaction(send: Callable[..., Any], *statement: Any) -> Any:
-    """A wrapper of statements. It lets the driver begin a transaction for each, so that its `read_only` applies."""
+    """A Django execute wrapper that runs each statement in a transaction, so that the driver's `read_only` applies."""
     driver = statement[-1]["connection"].connection
     with driver.transaction() if driver.autocommit else nullcontext():
         return send(*statement)
 
 
 class OtherThreads:
-    """Keeps other threads and forks from writing by the ORM: Django gives each a connection of its own, which commits.
+    """Rejects ORM writes from other threads and forks, which would commit on their own Django connections.
 
     Attributes:
         refused: The error of the last write that was refused.
@@ -189,13 +189,13 @@ class OtherThreads:
             os.register_at_fork(after_in_child=self._forked)
 
     def end(self, *, committed: bool) -> None:
-        """The transaction is over. Unless it has *committed*, threads that began in it still may not write."""
+        """Record the end of the transaction. Unless it *committed*, threads that started during it stay read-only."""
         if self._late is None:
             self.committed = committed
             self._late = set() if committed else set(threading.enumerate()) - self._before
 
     def _forked(self) -> None:
-        if self._late is None:  # two processes on one socket would get each other's answers
+        if self._late is None:  # two processes on one socket would read each other's responses
             self._inherited, self._wrapper.connection = self._wrapper.connection, None
 
     def _applies(self) -> bool:
@@ -207,7 +207,7 @@ class OtherThreads:
             and self._applies()
             and self._read not in connection.execute_wrappers
         ):
-            connection.execute_wrappers.insert(0, self._read)  # the end of an execute_wrapper block pops the last one
+            connection.execute_wrappers.insert(0, self._read)  # first, because leaving execute_wrapper() pops the last
 
     def _read(self, send: Callable[..., Any], *statement: Any) -> Any:
         if not self._applies():
@@ -231,9 +231,9 @@ class OtherThreads:
 
 @contextmanager
 def around_runs(alias: str) -> Iterator[OtherThreads]:
-    """Run a transaction of Django, outside of which the ORM may only read.
+    """Open a Django transaction, during which other threads may only read through the ORM.
 
-    Blocks in it may ask to be durable, as in Django's own tests.
+    Nested blocks may use `atomic(durable=True)`, as in Django's own tests.
     """
     block: Any = transaction.atomic(using=alias)
     allow_durable_in(block)
@@ -249,17 +249,17 @@ def around_runs(alias: str) -> Iterator[OtherThreads]:
 
 @contextmanager
 def undone(alias: str) -> Iterator[None]:
-    """Run such a transaction and roll it back."""
+    """Like `around_runs`, but always roll back."""
     with around_runs(alias):
         yield
         transaction.set_rollback(True, using=alias)
 
 
-_diverted: Final[dict[tuple[str, str], str]] = {}  # by an alias and the name of its database
+_diverted: Final[dict[tuple[str, str], str]] = {}  # keyed by (alias, database name)
 
 
 def divert(alias: str, usual: str) -> None:
-    """Note that the queue of *usual* gets the tasks of *alias*, so that a drain of either one runs them."""
+    """Record that the tasks of *alias* go to the queue of *usual*, so that draining either one runs them."""
     _diverted[alias, connections[alias].settings_dict["NAME"]] = usual
 
 
@@ -309,7 +309,7 @@ class DjangoAdapter(SyncAdapter):
             return list(cursor.fetchall()) if cursor.description else []
 
     def block(self) -> AbstractContextManager[Any]:
-        # atomic() finds the connection by its alias, and does not notice a transaction that was begun by a statement.
+        # atomic() looks up the connection by alias, and does not notice a transaction begun with a plain BEGIN.
         begun_by_hand = self._wrapper.get_autocommit() and self.in_transaction
         if begun_by_hand or connections[self._wrapper.alias].connection is not self._wrapper.connection:
             return self.by_hand()

@@ -1,4 +1,4 @@
-"""Operations: generators that yield instructions for a connection and read the answers. They send nothing.
+"""Operations: sans-I/O generators that yield instructions for a connection, and receive the responses.
 
     def paused(schema) -> Operation[bool]:          yields an instruction, gets the answer, returns the result
         rows = yield Statement("select ...", (queue,))
@@ -8,9 +8,9 @@
 
 So each operation is written once for all libraries, sync and async.
 
-Always true: every argument is a text, a number, a boolean or None. The server casts texts to JSON, timestamps, ids and
-arrays, so codecs that the caller has installed have no effect. Nothing is sent until an adapter runs the generator. If
-an instruction fails, its error is raised in the generator, at its `yield`.
+Always true: every argument is a string, a number, a boolean or None. The server casts strings to JSON, timestamps,
+UUIDs and arrays, so the caller's codecs have no effect. Nothing is sent until an adapter runs the generator. If an
+instruction fails, its error is raised in the generator, at its `yield`.
 
 Elsewhere: helpers that make operations of the package's own statements (supervisor/db/sending.py).
 """
@@ -62,17 +62,17 @@ class Statement(NamedTuple):
 
 
 class Copy(NamedTuple):
-    """Send *pieces* by a COPY FROM STDIN, each as soon as it is made. Only for adapters whose `copies` is true."""
+    """Stream *pieces* with COPY FROM STDIN as they are produced. Only for adapters whose `copies` is true."""
 
     text: str
     pieces: Iterable[str]
 
 
 class Listen(NamedTuple):
-    """Listen for notifications on *channel*. Until Unlisten, each statement is committed by itself.
+    """Listen for notifications on *channel*. Until Unlisten, the connection is in autocommit mode.
 
-    The answer is False behind a pooler. Nothing listens then, because UNLISTEN might reach another session.
-    Only a `listener` adapter accepts Listen, AwaitNotification and Unlisten. Operations use `while_listening`.
+    Behind a pooler this does nothing and returns False, because UNLISTEN might reach another session. Only a `listener`
+    adapter accepts Listen, AwaitNotification and Unlisten. Operations use `while_listening`.
     """
 
     channel: str
@@ -85,13 +85,13 @@ class AwaitNotification(NamedTuple):
 
 
 class Unlisten(NamedTuple):
-    """Stop listening on *channel*. The connection commits as it did before Listen. If this fails, it is closed."""
+    """Stop listening on *channel*, and restore the commit mode. If this fails, the connection is closed."""
 
     channel: str
 
 
 class Block(NamedTuple):
-    """Run *operation* so that all of its writes are kept or none. The answer is its result.
+    """Run *operation* atomically, and return its result.
 
     It runs in a savepoint, or in a transaction of its own if the caller has none.
     """
@@ -113,7 +113,7 @@ Operation: TypeAlias = Generator[Instruction, Any, T]
 def while_listening(
     channel: str, work: Callable[[bool], Operation[T]], on_error: Operation[Any] | None = None
 ) -> Operation[T]:
-    """Run *work* between Listen and Unlisten. It gets the answer of Listen. If it fails, *on_error* is tried."""
+    """Run *work* between Listen and Unlisten, passing it the result of Listen. If it fails, try *on_error*."""
     try:
         result = yield from work((yield Listen(channel)))
     except GeneratorExit:
@@ -126,7 +126,7 @@ def while_listening(
 
 
 def _unlisten(channel: str, first: Operation[Any] | None) -> Operation[None]:
-    with suppress(Exception):  # then the connection is closed, and no longer listens
+    with suppress(Exception):  # a failed Unlisten closes the connection, which also stops listening
         try:
             yield from first or ()
         finally:
@@ -134,7 +134,7 @@ def _unlisten(channel: str, first: Operation[Any] | None) -> Operation[None]:
 
 
 def keeps_session(pid: int, host: str, port: int) -> Statement:
-    """Asks whether no pooler stands before the session of a connection that reports these (runtime/direct_hosts.py)."""
+    """Return a query for whether a connection is direct, with no pooler in between (runtime/direct_hosts.py)."""
     return Statement("select pg_backend_pid() = %s::bigint or %s::boolean", (pid, direct_hosts.has(host, port)))
 
 

@@ -3,7 +3,7 @@
 The connection may be in a transaction, a savepoint, a pipeline or autocommit, and have any row factory and cursor
 factory. All of this stays as it is. The adapter's own cursors return tuples.
 
-Answers are requested in binary form. As text, timestamps follow the session's DateStyle, and the driver reads only ISO.
+Results are requested in binary format. As text, timestamps follow the session's DateStyle, and psycopg reads only ISO.
 
 Only statements that are sent often are prepared, and only as the connection's `prepare_threshold` says. Behind
 PgBouncer in transaction mode, the next statement may run in another session, where nothing is prepared.
@@ -76,24 +76,24 @@ def takes_statements(conn: Connection[Any] | AsyncConnection[Any]) -> bool:
 
 
 def own_session(conn: Connection[Any] | AsyncConnection[Any]) -> Statement:
-    """Asks whether *conn* keeps its session."""
+    """Return a query for whether *conn* is direct, with no pooler in between."""
     return keeps_session(conn.info.backend_pid, conn.info.host, conn.info.port)
 
 
 def address_of(conn: Connection[Any]) -> str:
-    """The address for another connection like *conn*."""
+    """Return a connection string for the same server and user as *conn*, including the password."""
     return make_conninfo(conn.info.dsn, password=conn.info.password or None)
 
 
 def raise_first(conn: Any, results: list[pq.abc.PGresult]) -> None:
-    """Raise the first error among the *results* that *conn* has got."""
+    """Raise the first error among the *results* that *conn* has received."""
     for result in results:
         if result.status == pq.ExecStatus.FATAL_ERROR:
             raise error_from_result(result, encoding="utf-8" if conn.closed else conn.info.encoding)
 
 
 def noting(conn: Any, names: set[str], settings: dict[str, str]) -> PQGen[None]:
-    """Add those of *names* that *settings* lacks, each with its value: empty if it has none, or *conn* is busy."""
+    """Read each of *names* that *settings* lacks from the server. The value is empty if unset, or if *conn* is busy."""
     session = conn.pgconn
     for name in names - settings.keys():
         settings[name] = ""
@@ -105,12 +105,12 @@ def noting(conn: Any, names: set[str], settings: dict[str, str]) -> PQGen[None]:
 
 
 def async_transaction(conn: AsyncConnection[Any]) -> AbstractAsyncContextManager[Any]:
-    """`conn.transaction()`, but with every release of psycopg a cancellation at its start leaves nothing open."""
+    """Like `conn.transaction()`, but a cancellation on entry leaves nothing open, in any psycopg release."""
     return _Transaction(conn) if conn.pgconn.pipeline_status == _NO_PIPELINE else conn.transaction()
 
 
 class _Transaction(AsyncTransaction):
-    """Older releases leave the block open if its start is cancelled. They then refuse each commit and rollback."""
+    """Works around older psycopg, where a cancelled entry leaves the block open and blocks commit and rollback."""
 
     async def __aenter__(self) -> Self:
         before = open_blocks(self.connection)
@@ -123,7 +123,7 @@ class _Transaction(AsyncTransaction):
 
 
 class _Shared(Adapter, Generic[C]):
-    """What is the same for a Connection and an AsyncConnection."""
+    """The code that the sync and async adapters share."""
 
     part_bytes = MAX_DOCUMENT_BYTES
 
@@ -154,7 +154,7 @@ class _Shared(Adapter, Generic[C]):
 
     @property
     def copies(self) -> bool:
-        """In another encoding than UTF-8, one character could break off the COPY, and so the caller's transaction."""
+        """Only in UTF-8: otherwise an unencodable character could abort the COPY, and so the caller's transaction."""
         return self._conn.pgconn.pipeline_status == _NO_PIPELINE and self._conn.info.encoding == "utf-8"
 
 
@@ -257,7 +257,7 @@ class PsycopgAsyncAdapter(_Shared[AsyncConnection[Any]], AsyncAdapter):
 
 
 def none_for_cursor(value: object) -> object:
-    """*value*, unless it is a cursor without rows, as `lambda conn: conn.execute("insert ...")` returns."""
+    """Return *value*, or None if it is a cursor without rows, as from `lambda conn: conn.execute("insert ...")`."""
     return None if isinstance(value, Cursor | AsyncCursor) and _has_no_rows(value) else value
 
 

@@ -70,7 +70,7 @@ class Psycopg2Adapter(SyncAdapter):
     def fetch(self, statement: Statement) -> Rows:
         if self._channel is None:
             return self._send(statement.text, statement.args)
-        # The caller had no transaction when the listening began, so this one holds only the statement.
+        # The caller had no transaction when listening began, so committing affects only this statement.
         try:
             rows = self._send(f"set transaction isolation level read committed; {statement.text}", statement.args)
         except BaseException:
@@ -82,7 +82,7 @@ class Psycopg2Adapter(SyncAdapter):
 
     def _send(self, text: str, args: tuple[Any, ...] = ()) -> Rows:
         conn = self._conn
-        # A subclass may insist on its own kind of rows. A tracer's proxy only claims to be of the driver's class.
+        # A subclass may force its own row type. A tracing proxy passes isinstance() without being a real subclass.
         if issubclass(type(conn), extensions.connection):
             cursor = extensions.cursor(conn)
         else:
@@ -134,7 +134,7 @@ class Psycopg2Adapter(SyncAdapter):
         return None
 
     def _heard(self) -> bool:
-        """Whether a notification has come on our channel. Those of other channels are handed to the caller."""
+        """Whether a notification has arrived on our channel. Those of other channels are kept for the caller."""
         arrived, self._conn.notifies = self._conn.notifies, []
         for notice in arrived:
             if notice.channel != self._channel:

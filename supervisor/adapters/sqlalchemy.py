@@ -88,8 +88,8 @@ def _usable(conn: Any, sync: Any) -> Any:
 
 
 def _commits_by_text(sync: Any) -> bool:
-    """Whether SQLAlchemy 1.4 commits only what looks like a write. It would roll back our calls of functions."""
-    # Only a connection in the style of release 2 can commit by itself.
+    """Whether SQLAlchemy 1.4 autocommits only SQL that looks like a write. It would roll back our function calls."""
+    # Only 2.0-style connections have a `commit` method.
     return not sync.in_transaction() and bool(
         sync.autocommit if hasattr(sync, "get_bind") else not hasattr(sync, "commit")
     )

@@ -1,10 +1,10 @@
-"""Notices that the function of a step has written in a transaction that was open before the step began.
+"""Detects a step that writes in a transaction which was already open when the step began.
 
-The step is stored at once, on another connection. If that transaction rolled back later, the writes would be gone, and
-no later run would make them again.
+The step is recorded immediately, on another connection. If the transaction rolled back later, the writes would be lost,
+and no later run would repeat them.
 
-PostgreSQL is asked what the transaction has written: when the step begins to use the connection, and again when anybody
-else uses it or the step ends. A step that does not use the connection costs no statement.
+The transaction's write counts are queried when the step first uses the connection, and again when other code uses it or
+the step ends. A step that does not use the connection causes no query.
 
 Always true: such a step fails, whatever its function catches. It may read, lock rows, and write elsewhere.
 
@@ -32,7 +32,7 @@ REASON: Final = (
     "atomic). A rollback would undo the writes, but not the step. Use job.step_transaction, or move the step out of "
     "the block"
 )
-# The lasting tables that the transaction has locked for a change, and the rows that it has changed in them.
+# Counts the non-temporary tables that the transaction has locked for writing, and the rows it has changed in them.
 _WRITTEN: Final = b"""
 select count(*) || ' ' || coalesce(sum(pg_stat_get_xact_tuples_inserted(c.oid) + pg_stat_get_xact_tuples_updated(c.oid)
                                        + pg_stat_get_xact_tuples_deleted(c.oid)), 0)
@@ -47,11 +47,11 @@ class Buffer(Protocol):
 
     @property
     def sending(self) -> bool:
-        """Whether it is sending its changes. They may be older than the step."""
+        """Whether it is flushing its changes, which may predate the step."""
         ...
 
     def unchanged(self, changed: Callable[[], None]) -> AbstractContextManager[None]:
-        """Call *changed* if it has got further changes: before it sends them, and at the end."""
+        """Call *changed* if changes are added during the block. This is checked before each flush, and on exit."""
         ...
 
 
@@ -59,7 +59,7 @@ buffers: Final[WeakKeyDictionary[Any, Buffer]] = WeakKeyDictionary()  # by psyco
 
 
 class StepWrites:
-    """Surrounds the function of the present step, by `with` or `async with`.
+    """A sync or async context manager around the function of the current step.
 
     Args:
         conn: The psycopg connection of the job's transaction, or None.
@@ -93,7 +93,7 @@ class StepWrites:
             try:
                 self._refuse()
             except Exception:
-                for wrapper in self._of_django:  # the handler may catch the error inside of its block
+                for wrapper in self._of_django:  # the handler may catch the error inside its atomic block
                     wrapper.set_rollback(True)
                 raise
 
@@ -118,13 +118,13 @@ class StepWrites:
 
 
 class _Meter:
-    """Calls *wrote* if the present step writes on the psycopg connection *conn*."""
+    """Calls *wrote* if the current step writes on the psycopg connection *conn*."""
 
     def __init__(self, conn: Any, wrote: Callable[[], None]) -> None:
         self.conn = conn
         self._wrote = wrote
         self._step: object = inside_step.get()
-        self._before: bytes | None = None  # what was written when the step began to use the connection
+        self._before: bytes | None = None  # the write counts when the step began to use the connection
 
     def watch(self, statement: Any, _: object) -> Sending | None:
         session, buffer = self.conn.pgconn, buffers.get(self.conn)
@@ -134,7 +134,7 @@ class _Meter:
             self._wrote()
         if by_step == (self._before is not None):
             return None
-        if session.pipeline_status:  # it takes no question in between
+        if session.pipeline_status:  # no query can be inserted into a pipeline
             if writes(text):
                 self._wrote()
         elif session.transaction_status == pq.TransactionStatus.INTRANS:
@@ -153,7 +153,7 @@ class _Meter:
         self._before = now if by_step else None
 
     def end(self) -> Any:
-        """Use the connection as anybody else would. On an async connection, await what this returns."""
+        """Trigger the final check with an empty statement. On an async connection, await the result."""
         self._step = self
         is_sound = self.conn.pgconn.transaction_status in (pq.TransactionStatus.INTRANS, pq.TransactionStatus.ACTIVE)
         return self.conn.execute(b"", prepare=False) if self._before is not None and is_sound else None
