@@ -1,4 +1,4 @@
-"""Arrays as the text of a parameter."""
+"""Formats PostgreSQL arrays for use as statement parameters."""
 
 from collections.abc import Iterable, Sequence
 
@@ -21,5 +21,5 @@ def quoted(values: Iterable[str]) -> str:
 
 
 def row_places(tids: Sequence[str]) -> str:
-    """An array literal of the places of rows (ctid)."""
+    """An array literal of ctids."""
     return '{"' + '","'.join(tids) + '"}' if tids else "{}"

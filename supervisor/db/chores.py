@@ -1,12 +1,12 @@
-"""Does upkeep of any amount in pieces. A piece is one statement that commits, and its size bounds its work.
+"""Runs maintenance tasks (chores) in batches (pieces) of adaptive size. Each piece is one statement that commits.
 
     a piece was quick              --> the next one is twice as large, up to the chore's limit
     it was slow                    --> half as large
     it timed out, or an item failed --> a quarter as large
     so did a piece of one item     --> that item is set aside and reported, and tried again later
 
-Always true: while a chore is behind, the next piece follows after a quarter of the time that the last one took. So a
-chore is as fast as the database allows, and never uses all the time of a connection.
+Always true: while a chore is behind, it pauses between pieces for a quarter of the time that the last one took. So it
+runs as fast as the database allows, but never monopolizes a connection.
 
 Elsewhere: the chores (parent/maintenance/timers.py and retention.py, outbox/retention.py); how long an item stays aside
 (schema/functions/044_set_aside.sql).
@@ -29,15 +29,15 @@ T = TypeVar("T")
 _SLOW_S: Final = 0.5
 _TOO_SLOW_S: Final = 2.0
 _LEAST_REST_S: Final = 0.002
-# The SQLSTATEs that the size of a piece or one of its items can cause: a time limit, no room for locks, a limit of the
-# server, wrong or damaged data, a constraint, a trigger. A smaller piece does not help against a missing right.
+# The SQLSTATEs that a piece's size or one of its items can cause: a timeout, too many locks, a server limit, invalid or
+# corrupt data, a constraint, a trigger. A smaller piece would not fix other errors, such as a missing privilege.
 _OF_THE_PIECE: Final = ("57014", "53200", "54", "21", "22", "XX", "23", "27", "P0")
 
 log = get_logger("upkeep")
 
 
 class Chore:
-    """One kind of upkeep, whose pieces have at most *most* items."""
+    """One maintenance task, whose pieces have at most *most* items."""
 
     def __init__(self, name: str, link: Caller, most: int) -> None:
         self.name = name
@@ -61,10 +61,10 @@ class Chore:
         work: Callable[[AsyncConnection, int], Awaitable[T]],
         set_aside: Callable[[AsyncConnection], Awaitable[str | None]] | None = None,
     ) -> T:
-        """Call *work* with the size of a piece. Tell `did` what came of it. Raises what Link.call does.
+        """Call *work* with the size of a piece. The caller then reports the result to `did`. Raises like Link.call.
 
         Args:
-            set_aside: Sets the first item aside, and returns its name. None, also as its result: that is not possible.
+            set_aside: Sets the first item aside and returns its name, or returns None if it cannot.
         """
         began, self.goes_on = time.monotonic(), False
         try:
@@ -90,11 +90,11 @@ class Chore:
             self._took_s = time.monotonic() - began
 
     def did(self, items: int, *, more: bool) -> None:
-        """Note that the last piece had so many *items*, and whether *more* are due."""
+        """Record that the last piece had this many *items* and whether *more* are due, and adjust the size."""
         self.goes_on = more
         self._note(behind=more)
         if items > 0:
-            # If small pieces are slow too, their size is hardly the cause: the server is far away, or busy.
+            # If small pieces are slow too, the cause is probably latency or load rather than their size.
             slow_s = _SLOW_S if self.size > self._most // 8 else _TOO_SLOW_S
             if self._took_s > slow_s:
                 self.size = max(1, self.size // 2)
@@ -108,6 +108,6 @@ class Chore:
 
 
 def _is_of_the_piece(error: DatabaseError | DatabaseUnavailable) -> bool:
-    if isinstance(error, DatabaseUnavailable):  # behind a pooler, only the link limits the time of a statement
+    if isinstance(error, DatabaseUnavailable):  # behind a pooler, the link's timeout replaces statement_timeout
         return error.unsure and isinstance(error.__cause__, TimeoutError)
     return (error.sqlstate or "").startswith(_OF_THE_PIECE)

@@ -1,4 +1,4 @@
-"""The database that the settings name. If they name none, it is the embedded PostgreSQL of this project.
+"""Resolves the settings to a database, falling back to this project's embedded PostgreSQL.
 
 Elsewhere: the embedded server (embedded/server.py).
 """
@@ -18,13 +18,13 @@ if TYPE_CHECKING:
 
 @contextmanager
 def database(settings: Settings, *, migrated: bool = True) -> Iterator[str]:
-    """The address of the database to use. If none is set, it starts an embedded PostgreSQL.
+    """Yield the URL of the database to use. If none is set, start an embedded PostgreSQL.
 
     Args:
-        migrated: Migrate the embedded database first: no deployment does that for it.
+        migrated: Migrate the embedded database first, since no deployment step does that.
 
     Raises:
-        SettingsInvalid: The settings list several databases, and choose none; or a name has no address.
+        SettingsInvalid: The settings list several databases without choosing one, or the chosen one has no URL.
     """
     settings.require_one_database()
     if settings.database_url is not None:

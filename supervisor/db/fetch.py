@@ -1,4 +1,4 @@
-"""Send a named statement and fetch its answer.
+"""Helpers that run a named statement on a psycopg connection and fetch its rows.
 
     await rows(conn, schema, "lanes")                                a statement of queries/*.sql
     await rows(conn, schema, "renew", ids="{7,8}", lease_s=30)       an SQL function, called by its signature

@@ -1,4 +1,4 @@
-"""Writes the statement that calls an SQL function, from the function's own definition.
+"""Generates the statement that calls an SQL function, from the function's own definition.
 
     the definition    {schema}.reap(p_at timestamptz, p_gone bigint[]) returns table (id bigint, name text)
     the statement     select id, name from {schema}.reap(%(at)s::timestamptz, %(gone)s::bigint[])
@@ -24,7 +24,7 @@ _DECLARATION: Final = re.compile(r"(?:^|,)\s*(out\s+)?(\w+)\s+(double precision|
 
 
 class SqlSignature(NamedTuple):
-    """One form of a function.
+    """One overload of a function.
 
     Attributes:
         parameters: The type of each input parameter by its name, in order.

@@ -107,7 +107,7 @@ def statement(name: str, schema: str) -> bytes:
 
 
 def signature(function: str) -> signatures.SqlSignature:
-    """The current form of *function*. The forms that are kept for earlier releases have fewer parameters."""
+    """Return the current overload of *function*. Those kept for earlier releases have fewer parameters."""
     forms = [signatures.parse(function, head) for head in function_heads()[function]]
     return max(forms, key=lambda form: len(form.parameters))
 

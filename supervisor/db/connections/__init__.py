@@ -1,1 +1,1 @@
-"""Connections to PostgreSQL: the service's own, those lent to handlers, and the dashboard's."""
+"""Connections to PostgreSQL: the supervisor's own, those lent to handlers, and the dashboard's."""

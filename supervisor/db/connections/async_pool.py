@@ -1,12 +1,12 @@
-"""The pool from which `async def` handlers borrow.
+"""The connection pool for async handlers.
 
     take --> an idle connection, or wait in line <-- give_back, or a connection that was just opened
 
-The driver's pool awaits while it takes a connection back, so a cancellation could lose the connection. To shield each
-loan from that takes longer than a short transaction.
+psycopg's pool awaits while it takes a connection back, so a cancellation could leak the connection. Shielding each loan
+would take longer than a short transaction does.
 
-Always true: `give_back` does not await, and a taker that is cancelled passes on what it has just got. So no connection
-is lost. Only the event loop that has made the pool changes it; handlers may run in loops of their own.
+Always true: no connection leaks, because `give_back` does not await, and a cancelled `take` passes on its connection.
+Only the event loop that created the pool modifies it, although handlers may run in their own loops.
 
 Elsewhere: the limits of both pools, and what a loan is (handler_pools.py).
 """
@@ -36,14 +36,14 @@ _log = logging.getLogger("psycopg.pool")
 
 
 class AsyncPool:
-    """At most *size* connections, which *connect* opens while takers wait."""
+    """A pool of at most *size* connections, opened on demand with *connect*."""
 
     def __init__(self, connect: Callable[[], Awaitable[AsyncLentConnection]], size: int) -> None:
         self._connect = connect
         self._size = size
         self._loop = asyncio.get_running_loop()
-        self._ends_at: dict[AsyncLentConnection, float] = {}  # of each open connection
-        self._idle: list[tuple[AsyncLentConnection, float]] = []  # each with the time since when; the latest last
+        self._ends_at: dict[AsyncLentConnection, float] = {}  # when each open connection expires
+        self._idle: list[tuple[AsyncLentConnection, float]] = []  # (connection, idle since), most recent last
         self._takers: deque[tuple[_Taker, float]] = deque()  # each with its deadline
         self._opening: asyncio.Task[None] | None = None
         self._looking: asyncio.TimerHandle | None = None
@@ -53,7 +53,7 @@ class AsyncPool:
         """Return a connection, which may have broken since its last loan.
 
         Raises:
-            PoolTimeout: There was none by *until* (monotonic). This comes up to a second late.
+            PoolTimeout: None was available by *until* (monotonic time). This may be raised up to a second late.
         """
         taker: _Taker = asyncio.get_running_loop().create_future()
         _call_in(self._loop, self._line_up, taker, until)
@@ -87,7 +87,7 @@ class AsyncPool:
                 _call_in(taker.get_loop(), self._hand, taker, conn)
             except RuntimeError:  # the taker's own loop has just been closed
                 self._pass_on(conn)
-        elif conn.begun_ahead:  # for a taker that has given up
+        elif conn.begun_ahead:  # its transaction was begun for a taker that has since given up
             self._drop(conn)
         else:
             self._idle.append((conn, now))
@@ -109,14 +109,14 @@ class AsyncPool:
 
     def _grow(self) -> None:
         if (self._opening is None or self._opening.done()) and self._is_short():
-            # The task outlives the job that asks, so it is no branch of it, and has none of its context variables.
+            # The task outlives the requesting job, so it must not be a branch of it or inherit its context variables.
             self._opening = asyncio.Task(self._open(), context=contextvars.Context())
 
     async def _open(self) -> None:
         while self._is_short():
             try:
                 conn = await self._connect()
-            except Exception as error:  # also from reading the address
+            except Exception as error:  # includes errors from resolving the connection string
                 _log.warning("error connecting in %r: %s", NAME, str(error) or type(error).__name__)
                 await asyncio.sleep(AGAIN_S)
             else:
@@ -133,7 +133,7 @@ class AsyncPool:
             self._looking = self._loop.call_later(_LOOK_S, self._look, context=contextvars.Context())
 
     def _look(self) -> None:
-        """End the waits and close the idle connections whose time is over. A timer for each would slow every loan."""
+        """Expire waiters and idle connections. This runs periodically, since a timer for each would slow every loan."""
         self._looking, now = None, time.monotonic()
         for taker, until in self._takers:
             if (self._closed or until <= now) and not taker.done():

@@ -1,7 +1,7 @@
 """Keeps older releases of psycopg from losing the cancellation of a task.
 
-Before release 3.3.6 the driver waits by `asyncio.wait_for`. In Python 3.11, that drops a cancellation which comes
-together with data from the server. A job would run on after its timeout, and a service would not stop.
+Before 3.3.6, psycopg waits with `asyncio.wait_for`. In Python 3.11, that drops a cancellation which coincides with data
+from the server. A job would keep running after its timeout, and a supervisor would not stop.
 
 Elsewhere: the connections that use this (server_choice.py, service_connection.py).
 """
@@ -35,12 +35,12 @@ async def cancellably(connecting: Awaitable[C]) -> C:
 
 
 def cancellable(gen: G) -> G:
-    """The driver's generator *gen*, but it raises CancelledError after a wait that has dropped a cancellation."""
+    """Wrap psycopg's generator *gen* so that it raises CancelledError after a wait that dropped a cancellation."""
     return cast("G", _Cancellable(gen))
 
 
 class _Cancellable:
-    """Unlike a generator it can go on after it has raised: the driver then waits for the cancelled statement to end."""
+    """Unlike a generator, this can resume after raising. psycopg does that to wait for the cancelled statement."""
 
     def __init__(self, gen: Generator[Any, Any, Any]) -> None:
         task = asyncio.current_task()

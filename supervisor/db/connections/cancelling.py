@@ -1,8 +1,8 @@
-"""Cancels the statements of a sync connection from another thread, where no setting of the session can limit them.
+"""Cancels a sync connection's statements from another thread, for timeouts that no session setting can enforce.
 
-A request to cancel does nothing between two statements, so the connection also refuses to begin one.
+A cancel request has no effect between statements, so new statements are also rejected.
 
-Always true: no request to cancel is under way when the block has ended, and the connection is as it was before.
+Always true: after the block, no cancel request is in flight, and the connection is unchanged.
 """
 
 import threading
@@ -20,9 +20,9 @@ _PATIENCE_S: Final = 5.0
 
 @contextmanager
 def cancelled_when(conn: psycopg.Connection[Any], is_due: Callable[[], bool], *, after_s: float) -> Iterator[None]:
-    """From *after_s* seconds on, ask *is_due* ten times a second, and cancel what *conn* runs whenever it says so.
+    """After *after_s* seconds, poll *is_due* ten times a second, and cancel the running statement when it is true.
 
-    A statement that is to begin while *is_due* raises QueryCanceled, and is not sent.
+    While *is_due* is true, a new statement raises QueryCanceled without being sent.
     """
     over = threading.Event()
 
@@ -35,7 +35,7 @@ def cancelled_when(conn: psycopg.Connection[Any], is_due: Callable[[], bool], *,
         while not over.wait(pause):
             pause = _EVERY_S
             if is_due():
-                with suppress(psycopg.OperationalError):  # the server is not reached: the next round tries again
+                with suppress(psycopg.OperationalError):  # the server is unreachable: retry in the next round
                     conn.cancel_safe(timeout=_PATIENCE_S)
 
     watcher = threading.Thread(target=watch, name="supervisor-cancel", daemon=True)

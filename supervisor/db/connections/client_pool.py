@@ -1,6 +1,6 @@
-"""Connections for a library that sends statements without one from its caller.
+"""A small connection pool for producer libraries whose callers do not pass a connection.
 
-Always true: it starts no thread and connects only when it is used. A fork opens its own connections.
+Always true: it starts no thread and connects lazily. A forked child opens its own connections.
 """
 
 import os

@@ -1,12 +1,12 @@
-"""What a handler gets as its connection in a step that an earlier run has committed.
+"""A dummy connection that skips the block of a `step_transaction` which an earlier run has committed.
 
     async with job.step_transaction("reserve") as conn:
         await conn.execute(...)        <- the first use raises AlreadyCommitted, which ends the block
 
-Python cannot skip the body of a `with` block. So the body runs up to here, and nothing in it can write again.
+Python cannot skip the body of a `with` block. So the body runs until it first uses the connection, and cannot write.
 
 Always true: any use raises AlreadyCommitted. It is not an Exception, so handlers do not catch it by accident. Functions
-that take a psycopg connection, such as `enqueue`, accept these objects and so end the block too.
+that take a psycopg connection, such as `enqueue`, accept these objects and so leave the block too.
 
 Elsewhere: the block (durable/calls/transaction.py).
 """
@@ -21,7 +21,7 @@ class AlreadyCommitted(BaseException):
 
 
 class _Committed:
-    """Stands for a connection. It is never connected."""
+    """The base of the dummy connections, which are never connected."""
 
     @classmethod
     def make(cls) -> Self:
@@ -34,12 +34,12 @@ class _Committed:
         raise AlreadyCommitted
 
     def __del__(self, *_: object) -> None:
-        """Do nothing: the driver would look at a connection that is not there."""
+        """Skip psycopg's finalizer, which would inspect the missing connection."""
 
 
 class CommittedConnection(_Committed, Connection[Any]):
-    """What a plain handler gets."""
+    """The dummy connection for a synchronous handler."""
 
 
 class AsyncCommittedConnection(_Committed, AsyncConnection[Any]):
-    """What an `async def` handler gets."""
+    """The dummy connection for an async handler."""

@@ -1,19 +1,18 @@
-"""The dashboard's few connections. All pages share them, and each question holds one connection while it runs.
+"""The dashboard's connection pool, which runs synchronous query functions in threads.
 
-    page --ask(question)--> waits for its turn --> a thread sends it over a connection --> answer
+    page --ask(question)--> waits for a slot   --> a thread sends it over a connection --> answer
                               |                        |
-                              no turn in time:         no answer in time: the connection is
+                              no slot in time:         no answer in time: the connection is
                               an error                 closed without asking the server
 
-A question is a plain function of db/queries (dashboard.py, status.py or operator.py), so the command line and the
-dashboard use the same code. Each question runs in a transaction with a time limit. Questions that only read run in a
-read-only transaction, so that a page cannot change anything by accident.
+A "question" is an ordinary function of db/queries, so the command line and the dashboard share the same code. Each runs
+in a transaction with a timeout. `look` uses a read-only transaction, so that a page cannot change anything by accident.
 
-Always true: there are never more than *size* connections. A connection that failed or did not answer is not used again.
-Every error is a SupervisorError with a text of one line. No caller waits longer than about three statement timeouts and
-one connection attempt.
+Always true: the pool never has more than *size* connections. A connection that failed or timed out is not reused. Every
+error is a SupervisorError with a one-line message. No caller waits longer than about three statement timeouts and one
+connection attempt.
 
-Elsewhere: the connections of the service itself (link.py).
+Elsewhere: the supervisor's own connections (link.py).
 """
 
 import asyncio
@@ -50,13 +49,13 @@ _BEGIN: Final = (
 
 
 class DashboardPool:
-    """Answers questions about one schema of one database.
+    """Runs query functions against one schema of one database.
 
     Args:
-        size: The most connections that may be open.
-        statement_timeout_s: How long the server may work on one statement of a page.
-        read_only: Refuse commands that change something.
-        name: Refuse a database that has another name than this.
+        size: The maximum number of connections.
+        statement_timeout_s: The timeout for each statement of a page.
+        read_only: Reject commands that write.
+        name: The expected name of the database. A database with another name is rejected.
     """
 
     def __init__(
@@ -87,23 +86,23 @@ class DashboardPool:
     async def look(
         self, question: Callable[Concatenate[Connection, str, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """Call *question* with a connection and the schema, and return its answer. It cannot change anything.
+        """Call *question* with a connection and the schema in a read-only transaction, and return its result.
 
         Raises:
-            DatabaseUnavailable: The question got no connection, no turn or no answer in time.
+            DatabaseUnavailable: Connecting failed, or waiting for a connection or the response timed out.
             SchemaMissing: The database is not migrated.
-            StatementRefused: The server refused a statement.
+            StatementRefused: The server rejected a statement.
         """
         return await self._ask(True, lambda conn: question(conn, self.schema, *args, **kwargs))
 
     async def command(
         self, action: Callable[Concatenate[Connection, str, P], T], *args: P.args, **kwargs: P.kwargs
     ) -> T:
-        """Call *action*, which may change something, as `look` does. It is committed when this returns."""
+        """Like `look`, but *action* may write. Its transaction has committed when this returns."""
         return await self._ask(self._read_only, lambda conn: action(conn, self.schema, *args, **kwargs))
 
     async def examine(self, work: Callable[[AsyncConnection], Coroutine[Any, Any, T]]) -> T:
-        """Call *work* with an async connection of its own, and return its answer. Errors are those of `look`."""
+        """Call *work* with a new async connection outside the pool, and return its result. Raises like `look`."""
         with refusals(self.schema):
             async with await connect(
                 self._conninfo,
@@ -124,7 +123,7 @@ class DashboardPool:
             ) from None
         held: list[Connection] = []
         work = asyncio.get_running_loop().run_in_executor(self._threads, self._answer, read_only, question, held)
-        work.add_done_callback(self._answered)  # the turn ends with the thread's work, even if the caller has given up
+        work.add_done_callback(self._answered)  # free the slot when the thread is done, even if the caller gave up
         patience_s = 2 * self._statement_timeout_s + self._connect_timeout_s + _GRACE_S
         if not (await asyncio.wait({work}, timeout=patience_s))[0]:
             for conn in held:
@@ -183,7 +182,7 @@ class DashboardPool:
             self._tidying = asyncio.get_running_loop().call_later(_IDLE_S, self._tidy)
 
     async def close(self) -> None:
-        """Close every connection. Questions that are still running get no answer."""
+        """Close every connection, aborting the queries that are still running."""
         self._closed = True
         if self._tidying is not None:
             self._tidying.cancel()

@@ -1,4 +1,4 @@
-"""The connections that handlers borrow for their own transactions.
+"""The connection pools from which handlers borrow for their own transactions.
 
 They are separate from the worker's own connection, so that handlers can never delay the storing of results.
 
@@ -6,10 +6,10 @@ They are separate from the worker's own connection, so that handlers can never d
 
 Async and sync handlers have a pool each. Connections are opened when handlers ask for them.
 
-Always true: a borrowed connection is in a new transaction at READ COMMITTED, and its server accepts writes. A
-connection returns to its pool even if the job is cancelled. After an outage the pools work again as soon as the
-database does: they try twice a second to open connections, for any length of time. A pool's background tasks outlive
-the job that opened the pool, and have none of the job's context variables.
+Always true: a borrowed connection is in a new READ COMMITTED transaction, on a server that accepts writes. It returns
+to its pool even if the job is cancelled. After an outage the pools recover as soon as the database does, because they
+retry twice a second indefinitely. A pool's background tasks outlive the job that opened the pool, and do not inherit
+its context variables.
 
 Elsewhere: the start and the end of a loan (lent_connection.py); the async pool (async_pool.py); what a handler does
 with a connection (worker/transactions.py).
@@ -44,7 +44,7 @@ _Taken = tuple[AsyncLentConnection, AsyncLentConnection]  # the pool's object, a
 
 
 class _OnceASecond(logging.Filter):
-    """Logs each message about these pools at most once a second. Each connection reports every failed try."""
+    """Limits each log message about these pools to once a second, since every failed connection attempt logs one."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -60,14 +60,14 @@ logging.getLogger("psycopg.pool").addFilter(_OnceASecond())
 
 
 class _SyncPool(ConnectionPool[LentConnection]):
-    """A pool that tries to reconnect at a steady pace. The driver's pool doubles its pauses up to minutes."""
+    """A pool that reconnects at a constant interval. psycopg's pool backs off exponentially, up to minutes."""
 
     def schedule_task(self, task: threaded.MaintenanceTask, delay: float) -> None:
         super().schedule_task(task, min(delay, AGAIN_S) if isinstance(task, threaded.AddConnection) else delay)
 
 
 class _Loan:
-    """The block of an async handler."""
+    """The context manager for an async handler's loan."""
 
     __slots__ = ("_conn", "_pool", "_take")
 

@@ -1,7 +1,7 @@
-"""What the blocks of a run have left on a connection, for programs of release 0.2.0. Their next block finds it there.
+"""Compatibility with release 0.2.0: session state persists from one transaction block of a run to its next.
 
-Always true: settings and adapters reach only the run that has made them. Temporary tables and locks cannot be told
-apart by runs, so they last until no run goes on that has borrowed the connection.
+Always true: settings and adapters are visible only to the run that made them. Temporary tables and locks cannot be
+attributed to a run, so they persist until every run that borrowed the connection has finished.
 
 Elsewhere: loans (lent_connection.py); the statements (session_state.py).
 """
@@ -24,11 +24,11 @@ class Borrower(Protocol):
 
 @dataclass(slots=True)
 class LeftByRun:
-    """What is given back to a run.
+    """The session state to restore for a run's next block.
 
     Attributes:
-        custom: The names of the custom settings in its statements.
-        attributes: Those of the driver's object that it has changed.
+        custom: The names of the custom settings that its statements mention.
+        attributes: The attributes of the psycopg connection that it has changed.
     """
 
     custom: set[str] = field(default_factory=set)
@@ -37,15 +37,15 @@ class LeftByRun:
 
 
 def lasts_for_run() -> bool:
-    """Whether the next block of a run finds the session as the last one has left it."""
+    """Whether session state persists between the blocks of a run."""
     return compatibility.is_kept("session_state")
 
 
 def has_lasted(run: Borrower) -> None:
-    """*run* has got a session with something that its last block has left."""
+    """Record that *run* has relied on state from its previous block."""
     compatibility.keeps("session_state", run.job.kind)
 
 
 def going_on(left: dict[Borrower, LeftByRun]) -> dict[Borrower, LeftByRun]:
-    """The part of *left* whose runs may ask for another block."""
+    """Return the entries of *left* whose runs may still open another block."""
     return {run: one for run, one in left.items() if not (run.ended or run.finishing or run.finished)}

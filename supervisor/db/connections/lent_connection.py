@@ -1,14 +1,13 @@
-"""The connections that the pools lend to handlers. A transaction on one costs at most two round trips of the worker.
+"""The connections that the pools lend to handlers. They add at most two round trips to a handler's transaction:
 
-    begin_loan      undo what the last handler has set, begin, and learn whether the server accepts writes
-    commit_after    a last statement of the worker, and the commit. If the statement fails, nothing is committed
+    begin_loan      reset what the last handler has set, begin, and check that the server accepts writes
+    commit_after    the worker's final statement, and the commit. If the statement fails, nothing is committed
 
-If another handler waits for the connection, the start of its loan may travel with the commit.
+If another handler is waiting for the connection, the start of its loan may be sent together with the commit.
 
-Always true: a loan begins with the connection as it was opened: its settings, role, adapters and classes of rows and
-cursors, without temporary tables, cursors, advisory locks, LISTEN and PREPARE. While the loan lasts, `commit()` and
-`rollback()` are refused, and so are these statements. A handler's object for the connection sends nothing after its
-loan.
+Always true: a loan begins with the connection as it was opened: the same settings, role, adapters, and row and cursor
+factories, and no temporary tables, cursors, advisory locks, LISTEN or PREPARE. During the loan, `commit()`,
+`rollback()` and their SQL statements are rejected. The handler's connection object sends nothing after its loan.
 
 Elsewhere: the pools (handler_pools.py); the statements (session_state.py, worker/transactions.py); what is
 different for programs of release 0.2.0 (lasting.py).
@@ -59,16 +58,16 @@ class _Loans:
     watchers: list[statement_hook.Watcher]
     _on_loan = False
     _own = 0  # the id of the pool's object, from the first loan on
-    _borrower = 0  # the id of the handler's object, while that may send
-    _holds = False  # whether the session may hold what a handler has left
+    _borrower = 0  # the id of the handler's object, while it may send statements
+    _holds = False  # whether the session may still have state from a handler
     _last_for: Borrower | None = None
     is_wanted: Callable[[], bool] = bool
     """Says whether another handler waits for this connection."""
     begun_ahead = False
-    """Whether the transaction of the next loan is open. Then it must be lent at once, or closed."""
+    """Whether the next loan's transaction is already open. If so, the connection must be lent at once, or closed."""
 
     def _noting(self) -> PQGen[None]:
-        """Note how the connection was opened."""
+        """Record the initial state of the connection, which each loan restores."""
         self._is_pooled = self.prepare_threshold is None
         self._opened = {name: getattr(self, name) for name in (*_FACTORIES, "prepare_threshold")}
         self._twins = connection_twin.Twins(self) if connection_twin.patch.on else None
@@ -79,7 +78,7 @@ class _Loans:
         if not self._is_pooled:
             self._found = self._settings(*(yield from self._asking(session_state.settings(self._custom))))
             undoing = [*session_state.reset(self._found, self._custom), *session_state.DISCARD]
-            # A transaction of its own: a rollback of the handler must not bring the old settings back.
+            # Reset in a separate transaction, so that a handler's rollback cannot bring the old settings back.
             self._opening = "; ".join(["begin", *undoing, "commit", _BEGIN])
 
     def _settings(self, result: pq.abc.PGresult) -> dict[str, str]:
@@ -126,7 +125,7 @@ class _Loans:
         return self._own not in (0, id(self)) and self._borrower != id(self)
 
     def wait(self, gen: Any, *args: Any, **kwargs: Any) -> Any:
-        """Run *gen* as the driver does, unless it would be outside of the transaction. All that is sent passes here."""
+        """Guard psycopg's `wait`, through which everything is sent, against use outside the loan's transaction."""
         if self._is_returned:
             raise psycopg.ProgrammingError(
                 "the connection of a job's transaction was used after the end of its block, and nothing was sent: "
@@ -159,7 +158,7 @@ class _Loans:
 
     def _beginning(self, run: Borrower | None) -> PQGen[None]:
         if self._is_pooled:
-            # A transaction of its own: the handler may want to send SET TRANSACTION first.
+            # Use a separate transaction, because the handler may need SET TRANSACTION as its first statement.
             results = yield from self._asking("begin", session_state.settings(self._custom), "commit", _BEGIN)
             self._found = self._settings(results[1])
         else:
@@ -168,7 +167,7 @@ class _Loans:
             raise DatabaseUnavailable("the server no longer accepts writes", unsure=False)
 
     def _resuming(self, run: Borrower | None) -> PQGen[_Results]:
-        """Begin a loan in a session that still has what earlier blocks have left."""
+        """Begin a loan in a session that still has state from earlier blocks (lasting.py)."""
         left = self._left = lasting.going_on(self._left)
         if not left:
             return (yield from self._asking(*session_state.LET_GO, self._opening))
@@ -183,24 +182,24 @@ class _Loans:
         return rest
 
     def _closing(self) -> list[str]:
-        """What follows the end of the transaction, in its round trip: afterwards a pooler gives the session away."""
+        """Return the cleanup statements. They share the commit's round trip, as a pooler then reassigns the session."""
         self._left = self._left and lasting.going_on(self._left)
         if self._is_pooled:
             return [*session_state.LET_GO, *session_state.restore(self._found), *session_state.DISCARD]
         return [session_state.HAD_TABLES] if self._left else [*session_state.LET_GO]
 
     def _closed_by(self, results: _Results) -> None:
-        """Take the answers from those of `_closing` on. If one is an error, the end of the session does the rest."""
+        """Check the results of the `_closing` statements. If one failed, close the connection to clean up instead."""
         self._holds = False
         if not results or any(one.status == pq.ExecStatus.FATAL_ERROR for one in results):
             self.pgconn.finish()
-        elif results[0].get_value(0, 0) == b"t":  # a prepared statement may not fit the next table of that name
+        elif results[0].get_value(0, 0) == b"t":  # prepared plans may not fit a later temporary table
             self._opened["prepare_threshold"] = None
 
     def _committing(self, last: Prepared, parameters: Mapping[str, object]) -> PQGen[None]:
         if self.pgconn.pipeline_status or connection_twin.open_blocks(self):
             raise psycopg.ProgrammingError("the transaction cannot end: a savepoint or a pipeline in it is still open")
-        self._borrower = 0  # a task of the handler that waits for the lock would send in the next loan
+        self._borrower = 0  # a handler's task that is waiting for the lock must not send in the next loan
         yield from self._with_parameters(last, parameters) if last.parameters else self._in_one_text(last.text.decode())
 
     def _in_one_text(self, last: str) -> PQGen[None]:
@@ -223,7 +222,7 @@ class _Loans:
             raise_first(self, (yield from execute(session)))
             yield from self._ending("commit")
             return
-        # It is not prepared: the driver removes all prepared statements after a rollback.
+        # Do not prepare the statement: psycopg deallocates all prepared statements after a rollback.
         session.enter_pipeline_mode()
         session.send_query_params(last.text, values)
         for text in (others := ("commit", *self._closing())):
@@ -245,7 +244,7 @@ class _Loans:
         self._closed_by(results[1:])
 
     def _ends(self, *, commit: bool) -> list[Callable[[], Any]]:
-        """The loan is over. Return what has to be called, and on an async connection awaited."""
+        """End the loan. Return the functions to call in order, whose results an async connection must await."""
         self._on_loan, self._borrower = False, 0
         conn: Any = self
         if not self._holds or self.pgconn.status != pq.ConnStatus.OK:
@@ -253,11 +252,11 @@ class _Loans:
         how = "commit" if commit else "rollback"
         if self._is_pooled and not connection_twin.open_blocks(self):
             return [partial(conn._run, self._ending(how))]
-        # The driver must know of a rollback, because of its prepared statements.
+        # Go through psycopg, which must know about a rollback to keep track of its prepared statements.
         return [getattr(conn, how), partial(conn._run, self._ending("select"))]
 
     def _failed_to_end(self, error: psycopg.Error, *, commit: bool) -> None:
-        """A failed rollback is only logged: it would hide its cause."""
+        """Raise the error of a failed commit. Only log a failed rollback, which would mask the original error."""
         if commit:
             raise error
         _log.warning("error ignored in rollback on %s: %s", self, error)
@@ -268,13 +267,13 @@ class _Loans:
 
     @property
     def is_reusable(self) -> bool:
-        """Whether it works, as far as is known, and holds nothing of a handler."""
+        """Whether the connection appears healthy and has no state left from a handler."""
         is_idle = self.pgconn.transaction_status == _IDLE and not self.pgconn.pipeline_status
         return self.begun_ahead or (is_idle and not self._holds)
 
 
 class AsyncLentConnection(_Loans, AsyncServerConnection):
-    """What an `async def` handler gets."""
+    """The connection class that async handlers receive."""
 
     async def configure(self) -> None:
         """Set up a new connection."""
@@ -289,12 +288,12 @@ class AsyncLentConnection(_Loans, AsyncServerConnection):
             await wait_or_close(self, gen)
 
     async def begin_loan(self, patience_s: float, run: Borrower | None) -> Self:
-        """Begin the transaction of a handler, and return the handler's object.
+        """Begin a handler's transaction, and return the handler's connection object.
 
-        If this is cancelled, or takes longer than *patience_s*, it hangs up.
+        If this is cancelled, or takes longer than *patience_s*, the connection is closed.
 
         Raises:
-            psycopg.Error, DatabaseUnavailable: The connection is of no use any more.
+            psycopg.Error, DatabaseUnavailable: The connection is no longer usable.
         """
         if not self.begun_ahead:
             limit = asyncio.get_running_loop().call_later(patience_s, hang_up, self)
@@ -349,7 +348,7 @@ class LentConnection(_Loans, ServerConnection):
             self.wait(gen)
 
     def begin_loan(self, run: Borrower | None) -> Self:
-        """Begin the transaction of a handler, and return the handler's object. Another thread may hang up meanwhile."""
+        """Begin a handler's transaction, and return the handler's object. Another thread may call `hang_up`."""
         self._run(self._beginning(run))
         return self._lend(run)
 
@@ -386,5 +385,5 @@ def _accepts_writes(of_opening: _Results) -> bool:
 
 
 def is_rollback(error: BaseException) -> bool:
-    """Whether *error* is how a handler asks for a rollback of its whole transaction, after which it goes on."""
+    """Whether *error* is a `psycopg.Rollback` of the whole transaction, after which the handler continues."""
     return isinstance(error, psycopg.Rollback) and error.transaction is None

@@ -1,12 +1,11 @@
-"""The connections that the service itself uses.
+"""Opens and manages the supervisor's own database connections.
 
     connect   opens a connection and sets up its session: isolation, time limits, keepalives
     Link      one connection for one purpose; opened when it is needed, replaced when it is broken
 
-One caller at a time uses a link, and the others wait for its lock. Every call has a deadline. If a connection has not
-answered by then, its state is unknown, so it is closed and never used again. It is closed by shutting down the socket.
-The driver would first ask the server to cancel the statement, and a server that is frozen or out of reach does not
-answer that either.
+A link serves one caller at a time, and every call has a deadline. A connection that misses it is in an unknown state,
+so it is discarded by shutting down its socket. psycopg would first send a cancel request, which a frozen or unreachable
+server would not answer either.
 
 Always true:
 
@@ -42,16 +41,16 @@ from supervisor.runtime import direct_hosts, secrets
 T = TypeVar("T")
 
 DatabaseError = psycopg.Error
-"""The error for a statement that the server refuses. Layers that do not import the driver use this name."""
+"""The error for a statement that the server rejects, for layers that do not import the driver."""
 
-# After these errors the server has undone the whole statement, and it may be sent again: serialization failure,
-# deadlock, lock not available, and a statement cancelled by a time limit.
+# After these errors the statement has been rolled back and may be retried: serialization failure, deadlock, lock not
+# available, and statement timeout.
 RETRYABLE: Final = frozenset({"40001", "40P01", "55P03", "57014"})
-# The server runs, but cannot be used: it is read-only (a standby), starts up, shuts down, or has no connection left.
+# The server is up but unusable: it is read-only (a standby), starting, shutting down, or out of connections.
 _WRONG_SERVER: Final = frozenset({"25006", "57P03", "57P01", "57P02", "53300"})
 IDLE_MS: Final = 10_000
 LOGIN_REFUSED: Final = "the server refuses the password"
-"""How the reason of a DatabaseUnavailable begins if the server refuses the password."""
+"""The prefix of `DatabaseUnavailable.reason` when authentication fails."""
 # A failed connection has no SQLSTATE. In any language, libpq puts two spaces between a server's severity and its text.
 _REFUSAL: Final = re.compile(
     r":  |fe_sendauth|certificate (verify|for|file)|does not support SSL|invalid (\w+ value|port)"
@@ -62,16 +61,15 @@ _NOT_NOW: Final = re.compile(
     r"|no more connections|cannot connect to server|server login has been failing|server conn crashed"
     r"|(wait|login)_timeout|shutting down"
 )
-# A role or a database can have other defaults for these settings. Settings that an older server does not know are left
-# out.
+# Override any defaults of the role or the database. Settings that an older server does not know are skipped.
 _LIMITS: Final = {
     "default_transaction_isolation": "read committed",
     "lock_timeout": "0",
     "idle_in_transaction_session_timeout": "0",
     "idle_session_timeout": "0",
     "transaction_timeout": "0",
-    # The server must notice too if this host is lost: it holds our locks until then, and keeps others from recovering
-    # the jobs.
+    # The server must also detect the loss of this host. Until it does, it holds our locks, which keeps other
+    # supervisors from recovering the jobs.
     "tcp_keepalives_idle": "10",
     "tcp_keepalives_interval": "5",
     "tcp_keepalives_count": "3",
@@ -86,9 +84,9 @@ _OWN_FORMS: Final = {
     "bytea_output": "hex",
     "array_nulls": "on",
 }
-# The first column says whether this session belongs to our connection alone. If it does, the second column sets it up.
-# Behind a pooler it does not. There the third column sets only what a pooler keeps for each client, and only if the
-# role's default does not fit.
+# Column 1 says whether the connection is direct, so that the session is ours alone. If so, column 2 applies our
+# settings. Column 3 is for poolers: it sets only parameters that a pooler tracks per client, and only if the role's
+# default is wrong.
 _SETUP: Final = """
 select %(direct)s or pg_backend_pid() = %(pid)s::int,
        (select count(set_config(s.name, s.value, false))
@@ -104,9 +102,9 @@ select set_config('default_transaction_read_only', 'on', false) where %(direct)s
 
 
 def service_conninfo(conninfo: str, application_name: str, connect_timeout_s: float) -> str:
-    """Add to *conninfo* what a long-lived connection needs. Values that the user has set stay.
+    """Add defaults for a long-lived connection to *conninfo*. The user's values win, except for client_encoding.
 
-    Keepalives and the TCP user timeout detect within half a minute that the other side is lost.
+    Keepalives and the TCP user timeout detect a lost peer within half a minute.
     """
     wanted = {
         "application_name": application_name,
@@ -140,7 +138,7 @@ async def answered(conn: AsyncConnection, work: Awaitable[T], patience_s: float)
 
 
 async def connect(conninfo: str, *, statement_timeout_s: float, connect_timeout_s: float) -> ServiceConnection:
-    """Open an autocommit connection for the service, to the server that accepts writes.
+    """Open an autocommit connection for the supervisor, to the server that accepts writes.
 
     Args:
         connect_timeout_s: The time limit for each host in the address.
@@ -178,7 +176,7 @@ def connect_sync(conninfo: str, *, statement_timeout_s: float) -> Connection:
 
 
 def why_not(error: psycopg.Error) -> str:
-    """Say why there is no connection. If the password was refused, also say what to do."""
+    """Describe a connection failure. If authentication failed, add advice."""
     reason = first_line(error)
     if "authentication failed" not in reason:
         return reason
@@ -196,9 +194,9 @@ def why_not(error: psycopg.Error) -> str:
 
 
 def is_outage(error: Exception) -> bool:
-    """Whether *error* can pass by itself: no server has answered, or one has said that it takes no connection now.
+    """Whether *error* is a transient outage: no server responded, or one is temporarily rejecting connections.
 
-    Any other refusal needs a change of the settings, such as that of a password or of the name of a database.
+    Other failures, such as a wrong password or database name, need a change of configuration.
     """
     if not isinstance(error, DatabaseUnavailable):
         return False
@@ -206,11 +204,11 @@ def is_outage(error: Exception) -> bool:
 
 
 async def set_up(conn: AsyncConnection, statement_timeout: str) -> None:
-    """Set the limits of a session that handlers borrow. Formats of values are left to the handlers.
+    """Set the timeouts of a session that handlers borrow. Value formats such as DateStyle are left unchanged.
 
-    Nothing is set behind a pooler. There each transaction may run in another session: other clients would get our
-    settings and prepared statements, and we would miss them. A pooler is recognised by the process id that it reports,
-    which is not the one of the session. For exceptions see runtime/direct_hosts.py.
+    Nothing is set behind a pooler, where each transaction may use another session: our settings and prepared statements
+    would leak to other clients, and be missing for us. A pooler is detected by its reported process id, which differs
+    from the session's. For exceptions see runtime/direct_hosts.py.
     """
     await _set_up(conn, statement_timeout, own=False)
 
@@ -251,7 +249,7 @@ def _see_pooler(conn: AsyncConnection | Connection, row: tuple[Any, ...] | None)
 
 
 def is_pooled(conn: AsyncConnection | Connection) -> bool:
-    """Whether other clients may get the session of *conn*, which was set up here. Then nothing may be left in it."""
+    """Whether *conn*, which this module has set up, goes through a pooler. If so, it must leave no session state."""
     return conn.prepare_threshold is None
 
 
@@ -275,11 +273,11 @@ async def check_writable(conn: AsyncConnection) -> None:
 
 
 class Link:
-    """One connection, which is kept as long as it works.
+    """One connection, which is opened on demand and replaced when it breaks.
 
     Args:
-        statement_timeout_s: How long the server may work on one statement. The link waits longer for the answer: twice
-            as long, but at most 2 s more. Then it closes the connection.
+        statement_timeout_s: The server's statement timeout. The link waits twice as long for a response, but at most
+            2 s longer, and then closes the connection.
     """
 
     def __init__(self, conninfo: str, *, name: str, statement_timeout_s: float, connect_timeout_s: float) -> None:
@@ -355,7 +353,7 @@ class Link:
         return result
 
     async def _judge(self, conn: AsyncConnection, error: psycopg.Error) -> Exception | None:
-        """The error to raise for *error*; None if the server has only refused the statement."""
+        """Translate *error*, dropping the connection if necessary. Return None if the original should be raised."""
         if error.sqlstate == "QS001":
             return SessionClosed(first_line(error))
         if error.sqlstate in _WRONG_SERVER or conn.closed or conn.broken or error.sqlstate is None:
@@ -382,9 +380,8 @@ class Link:
 async def in_transaction(conn: ServiceConnection, work: Callable[[ServiceConnection], Awaitable[T]]) -> T:
     """Run *work* in one transaction on *conn*. To be used with Link.call.
 
-    Between two statements the server waits at most IDLE_MS. If a process is stopped or loses its network in the middle
-    of a transaction, it must not keep sessions and jobs locked: the reaper skips locked rows, so no other process could
-    free them.
+    The server ends the transaction if it is idle for IDLE_MS. Otherwise a frozen or disconnected process could keep
+    sessions and jobs locked, and since reaping skips locked rows, no other process could recover them.
     """
     async with conn.transaction():
         await conn.execute("select set_config('idle_in_transaction_session_timeout', %s, true)", (str(IDLE_MS),))

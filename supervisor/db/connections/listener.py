@@ -2,14 +2,14 @@
 
     connecting -> listening -> (probe fails, connection breaks) -> connecting ...
 
-After each LISTEN, before it waits for notifications, the listener calls its owner, which then polls the database. This
-finds jobs that were enqueued while there was no listening connection.
+After each LISTEN, the listener calls its owner, which polls the database for jobs that were enqueued while nothing was
+listening.
 
-A self-test sends one notification over the address of the queue, as producers do, and waits for it. A pooler in
-transaction mode accepts LISTEN, but then delivers only notifications that the listening connection sends itself. An
-address of another database delivers none.
+A self-test sends one notification through the queue's URL, as producers do, and waits for it. This detects a pooler in
+transaction mode, which accepts LISTEN but delivers only the connection's own notifications. It also detects a URL that
+points to another database.
 
-Always true: `run` ends only when it is cancelled. A broken connection is never used again. A regular probe finds a
+Always true: `run` returns only by cancellation. A broken connection is never reused. A regular probe detects a
 half-open connection, even if keepalives do not, and a server that no longer accepts writes.
 
 Elsewhere: what a notification means (parent/dispatch/waker.py).
@@ -56,8 +56,8 @@ async def listen(conn: AsyncConnection, name: str) -> int:
 async def unlisten(conn: AsyncConnection, name: str, session: int) -> None:
     """Undo `listen` behind a pooler, in the session with the process id *session*.
 
-    The pooler keeps that session open and may give us another one for each transaction, so this tries several times.
-    Otherwise the pooler would receive each notification, and log a warning, for as long as it keeps the session.
+    The pooler may assign another session to each transaction, so this retries until it reaches the right one. Otherwise
+    the pooler would log a warning for every notification, for as long as it keeps the session.
     """
     words = sql.SQL("unlisten {}; select pg_backend_pid()").format(sql.Identifier(name))
     for _ in range(_TRIES):
@@ -74,12 +74,12 @@ async def listening(conn: AsyncConnection, name: str, patience_s: float) -> Asyn
         yield
     finally:
         if is_pooled(conn) and not conn.closed:
-            with contextlib.suppress(psycopg.Error, TimeoutError):  # it is lost, and the block's own end says more
+            with contextlib.suppress(psycopg.Error, TimeoutError):  # do not mask the block's own error
                 await answered(conn, unlisten(conn, name, session), patience_s)
 
 
 async def leads_elsewhere(conn: AsyncConnection, of_queue: AsyncConnection, schema: str) -> str | None:
-    """Where *conn* leads, in words, if that is not the database of the connection *of_queue*."""
+    """Describe where *conn* points if that is not the database of *of_queue*. Otherwise return None."""
     found, wanted = [await answered(one, identity_async(one, schema), PING_TIMEOUT_S) for one in (conn, of_queue)]
     return found.instead_of(wanted)
 
@@ -97,15 +97,15 @@ class Listener:
     """Listens on the channel of a schema, and reconnects whenever the connection is lost.
 
     Args:
-        on_notice: Called with the text of each notification.
-        on_listening: Awaited each time LISTEN has become active, before the first wait. It should look for work.
+        on_notice: Called with the payload of each notification.
+        on_listening: Awaited each time LISTEN has become active, before the first wait. It should poll for jobs.
         on_lost: Called with the reason each time the connection is lost or cannot be opened.
-        on_deaf: Called when the self-test's notification did not arrive. The cause is `elsewhere`, or a pooler.
+        on_deaf: Called when the self-test fails. The cause is `elsewhere`, or a pooler.
         suffix: Added to the name of the schema's channel.
-        queue_at: The address of the queue, if *conninfo* is one only for LISTEN.
+        queue_at: The queue's connection string, if *conninfo* is a separate one for LISTEN.
 
     Attributes:
-        elsewhere: Where *conninfo* leads, in words, if the last self-test has found another database there.
+        elsewhere: A description of where *conninfo* points, if the last self-test found another database there.
     """
 
     def __init__(
@@ -186,7 +186,7 @@ class Listener:
             await answered(conn, check_writable(conn), PING_TIMEOUT_S)
 
     async def _deliver_for(self, seconds: float, conn: AsyncConnection) -> None:
-        """Deliver notifications for so many *seconds*, directly in the callback that reads them: jobs wait for it."""
+        """Deliver notifications for *seconds*, directly from the socket's read callback to minimize latency."""
         loop = asyncio.get_running_loop()
         ended: asyncio.Future[None] = loop.create_future()
         pgconn, descriptor = conn.pgconn, conn.fileno()

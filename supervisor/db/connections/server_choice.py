@@ -1,16 +1,16 @@
-"""Connect to the server that accepts writes, among all servers that an address names.
+"""Connects to the writable server among the hosts of a connection string.
 
     address --read again from its file--> one attempt per host and IP address --> the first server that accepts writes
 
-The driver has an option for this, `target_session_attrs=read-write`. But it relies on what the server reports when the
-connection is opened. A pooler repeats the report of its own first connection. So after a promotion it still reports a
-standby, until it is reloaded. Therefore each server is asked by a statement here.
+libpq's `target_session_attrs=read-write` relies on what the server reports at connection time. A pooler repeats the
+report from its own first connection, so after a promotion it reports a standby until it is reloaded. This module
+therefore queries each server instead.
 
-Always true: each attempt has the whole `connect_timeout`, so a host that does not answer takes no time from the next
-one. If a server has not answered or refuses writes, it is tried last for a minute. An address that came from a file is
-read again for each connection, because passwords and tokens may change while the service runs.
+Always true: each attempt gets the whole `connect_timeout`, so an unresponsive host takes no time from the next one. A
+server that was unreachable or read-only is tried last for a minute. A connection string from a file is read again for
+each connection, because passwords and tokens may be rotated.
 
-Elsewhere: the settings of a session (link.py); where an address comes from (settings/, runtime/secrets.py).
+Elsewhere: the settings of a session (link.py); where a connection string comes from (settings/, runtime/secrets.py).
 """
 
 import asyncio
@@ -53,11 +53,11 @@ class _Target(NamedTuple):
 
 
 class ServerConnection(Connection[tuple[Any, ...]]):
-    """The driver's connection, but to the server that accepts writes."""
+    """A psycopg connection that selects the writable server."""
 
     @classmethod
     def connect(cls, conninfo: str = "", **options: Any) -> Self:
-        """Connect as the driver does. If the address demands a server that accepts writes, each server is asked."""
+        """Connect like psycopg. If *conninfo* requires a writable server, query each candidate to find it."""
         target, options = _target(conninfo, options)
         errors: list[psycopg.Error] = []
         for attempt in _in_order(conninfo_attempts(target.parameters)):
@@ -90,7 +90,7 @@ class AsyncServerConnection(AsyncConnection[tuple[Any, ...]]):
         errors: list[psycopg.Error] = []
         for attempt in _in_order(await conninfo_attempts_async(target.parameters)):
             try:
-                # The driver's time limit covers only the connecting. This one covers the question about writes too.
+                # psycopg's timeout covers only connecting. This one also covers the query for writability.
                 async with asyncio.timeout(target.timeout_s + 1):
                     conn = await cancellably(super().connect(make_conninfo("", **attempt), **options))
                     _opened.add(conn)
@@ -120,7 +120,7 @@ class AsyncServerConnection(AsyncConnection[tuple[Any, ...]]):
 
 
 def open_sockets() -> list[int]:
-    """The descriptors of all such connections that this process has open."""
+    """Return the file descriptors of this process's open connections of these two classes."""
     return [conn.fileno() for conn in list(_opened) if not conn.closed]
 
 
@@ -147,7 +147,7 @@ def _keywords() -> frozenset[str]:
 
 
 def _renewed(parameters: dict[str, Any]) -> dict[str, Any]:
-    """If the address came from a file, replace its first content in *parameters* by the file's present content."""
+    """If the connection string came from a file, replace its original values in *parameters* with the current ones."""
     for source in secrets.sources():
         first = {key: value for key, value in conninfo_to_dict(source.first).items() if key != "client_encoding"}
         if first.items() <= parameters.items():

@@ -1,4 +1,4 @@
-"""The connection class of the service. It changes two things of the driver's connection:
+"""The connection class for the supervisor's own statements. It differs from psycopg's in two methods:
 
     wait     If the caller is cancelled while it waits for an answer, the connection is closed at once, without a
              message to the server. The driver would also wake up ten times a second while it waits; this does not.
@@ -8,7 +8,7 @@
 Always true: if a caller stops waiting for an answer, the connection is closed. If the server no longer knows a prepared
 statement, or its plan is no longer valid, the next call prepares it again.
 
-Elsewhere: which server it leads to (server_choice.py); who opens and replaces connections (link.py); statements
+Elsewhere: choosing the server (server_choice.py); opening and replacing connections (link.py); statements
 (db/statements.py).
 """
 
@@ -42,7 +42,7 @@ _TEXTS: Final = ("text", "varchar", "name", "bpchar")
 
 
 def hang_up(conn: AsyncConnection | Connection) -> None:
-    """Close the socket of *conn* without asking the server. A caller that waits for an answer gets an error at once."""
+    """Shut down the socket of *conn* without notifying the server. A caller waiting for a response fails at once."""
     with suppress(psycopg.Error, OSError), socket.socket(fileno=socket.dup(conn.fileno())) as sock:
         sock.shutdown(socket.SHUT_RDWR)
 
@@ -64,7 +64,7 @@ async def wait_or_close(
 
 
 class _AnyText(Loader):
-    """Reads text as UTF-8. An invalid byte becomes `\\xfc`. JSON has no such escape, so such a payload is refused."""
+    """Decodes text as UTF-8. An invalid byte becomes `\\xfc`, which is not valid JSON, so the payload is rejected."""
 
     format = pq.Format.BINARY
 
@@ -135,10 +135,10 @@ class ServiceConnection(AsyncServerConnection):
         return self._transformer.load_rows(0, result.ntuples, tuple)
 
     async def _any_bytes(self, statement: Prepared, values: list[bytes | None]) -> pq.abc.PGresult:
-        """Run *statement* again if its answer has text that is not UTF-8. The server has undone the first run.
+        """Rerun *statement* after it failed, and was rolled back, because its result had text that is not UTF-8.
 
-        A SQL_ASCII database stores any byte. But if the client has an encoding, the server raises an error instead of
-        sending an invalid byte. So the client gives up its encoding for this statement.
+        A SQL_ASCII database stores any byte, but refuses to send invalid ones to a client that declares an encoding. So
+        the client encoding is switched to SQL_ASCII for this statement.
         """
         for oid in _TEXTS:
             self.adapters.register_loader(oid, _AnyText)

@@ -1,11 +1,11 @@
-"""What a handler can leave in a session of PostgreSQL, and the statements that take it away.
+"""SQL for inspecting and resetting the session state that a handler can leave behind.
 
     a session of our own    each loan begins with the settings that the session had when it was opened
     behind a pooler         each loan ends with the settings that it has found, before the pooler gets the session back
     the caller's session    each block ends like that too, but the caller's own cursors, tables and locks stay
 
-Locks of the session and LISTEN end with the loan in all cases, because they would hold up others. So does PREPARE,
-which survives a rollback and would make the next job fail.
+Advisory locks and LISTEN always end with the loan, because they would block others. So does PREPARE, which survives a
+rollback and would make the next job fail.
 
 Elsewhere: when these statements are sent (lent_connection.py, db/queries/commits.py); programs of 0.2.0 (lasting.py).
 """
@@ -16,11 +16,11 @@ from typing import Final
 from psycopg.sql import quote
 
 HAD_TABLES: Final = "select pg_my_temp_schema() <> 0"
-"""Asks whether the session has had temporary tables."""
+"""A query for whether the session has had temporary tables."""
 DEALLOCATIONS: Final = (
     "select 'deallocate ' || pg_catalog.quote_ident(name) from pg_catalog.pg_prepared_statement() where from_sql"
 )
-"""Asks for the statements that would undo each PREPARE. `deallocate all` would also remove the driver's statements."""
+"""A query that generates a DEALLOCATE for each PREPARE. `deallocate all` would also remove psycopg's statements."""
 _DEALLOCATE: Final = f"do $$ declare one text; begin for one in {DEALLOCATIONS} loop execute one; end loop; end $$"
 LET_GO: Final = (f"{HAD_TABLES}, pg_advisory_unlock_all()", "unlisten *", _DEALLOCATE)
 DISCARD: Final = ("close all", "discard temp")
@@ -37,7 +37,7 @@ select 'drop ' || o.type || ' if exists ' || o.identity || ' cascade'
    and not exists (select from pg_catalog.pg_depend part
                     where (part.classid, part.objid, part.objsubid, part.deptype) = (d.classid, d.objid, 0, 'i'))
 """
-"""Asks for the statements that would end each cursor, LISTEN and temporary object."""
+"""A query that generates the statements to remove each cursor, LISTEN and temporary object."""
 
 UNLOCKS: Final = """
 select 'select pg_advisory_unlock' || case l.mode when 'ShareLock' then '_shared(' else '(' end
@@ -45,7 +45,7 @@ select 'select pg_advisory_unlock' || case l.mode when 'ShareLock' then '_shared
                           else l.classid::integer || ', ' || l.objid::integer end || ')'
   from pg_catalog.pg_locks l where l.locktype = 'advisory' and l.pid = pg_backend_pid()
 """
-"""Asks for those that would end each advisory lock."""
+"""A query that generates the statements to release each advisory lock."""
 
 _USER: Final = "session_authorization"
 _CHANGED: Final = """
@@ -56,14 +56,14 @@ where source = 'session' and (context = 'user' or has_parameter_privilege(sessio
 
 
 def setters(*, always: bool) -> str:
-    """Asks for the source of the functions that may set something: *always*, or if a trigger runs at each login."""
+    """Return a query for the source of functions that may change settings: *always*, or if a login trigger exists."""
     at_login = "exists (select from pg_catalog.pg_event_trigger where evtevent = 'login')"
     return f"select prosrc from pg_catalog.pg_proc where oid >= 16384 and prosrc ~* 'set' and ({always} or {at_login})"
 
 
 def settings(custom: Iterable[str]) -> str:
-    """Asks for the name and the value of all that the session has set. PostgreSQL does not list those of *custom*."""
-    # The role comes last: it may not have the right to set the others.
+    """Return a query for the settings that the session has changed, and for *custom* ones, which are not listed."""
+    # The role is restored last, because it may lack the privilege to set the others.
     return f"""
     select name, setting {_CHANGED}
     union all select name, coalesce(current_setting(name, true), '') from unnest({_array(custom)}) as name
@@ -74,18 +74,18 @@ def settings(custom: Iterable[str]) -> str:
 
 
 def reset(opened: Mapping[str, str], custom: Iterable[str]) -> list[str]:
-    """Gives a session of our own the settings *opened* again."""
+    """Return the statements that reset one of our own sessions to the settings *opened*."""
     unset = {_USER, *(name for name in custom if opened.get(name) == "")}
     calls = [f"set_config({quote(name)}, {quote(value)}, false)" for name, value in opened.items() if name not in unset]
     return ["reset session authorization", "reset role", "reset all", f"select {', '.join(calls)}"]
 
 
 def restore(found: Mapping[str, str], *, local: bool = False) -> list[str]:
-    """Gives another's session the settings *found* again: with *local*, until the end of its transaction.
+    """Return the statements that restore the settings *found* in a shared session; with *local*, for the transaction.
 
-    `reset all` would take its custom settings away.
+    `reset all` would also remove its custom settings.
     """
-    # An extension that was loaded since would refuse an empty text.
+    # An extension that has been loaded in the meantime would reject an empty string.
     value = "case when value <> '' or strpos(name, '.') = 0 then value end"
     return [
         f"select set_config('{_USER}', {quote(found[_USER])}, {local}), set_config('role', 'none', {local})",

@@ -1,4 +1,4 @@
-"""Connections that the parts of a supervisor share.
+"""A small, elastic set of connections that the parent's tasks share.
 
     SharedLinks     a connection for each call that is under way, up to a limit; a single one when it is quiet
     PriorityLink    for urgent calls: uses a shared connection if one is free, otherwise a connection of its own
@@ -52,10 +52,10 @@ class SharedLinks:
         return next((link for link in self._links if link.open and not link.busy), None)
 
     async def soon_free(self) -> Link | None:
-        """An open link that no call uses now or in a moment. None if all stay in use.
+        """Return an open link that is free or becomes free within a moment, or None.
 
-        Short statements often overlap for a moment. A new connection for each such case would then stay open for a
-        while.
+        Short statements often overlap briefly. Waiting avoids opening an extra connection each time, which would then
+        stay open for a while.
         """
         for _ in range(_LOOKS):
             if (link := self.free()) is not None or not any(one.open for one in self._links):

@@ -1,1 +1,1 @@
-"""The PostgreSQL that comes with the package, for a laptop and for `supervisor demo`."""
+"""The embedded PostgreSQL server, for local development and `supervisor demo`."""

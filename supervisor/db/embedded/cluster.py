@@ -1,4 +1,4 @@
-"""One PostgreSQL cluster on disk. The programs of the extra `embedded` create it and run it.
+"""Creates, starts and stops one PostgreSQL cluster, using the programs of the extra `embedded`.
 
     make (initdb, once) -> start (pg_ctl, or find it running) -> stop
 
@@ -63,7 +63,7 @@ class Cluster:
         return self.home / "postgres.log"
 
     def make(self) -> None:
-        """Create the cluster if there is none. It gets its final name last, so a killed initdb leaves no broken one."""
+        """Create the cluster if necessary. It is renamed into place last, so a killed initdb leaves no broken one."""
         if (made := self.data / "PG_VERSION").exists():
             if (found := made.read_text().strip()) != str(self.version):
                 raise SettingsInvalid(
@@ -80,7 +80,7 @@ class Cluster:
         fresh.rename(self.data)
 
     def start(self) -> bool:
-        """Return True if it ran already, False if this call started it."""
+        """Start the server if necessary. Return whether it was already running."""
         began = time.monotonic()
         deadline = began + START_DEADLINE_S
         while True:
@@ -117,12 +117,11 @@ class Cluster:
                 self.socket_dir.rmdir()
 
     def postmaster(self) -> int | None:
-        """Return the pid of this cluster's living postmaster, or None.
+        """Return the pid of this cluster's running postmaster, or None.
 
-        A killed postmaster leaves its pid file behind. The pid in it may now belong to another program (this is common
-        in containers, where pids are small) or to a zombie. Then PostgreSQL would refuse to start. So this method
-        overwrites the pid with an impossible one. It keeps the file, because the file also names the shared memory. By
-        that the new postmaster detects backends of the old one that still write.
+        A killed postmaster leaves its pid file behind. If the pid now belongs to a zombie or another program, as is
+        common in containers, PostgreSQL would refuse to start. So this overwrites it with an impossible pid. The file
+        is kept because it identifies the shared memory, through which a new postmaster detects surviving backends.
         """
         file = self.data / "postmaster.pid"
         try:

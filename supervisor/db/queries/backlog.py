@@ -1,4 +1,4 @@
-"""The history of each queue's backlog, which is the number of its due jobs.
+"""Records and reads the history of each queue's backlog (its number of due jobs).
 
     supervisors --record, while jobs are due--> ring buffers in the table figure --samples--> the dashboard
 
@@ -54,14 +54,14 @@ class BacklogSize(NamedTuple):
 
 
 class BacklogSample(NamedTuple):
-    """What was recorded in one period. Period 0 is the oldest one that was asked for."""
+    """The backlogs recorded in one period. Period 0 is the oldest one requested."""
 
     period: int
     age_s: float
     sizes: Mapping[str, int]
 
     def size(self, queue: str) -> BacklogSize | None:
-        """The backlog of *queue*. None if it was left out for larger ones."""
+        """The backlog of *queue*, or None if it is unknown because only the largest MOST_QUEUES were recorded."""
         if queue not in self.sizes and len(self.sizes) > MOST_QUEUES:
             return None
         jobs = self.sizes.get(queue, 0)

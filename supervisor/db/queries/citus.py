@@ -1,6 +1,6 @@
-"""What Citus means for the queue of a database, and where it keeps the rows of a tenant.
+"""Queries about Citus: how it affects the queue, and which node stores a tenant's rows.
 
-Elsewhere: what a migration does about it (schema/citus.py).
+Elsewhere: how migrations handle Citus (schema/citus.py).
 """
 
 from __future__ import annotations

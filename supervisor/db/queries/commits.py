@@ -1,10 +1,10 @@
-"""What a commit does, for a handler whose transactions are savepoints; and a guard against real commits.
+"""Emulates commits for a handler whose transactions are savepoints, as in tests, and guards against real commits.
 
     before = note()  -->  the handler's block  -->  as_at_commit(before)
 
-As at a commit, deferred constraints are checked. The block's settings, cursors, temporary objects and advisory locks of
-the session end, because a worker resets its connection too. Other locks cannot end: PostgreSQL frees them only with the
-whole transaction.
+As at a commit, deferred constraints are checked. The block's settings, cursors, temporary objects and session-level
+advisory locks are removed, as a worker would do. Other locks remain, because PostgreSQL releases them only with the
+outer transaction.
 
 Elsewhere: the caller (inline/savepoints.py); the statements for the session (db/connections/session_state.py).
 """
@@ -22,14 +22,14 @@ from supervisor.db.connections.session_state import DEALLOCATIONS, LEFTOVERS, UN
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
 
-# A commit runs the query of a cursor WITH HOLD, and this one fails. Unlike a deferred constraint it needs no rights,
-# and SET CONSTRAINTS does not set it off.
+# A commit evaluates the query of a cursor WITH HOLD, and this one fails. Unlike a deferred constraint, it needs no
+# privileges, and SET CONSTRAINTS does not trigger it.
 _NEVER_COMMIT: Final = """
 declare supervisor_never_commit cursor with hold for
 select ('COMMIT is refused: this job runs in a transaction that is not its own' || left(random()::text, 0))::integer
 """
 
-# No statement puts constraints back into their initial mode, so those that begin as immediate are named.
+# No statement restores the initial mode of all constraints, so the initially immediate ones are listed by name.
 _CHECK: Final = """
 do $$
 declare
@@ -53,12 +53,12 @@ $$
 
 
 class BeforeBlock(NamedTuple):
-    """The session at the start of a block.
+    """The state of the session at the start of a block.
 
     Attributes:
-        leftovers: The statements that would end its cursors, its LISTEN and its temporary objects.
-        unlocks: Those that would end its advisory locks.
-        sound: False if a deferred constraint is violated already, which is not the block's fault.
+        leftovers: The statements that would remove its cursors, LISTENs and temporary objects.
+        unlocks: The statements that would release its advisory locks.
+        sound: False if a deferred constraint is already violated, which is not the block's fault.
         prepared: The statements that would undo each PREPARE.
     """
 
@@ -80,7 +80,7 @@ def allow_commit() -> Operation[None]:
 
 
 def commit_problem() -> Operation[str | None]:
-    """Check the deferred constraints, and run the deferred triggers. Returns their error, which aborts nothing."""
+    """Check deferred constraints and run deferred triggers. Return any error, without aborting the transaction."""
     try:
         yield Block(_check())
     except Exception as error:  # a trigger may raise any error, and Django wraps it
@@ -98,7 +98,7 @@ def setters() -> Operation[list[str]]:
 
 
 def note(custom: Iterable[str]) -> Operation[BeforeBlock]:
-    """Note the state of the session. PostgreSQL does not list settings such as `app.tenant`: *custom* names them."""
+    """Capture the session's state. *custom* names settings such as `app.tenant`, which PostgreSQL does not list."""
     settings = {row[0]: row[1] for row in (yield Statement(session_state.settings(custom)))}
     [(defers,)] = yield Statement("select exists (select from pg_catalog.pg_trigger where tgdeferrable)")
     sound = not defers or (yield from commit_problem()) is None
@@ -114,14 +114,14 @@ def as_at_commit(before: BeforeBlock) -> Operation[None]:
 
 
 def after_commit(before: BeforeBlock, own_session: Statement) -> Operation[None]:
-    """Reset the session after a block that was a real transaction. A pooler has given it away by then."""
+    """Reset the session after a block that really committed, unless a pooler has already reassigned it."""
     [(is_own,)] = yield own_session
     if is_own:
         yield from _reset(before, local=False)
 
 
 def unlock(before: BeforeBlock) -> Operation[None]:
-    """End the advisory locks and the prepared statements that a block has left. They outlast a rollback too."""
+    """Remove the advisory locks and prepared statements that a block has left. These survive a rollback."""
     if lasts_for_run():
         return
     for one in (yield from _listed(DEALLOCATIONS)) - before.prepared:
@@ -130,7 +130,7 @@ def unlock(before: BeforeBlock) -> Operation[None]:
     while left := (yield from _listed(UNLOCKS)) - kept:  # a lock may be held several times
         for one in left:
             [(was_held,)] = yield Statement(one)
-            if not was_held:  # it is a lock of the transaction
+            if not was_held:  # a transaction-level lock, which cannot be released
                 kept.add(one)
 
 

@@ -1,4 +1,4 @@
-"""The statements that correct a stored job, as operations for any connection.
+"""The statements that edit a stored job (`correct_job`), as operations for any connection.
 
 Elsewhere: what they do (functions/083_edit_job.sql); their order (control/correction.py).
 """

@@ -1,4 +1,4 @@
-"""What the dashboard reads beside lists of jobs. Its cost does not depend on how many jobs there are.
+"""The dashboard's queries, other than lists of jobs. Their cost does not depend on the number of jobs.
 
     workers, named, holder      which worker runs which job
     lines      how many jobs ended in which way, for each minute
@@ -111,5 +111,5 @@ def lines(conn: Connection, schema: str, *, minutes: int, queues: Iterable[str] 
 
 
 def look(conn: Connection, schema: str, *, seconds: float) -> None:
-    """Tell all supervisors that a page is being watched for so many *seconds*. They then report at once what runs."""
+    """Tell all supervisors that a page is being watched for *seconds*, so that they report running jobs at once."""
     conn.execute(statement("look", schema), {"seconds": seconds})

@@ -1,10 +1,10 @@
-"""The state of the database: sizes, dead rows, bloat, and what holds vacuum back.
+"""Queries for the health of the database: sizes, dead rows, bloat, and whatever holds back vacuum.
 
-The parent uses this for /metrics at regular times. The doctor and the dashboard use it too.
+The parent runs them regularly for /metrics. The doctor and the dashboard use them too.
 
-Always true: the statements read only statistics and catalogs, so a queue of ten million jobs costs no more than a
-small one. No answer holds the text of a query or the data of a job. Sizes and bloat are estimates from the server's
-statistics. They show that something grows, but they are not exact.
+Always true: the statements read only statistics and catalogs, so a queue of ten million jobs costs no more than a small
+one. No result contains query text or job data. Sizes and bloat are estimates from the server's statistics, good enough
+to show growth.
 
 Elsewhere: numbers of jobs (depths.py); connections (db/connections/link.py).
 """
@@ -52,7 +52,7 @@ class SnapshotHolder:
 
     @property
     def owner(self) -> str:
-        """One of five words: "supervisor" for a session of this service, otherwise the kind."""
+        """A label: "supervisor" for one of our own sessions, otherwise the kind."""
         return "supervisor" if self.kind is HolderKind.SESSION and self.name.startswith(OURS) else str(self.kind)
 
 

@@ -1,4 +1,4 @@
-"""Asks what is behind an address: which database, which schemas its connections see, and whether its queue is used."""
+"""Identifies the database behind a connection string, its search path, and whether its queue is in use."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ _ANY_JOB: Final = "select 1 from {schema}.job limit 1"
 
 
 class BehindAddress(NamedTuple):
-    """What is behind an address.
+    """The result of `identify`.
 
     Attributes:
-        schemas: Those of its search_path.
-        in_use: Whether it has a queue that this role may use, and that has jobs or has been run by a service.
+        schemas: The schemas in its search_path.
+        in_use: Whether it has a queue that this role may use, and that has jobs or has been run by a supervisor.
     """
 
     identity: naming.DatabaseIdentity

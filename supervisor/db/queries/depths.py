@@ -1,12 +1,12 @@
 """Counts the jobs of each queue, for /metrics, `supervisor status`, the dashboard and Django's admin.
 
-Each status has a budget of rows, which the lanes share. If few lanes use up their share, these get all of it. Due jobs
-beyond the budget are estimated from a sample of the table.
+Each status has a budget of rows, which the lanes share. If only a few lanes exhaust their share, they are counted again
+with the whole budget. Due jobs beyond the budget are estimated from a sample of the table.
 
-Always true: a count is exact, or `at_least` names it, or it is None. A queue of ten million jobs costs no more than a
-small one. Plans are pinned, so missing or old statistics cannot turn a statement into a table scan.
+Always true: a count is exact, a lower bound listed in `at_least`, or None. A queue of ten million jobs costs no more
+than a small one. Plans are pinned, so missing or stale statistics cannot turn a statement into a table scan.
 
-Elsewhere: how one supervisor counts for all (figures.py).
+Elsewhere: sharing counts between supervisors (figures.py).
 """
 
 from collections.abc import Callable, Generator
@@ -25,7 +25,7 @@ LEAST_COUNTED: Final = 100
 MOST_COUNTED_IN_ALL: Final = 200_000
 """The most jobs of one status that are counted in all lanes together, unless there are thousands of lanes."""
 _SAMPLED_PAGES: Final = 1_024
-_LEAST_PAGES: Final = 8  # with due jobs of a queue; fewer give no useful estimate
+_LEAST_PAGES: Final = 8  # sampled pages with due jobs of a queue; fewer give no useful estimate
 PLANS: Final = (
     "select set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true), "
     "set_config('enable_sort', 'off', true), set_config('jit', 'off', true)"
@@ -34,7 +34,7 @@ PLANS: Final = (
 
 
 def hasty_plans(patience_s: float = 2.0) -> bytes:
-    """PLANS, with a time limit of at most half the session's. A longer wait would be taken for an outage."""
+    """Return PLANS with a timeout of at most half the session's. A longer wait would be mistaken for an outage."""
     half = "500 * nullif(extract(epoch from current_setting('statement_timeout')::interval), 0)"
     return f"{PLANS}, set_config('statement_timeout', ceil(least({patience_s * 1000}, {half}))::text, true)".encode()
 
@@ -45,13 +45,13 @@ class Depth:
 
     Attributes:
         scheduled: Jobs that are due later, and wait for nothing else.
-        waiting: Jobs in a step, at a gate or with a closed need. None if counting took too long; so is running.
-        later_at_gates: Those of them that are at a gate, and due later too.
+        waiting: Jobs that wait in a step, at a gate or for a dependency. None, like `running`, if counting timed out.
+        later_at_gates: The waiting jobs that are at a gate and also due later.
         oldest_due_s: How many seconds the first due job has waited.
         oldest_running_s: How many seconds ago the oldest run started.
         at_least: The names of the counts that are lower bounds.
-        due_estimate: About how many jobs are due, if `due` is a lower bound. None if the sample has too few of them.
-        due_margin: A change of the estimate by up to so many jobs may be due to chance.
+        due_estimate: The estimated number of due jobs, if `due` is a lower bound. None if the sample has too few.
+        due_margin: The estimate's margin of error, in jobs.
     """
 
     queue: str
@@ -84,7 +84,7 @@ class Depths:
 
 
 class _Question(NamedTuple):
-    """A statement. If it is *hasty*, dead rows can make it slow, and then its answer is None."""
+    """A statement to run. A *hasty* one can be slowed by dead rows, so it has a short timeout and may yield None."""
 
     name: str
     limit: int
@@ -118,7 +118,7 @@ async def depths(conn: AsyncConnection, schema: str) -> Depths:
 
 
 def depths_sync(conn: Connection, schema: str, *, most: int, in_all: int, running: bool) -> Depths:
-    """Do what `depths` does, for *most* queued jobs of a lane and *in_all* together, and *running* ones if asked."""
+    """Like `depths`, counting up to *most* jobs per lane and *in_all* in total, and running jobs if *running*."""
     counting = _count(most, in_all, running=running)
     asked = _next(counting, None)
     while isinstance(asked, _Question):
@@ -196,7 +196,7 @@ def _count(most: int, in_all: int, *, running: bool) -> _Counting[Depths]:
 def _within(
     name: str, lanes: int, most: int, in_all: int, is_cut: Callable[[FetchedRow, int], bool], *, hasty: bool = True
 ) -> _Counting[tuple[list[FetchedRow] | None, int]]:
-    """Ask the statement *name* within the budget *in_all*. Return its rows, and the limit up to which they count."""
+    """Run the statement *name* within the budget *in_all*. Return its rows, and the limit of each count."""
 
     def share(among: int) -> int:
         return min(most, max(LEAST_COUNTED, in_all // max(1, among)))

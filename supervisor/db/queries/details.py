@@ -1,9 +1,9 @@
-"""Reads jobs with their steps and results on any connection, for programs.
+"""Reads jobs with their steps and results on a caller's connection, for the Python API.
 
-It sends the statements `show_job` and `job_steps` of operator.sql as one, for many ids. So a job and its steps are of
-the same moment, and programs get what `supervisor jobs show` prints.
+It combines `show_job` and `job_steps` of operator.sql into one statement for many ids. So a job and its steps come from
+the same snapshot, and match what `supervisor jobs show` prints.
 
-Elsewhere: the types for programs (control/reading.py).
+Elsewhere: the public types (control/reading.py).
 """
 
 from __future__ import annotations

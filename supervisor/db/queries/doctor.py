@@ -1,13 +1,13 @@
-"""Facts for the doctor. Each question is one statement, with limits on rows and time, in a transaction of its own.
+"""The queries of `supervisor doctor`. Each has limits on rows and time, and runs in its own transaction.
 
     doctor/ --asks--> this module --> doctor.sql           the state of the server and of the schema
                                   --> database_health.py   sizes, dead rows, snapshots, slots
 
-Always true: after a question that fails, the connection can be used for the next one. No statement reads more rows than
-its limit or waits for a lock longer than LOCK_WAIT_MS. So a queue of ten million jobs costs no more than a small one.
-No answer holds the text of a query or the data of a job.
+Always true: a failed query leaves the connection usable for the next one. No statement reads more rows than its limit
+or waits for a lock longer than LOCK_WAIT_MS. So a queue of ten million jobs costs no more than a small one. No result
+contains query text or job data.
 
-Elsewhere: how the facts are judged (supervisor/doctor); who may ask (db/schema/rights.py).
+Elsewhere: evaluating the results (supervisor/doctor); the privileges (db/schema/rights.py).
 """
 
 import time
@@ -78,7 +78,7 @@ class ServerFacts(NamedTuple):
 
 
 class Lack(NamedTuple):
-    """A right that the role does not have."""
+    """A privilege that the role lacks."""
 
     what: str
     name: str
@@ -106,10 +106,10 @@ class HistoryFacts(NamedTuple):
 
 
 class PresenceFacts(NamedTuple):
-    """Supervisors that run, and what dead ones have left behind.
+    """The running supervisors, and what dead ones have left behind.
 
-    *living* counts the supervisors that run, and *names* has some of them. *wishes* counts requests for wake-ups from
-    dead supervisors. *late_sessions* counts sessions whose lease passed long ago, but that were not reaped.
+    *living* counts the running supervisors, and *names* has some of them. *wishes* counts dead supervisors' rows in the
+    table `waiting`. *late_sessions* counts sessions whose lease expired long ago, but that were not reaped.
     """
 
     living: int
@@ -150,7 +150,7 @@ class BlockingFollowUp(NamedTuple):
 
 
 class DeadParent(NamedTuple):
-    """A job that waits for a parent that is dead or cancelled."""
+    """A job (`child`) that waits for a dead or cancelled prerequisite job (`parent`)."""
 
     parent: int
     status: str
@@ -165,7 +165,7 @@ class Skew(NamedTuple):
 
 
 class Asker:
-    """Asks the questions one after the other, over one connection.
+    """Runs the doctor's queries sequentially on one connection.
 
     Args:
         patience_s: The time limit of one statement. After it the server cancels the statement, with error 57014.
@@ -256,7 +256,7 @@ class Asker:
         return await self._rows("doctor_unidentified")
 
     async def schedules(self) -> list[Schedule]:
-        """Every cron entry."""
+        """Every schedule."""
         return read_schedules(await self._rows("schedules", prefix=None, most=None))
 
     async def supervisors(self) -> list[ParentRow]:
@@ -310,7 +310,7 @@ class Asker:
         return kinds, queues
 
     async def schedules_with_year(self) -> dict[str, str]:
-        """The schedules that running handlers declare in the format of AWS, each with the mistake in words."""
+        """The schedules that running handlers declare in the AWS cron format, each with an explanation."""
         return dict(await self._rows("doctor_schedules"))
 
     async def kinds(self, *, limit: int) -> list[tuple[str, int, int, list[str]]]:
@@ -332,16 +332,16 @@ class Asker:
         return [HeldKey(*row) for row in rows]
 
     async def dead_parents(self, *, limit: int) -> list[DeadParent]:
-        """Jobs that wait until dead parents are retried. At most *limit* links between jobs are read."""
+        """Jobs that are blocked by dead prerequisite jobs. At most *limit* links between jobs are read."""
         return [DeadParent(*row) for row in await self._rows("doctor_parents", plans=True, limit=limit)]
 
     async def blocking_follow_ups(self, *, older_s: float, limit: int) -> list[BlockingFollowUp]:
-        """Follow-ups that other jobs wait for. At most *limit* held keys and links between jobs are read."""
+        """Failure handlers' jobs that block other jobs. At most *limit* held keys and links between jobs are read."""
         rows = await self._rows("doctor_follow_ups", plans=True, older_s=older_s, limit=limit)
         return [BlockingFollowUp(*row) for row in rows]
 
     async def odd_gates(self, *, limit: int) -> dict[str, list[int]]:
-        """Ids of faulty entries at gates. gone: the job no longer exists. stuck: the job waits, but for nothing."""
+        """Ids in inconsistent rows of `gated`. gone: the job no longer exists. stuck: it is blocked by nothing."""
         found: dict[str, list[int]] = {"gone": [], "stuck": []}
         for what, job_id in await self._rows("doctor_gated", plans=True, limit=await self._per_lane(limit)):
             found[what].append(job_id)
@@ -402,9 +402,9 @@ class Asker:
 async def asking(
     conninfo: str, *, name: str, patience_s: float, connect_timeout_s: float
 ) -> AsyncIterator[AsyncConnection]:
-    """Open an autocommit connection for the questions.
+    """Open an autocommit connection for the doctor's queries.
 
-    It leads to the server that accepts writes, as the service's connections do. If there is none, to any server.
+    It goes to the writable server, like a supervisor's connections, or to any server if none is writable.
 
     Raises:
         DatabaseUnavailable: No server can be reached.
@@ -420,7 +420,7 @@ async def asking(
 
 
 class Hearing(NamedTuple):
-    """Whether a test notification has arrived, and where the address leads if that is another database."""
+    """Whether a test notification arrived, and a description if the URL points to another database."""
 
     heard: bool
     elsewhere: str | None = None

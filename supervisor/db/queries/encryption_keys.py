@@ -1,10 +1,10 @@
-"""Counts the stored values by their key, and encrypts them anew with another one.
+"""Key rotation: counts the stored values by encryption key, and re-encrypts them with the current key.
 
     a range of pages --> the rows that need an old key --> a batch: read, encrypt here, replace if unchanged
 
-Always true: no key and no decrypted text reaches the database. Each batch is one statement that waits for no row, so
-services go on meanwhile, and an interruption leaves each value readable. A walk may miss a row that moves or is locked:
-only `usage` tells what is left.
+Always true: no key or plaintext reaches the database. Each batch is one statement that skips locked rows, so
+supervisors keep running, and an interruption leaves every value readable. A pass may miss a row that moves or is
+locked, so only `usage` tells what is left.
 
 Elsewhere: the stores (db/schema/constants.py); the format (runtime/encryption.py); the commands (cli/keys.py).
 """
@@ -48,12 +48,12 @@ def usage(conn: Connection, schema: str) -> list[Usage]:
 
 
 def of_services(conn: Connection, schema: str) -> list[tuple[str, list[str] | None]]:
-    """The name of each running service, and the ids of its keys. None: its release does not report them."""
+    """The name of each running supervisor, and its key ids (None if its release does not report them)."""
     return [(name, keys) for name, keys in rows_sync(conn, schema, "keys_of_services")]
 
 
 def encrypt_anew(conn: Connection, schema: str, store: str, ring: Keyring, old: Collection[str]) -> int:
-    """Walk once through *store*, and give the values of the keys *old* the first key. Return how many rows changed."""
+    """Re-encrypt the values in *store* that use the keys *old*, in one pass. Return how many rows changed."""
 
     def send(name: str, **parameters: object) -> list[FetchedRow]:
         text = Template(statement(name, schema).decode()).substitute(ENCRYPTED[store]._asdict()).encode()
@@ -72,7 +72,7 @@ def encrypt_anew(conn: Connection, schema: str, store: str, ring: Keyring, old: 
 
 
 def _batches(found: list[FetchedRow]) -> Iterator[tuple[int, list[str]]]:
-    """The locations of *found* in groups of one table or partition that fit into memory."""
+    """Group the ctids in *found* into batches that belong to one table or partition and fit in memory."""
     for relation, rows in groupby(found, lambda row: row[0]):
         places: list[str] = []
         total = 0
@@ -86,7 +86,7 @@ def _batches(found: list[FetchedRow]) -> Iterator[tuple[int, list[str]]]:
 
 
 def _renewed(values: list[FetchedRow], ring: Keyring) -> Iterator[tuple[str, str, str]]:
-    """The place, the old text and the new text of each value that changes."""
+    """Yield the ctid, the old text and the new text of each value that changes."""
     for place, old in values:
         try:
             new = ring.renewed(old)

@@ -1,4 +1,4 @@
-"""Operations that add checked jobs on a caller's connection (supervisor/db/sending.py).
+"""Operations that insert validated jobs on a caller's connection (supervisor/db/sending.py).
 
     one    select ... enqueue(...)              one round trip
     many   select ... enqueue_many(jsonb)       one statement, also for jobs with keys. A batch needs a second one,
@@ -6,8 +6,8 @@
     copied reserve ids, then COPY               thousands of plain jobs, if the role may insert rows itself. Other
                                                 roles (producers) use `many`
 
-Parents (`after`) are checked first, by a statement of their own. Only the database knows whether they exist, and an
-error in the enqueue itself would abort the caller's transaction.
+Prerequisite jobs (`after`) are checked first, in a separate statement. Only the database knows whether they exist, and
+an error in the enqueue itself would abort the caller's transaction.
 
 Elsewhere: other checks (supervisor/model/new_job.py); the caller of this module (supervisor/client/enqueueing.py);
 sending (supervisor/adapters); the SQL functions (functions/030_enqueue.sql, 031_enqueue_many.sql).
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 EnqueueAnswer: TypeAlias = "tuple[int, bool]"
 T = TypeVar("T")
 
-#: Usual values are written into the statement's text. This costs no more than leaving them out.
+#: Default values are inlined in the statement's text, which is as cheap as omitting them.
 _USUAL_TEXT: Final = {name: f"'{usual}'" if isinstance(usual, str) else f"{usual}" for name, usual in USUAL.items()} | {
     "as_given": "true"
 }
@@ -56,9 +56,9 @@ ASK: Final = "select ord, problem from {schema}.after_problem(%s::jsonb) limit 1
 
 MANY: Final = "select id, created from {schema}.enqueue_many(%s::jsonb) order by ord"
 
-# The statement also reads the clock, so that run_at is the database's time for a COPY too. It lists each id only if
-# other transactions took ids in between. Otherwise the first id is enough. It returns no id if the role may not insert
-# rows: a COPY without the right would abort the caller's transaction.
+# Reserves ids for a COPY, and reads the clock so that run_at is the database's time. It returns only the first id if
+# they are consecutive, and otherwise all of them. It returns no id if the role may not insert rows, because a denied
+# COPY would abort the caller's transaction.
 _RESERVE: Final = """
 with may as materialized (
     select s.id,
@@ -85,14 +85,14 @@ _INFINITE_US: Final = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // timedelta(m
 
 @dataclass(frozen=True, slots=True)
 class Bulk:
-    """What to send for many jobs. All of them are added or none.
+    """The arguments of the statements that insert many jobs atomically.
 
     Attributes:
-        documents: The jobs, in the forms that the function `enqueue_many` takes.
-        question: The argument of the statement that checks their parents. None if they have none.
-        fields: How errors name each job of the question, in its order.
+        documents: The jobs, in the formats that the function `enqueue_many` takes.
+        question: The argument of ASK, which checks their prerequisite jobs. None if they have none.
+        fields: The prefix that identifies each job of `question` in errors.
         last: The job that runs after all others, as a JSON object. None if there is none.
-        undoable: Whether the caller's check of the answers may raise an exception. Then only these jobs are undone.
+        undoable: Whether the caller's check of the results may raise, which must roll back only these jobs.
     """
 
     documents: Sequence[str]
@@ -108,7 +108,7 @@ class Bulk:
 
 
 def one(schema: str, like: NewJob, payload: JsonText, on_conflict: str) -> Operation[EnqueueAnswer]:
-    """Add one job like *like*, with *payload* instead of its own. Return (id, created)."""
+    """Insert one job with the options of *like* and with *payload*. Return (id, created)."""
     if "after" in like.more:
         refuse((yield from send(schema, ASK, question([like], on_conflict))), ("",))
     text, args = single(like, payload, on_conflict)
@@ -116,10 +116,10 @@ def one(schema: str, like: NewJob, payload: JsonText, on_conflict: str) -> Opera
 
 
 def many(schema: str, bulk: Bulk, judge: Callable[[list[EnqueueAnswer]], T]) -> Operation[T]:
-    """Add the jobs of *bulk*, all or none, and return what *judge* makes of the answers.
+    """Insert the jobs of *bulk* atomically, and return `judge(results)`.
 
-    *judge* gets (id, created) for each job, in their order, with the last job at the end. If the bulk is undoable and
-    *judge* raises an exception, the jobs are undone, and nothing else of the transaction.
+    *judge* gets (id, created) for each job in order, with `bulk.last` at the end. If the bulk is undoable and *judge*
+    raises, the jobs are rolled back, but the rest of the transaction is not.
     """
     if bulk.question is not None:
         refuse((yield from send(schema, ASK, bulk.question)), bulk.fields)
@@ -139,7 +139,7 @@ def many(schema: str, bulk: Bulk, judge: Callable[[list[EnqueueAnswer]], T]) -> 
 
 
 def copied(schema: str, jobs: Sequence[NewJob], judge: Callable[[Sequence[int]], T]) -> Operation[T | None]:
-    """Add plain *jobs* by COPY, and return what *judge* makes of their ids.
+    """Insert plain *jobs* with COPY, and return `judge(ids)`.
 
     Returns None, and does nothing, if COPY is not possible here (see `_Reserved.of`). Rows are generated while they are
     sent. *judge* runs while the server stores the last rows.
@@ -166,7 +166,7 @@ def declared(schema: str, kinds: Iterable[str]) -> Operation[dict[str, Any]]:
 
 
 def readable_keys(schema: str, jobs: Sequence[NewJob]) -> Operation[Sequence[NewJob]]:
-    """Return *jobs* with their keys filled, if the database cannot do that because payloads are to be encrypted."""
+    """Fill in the key templates of *jobs* if payloads will be encrypted, because the database then cannot."""
     kinds = () if encryption.keyring() is None else {job.kind for job in variants(jobs) if not job.as_given}
     if not kinds:
         return jobs
@@ -195,7 +195,7 @@ class _Reserved:
 
     @classmethod
     def of(cls, rows: Sequence[Row], count: int) -> _Reserved | None:
-        """Read the answer. None if the role may not insert rows, or a handler declares keys, which COPY cannot add."""
+        """Parse the result. None if the role may not insert rows, or a handler declares options that COPY lacks."""
         [row] = rows
         if row[0] is None:
             return None
@@ -209,8 +209,8 @@ class _Reserved:
     def rows(self, jobs: Sequence[NewJob]) -> tuple[str, Iterator[str]]:
         """Return the columns besides id, kind and payload, and the rows in COPY's text format, in pieces.
 
-        If all jobs have the usual value in a column, the column is left out. The table's default is faster than a value
-        that the server has to read.
+        A column is omitted if all jobs have its default value, because the table's default is faster than parsing a
+        value.
         """
         keys = [self._row_key(job) for job in variants(jobs)]
         made = dict(zip(keys, variants(jobs), strict=True))
@@ -290,7 +290,7 @@ def _at(microseconds: int) -> str:
 
 
 def single(like: NewJob, payload: JsonText, on_conflict: str) -> tuple[str, tuple[object, ...]]:
-    """The statement that adds one job like *like* with *payload*, and its arguments, which are texts and numbers."""
+    """Return the statement that inserts a job like *like* with *payload*, and its arguments."""
     text, options = like.memo.get(on_conflict) or like.memo.setdefault(on_conflict, _options_of(like, on_conflict))
     return text, (like.kind, str(payload), *options)  # psycopg needs 10 us more for a subclass of str
 
@@ -314,7 +314,7 @@ def _one(names: tuple[str, ...], usual: tuple[str, ...]) -> str:
 
 
 def question(jobs: Sequence[NewJob], on_conflict: str) -> str | None:
-    """The argument of ASK, which checks the parents of *jobs*. None if no job has parents."""
+    """Return the argument of ASK, which checks the prerequisites of *jobs*. None if no job has any."""
     if not any("after" in job.more for job in jobs):
         return None
     return json.dumps(

@@ -1,7 +1,7 @@
-"""Dead and retried jobs by what went wrong, for people and for metrics.
+"""Groups dead and retried jobs by their error, for operators and metrics.
 
-Errors are one failure if their type, message and place are alike; numbers in the message make no difference. Each job
-counts for its last error. A retried job counts for a week after its last failure, whatever has become of it.
+Errors belong to one failure if their type, message and location match, ignoring numbers in the message. Each job is
+counted under its last error. A retried job is counted for a week after its last failure, whatever its status.
 
 Always true: every count stops at a limit, and so does the number of failures that are read. The failures of the
 latest jobs are always among those.

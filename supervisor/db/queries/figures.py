@@ -1,11 +1,11 @@
-"""Counts that cost much are made by one supervisor for all who look. Cheap ones are made by whoever needs them.
+"""Caches expensive counts in the table `figure`, so that one supervisor computes them for all readers.
 
     a supervisor counts --it has read many rows--> the table figure --> other supervisors, `status`, the dashboard
 
-There is no leader. The first supervisor that finds a figure older than its interval takes the turn.
+There is no leader: the first supervisor that finds a figure older than its interval refreshes it.
 
-Always true: a shared figure comes with its age. If none is recent, the reader counts. So a small database shows each
-change at once, and no figure outlives the supervisors by more than a minute.
+Always true: a cached figure comes with its age. Cheap counts are not cached, and without a recent figure the reader
+counts. So a small database shows each change at once, and no figure outlives the supervisors by more than a minute.
 
 Elsewhere: when supervisors count (parent/reporting/metrics_refresh.py); the other rows of the table (backlog.py).
 """
@@ -32,7 +32,7 @@ _LONGEST_S: Final = 60.0
 
 @dataclass(frozen=True)
 class SharedFigure(Generic[T]):
-    """Something to count: its type is *form*, and *cost* says how many rows were read for it."""
+    """A cacheable count. *form* is the type of its result, and *cost* estimates the rows that were read for it."""
 
     name: str
     form: Any
@@ -44,11 +44,11 @@ class SharedFigure(Generic[T]):
         return TypeAdapter(self.form)
 
     def shared(self, conn: Connection, schema: str) -> tuple[T, float] | None:
-        """What a supervisor has counted lately, and how many seconds ago. None: the caller must count."""
+        """Return the cached value and its age in seconds, or None if the caller must count."""
         return self._read(rows_sync(conn, schema, "figure", name=self.name))
 
     async def shared_or_turn(self, conn: AsyncConnection, schema: str, every_s: float) -> tuple[T, float] | None:
-        """Do what `shared` does, for a supervisor that asks about *every_s*. After None, it must call `share`."""
+        """Like `shared`, for a supervisor that polls about *every_s*. After None, it must count and call `share`."""
         found = await rows(conn, schema, "figure_or_turn", name=self.name, every_s=0.8 * every_s, good_s=2 * every_s)
         return self._read(found)
 
@@ -59,13 +59,13 @@ class SharedFigure(Generic[T]):
         await execute(conn, schema, "share_figure", **parameters)
 
     def is_costly(self, counted: T) -> bool:
-        """Whether others should not count this again."""
+        """Whether the count is expensive enough to cache."""
         return self.cost(counted) >= COSTLY_ROWS
 
     def _read(self, found: list[FetchedRow]) -> tuple[T, float] | None:
         try:
             return (self._json.validate_json(found[0][0]), found[0][1]) if found else None
-        except ValidationError:  # another release has stored another form
+        except ValidationError:  # another release has stored a different format
             return None
 
 
@@ -81,7 +81,7 @@ def _cost_of_gates(found: gates.Gates | None) -> int:
 
 
 async def _count_failures(conn: AsyncConnection, schema: str) -> list[failures.Failure]:
-    """The failures without their texts, which must leave the database when their jobs are erased."""
+    """Return the failures without their texts, which must not stay in the database after their jobs are deleted."""
     found = await failures.failures_async(conn, schema, limit=_MOST_FAILURES)
     return [one._replace(message="", place="") for one in found]
 

@@ -42,18 +42,18 @@ class JobRow:
     reason: str | None
     last_error: str | None
     waits_for: str | None = None
-    """What a queued job waits for: a gate, a need, or the kind of a step. None: it may run when it is due."""
+    """What a queued job waits for: a gate, a dependency, or the kind of a step. None: it may run when it is due."""
     fair_key: str | None = None
     tags: list[str] = field(default_factory=list)
     waiting: bool = False
-    """Whether it is queued and waits: in a step, at a gate, or for a need."""
+    """Whether it is queued and waits: in a step, at a gate, or for a dependency."""
 
 
 class Look(NamedTuple):
-    """What one statement has found, in the order of reading.
+    """The result of one `find`, in scan order.
 
     Attributes:
-        edge: The last id that is dealt with. None: all is read.
+        edge: The last id that was covered, from which to continue. None if the scan is complete.
         looked: How many rows were read.
     """
 
@@ -74,12 +74,12 @@ def find(
     among: Sequence[int] | None = None,
     whole: bool = False,
 ) -> Operation[Look]:
-    """Read the next *window* jobs of each table, and return the *most* first that match.
+    """Scan the next *window* jobs of each table, and return the first *most* that match.
 
     Args:
-        after: Read the ids above this one, rising. None: read falling ids.
-        upto: Read no id above this one.
-        among: Read only these ids. They are in the order of reading, and at most *window*.
+        after: Scan the ids above this one in ascending order. None: scan in descending order.
+        upto: The highest id to read.
+        among: Read only these ids. They must be in scan order, and at most *window*.
         whole: Return the rows too.
     """
     [(ids, edge, looked, rows)] = yield from ask(

@@ -1,8 +1,8 @@
-"""Prepares and resumes the one job of `supervisor try`, in a transaction that no service can see into.
+"""Prepares and resumes the job of `supervisor try`, in a transaction that is invisible to supervisors.
 
 Always true: these statements change only that job and the jobs that it has enqueued for a gather.
 
-Elsewhere: claiming a job and storing the end of its run (testing.py); the caller (inline/foreground.py).
+Elsewhere: claiming a job and storing its outcome (testing.py); the caller (inline/foreground.py).
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ select s.name, s.signal, extract(epoch from s.until - clock_timestamp())::float8
  order by s.place
 """
 
-# A member without the header was there before, under the same unique key.
+# A gathered job without the header already existed under the same unique key.
 _OWN_MEMBERS: Final = """
 select j.id
   from {schema}.step s
@@ -70,12 +70,12 @@ class LockWait(NamedTuple):
 
 
 class StepWait(NamedTuple):
-    """A step that keeps a job from going on.
+    """A step in which a job is waiting.
 
     Attributes:
         signal: The signal that it waits for, if any.
-        left_s: Until its time is over; None if it has no limit.
-        error: Of a step that has failed, and pauses before its next try.
+        left_s: Seconds until it times out; None if it has no limit.
+        error: The error of a failed step that is waiting for its retry.
         receives: Whether it waits for a message. The topic is its name.
     """
 
@@ -87,7 +87,7 @@ class StepWait(NamedTuple):
 
 
 def be_patient() -> Operation[None]:
-    """Let this transaction last while somebody is at a breakpoint."""
+    """Disable this transaction's timeouts, so that it survives a pause at a breakpoint."""
     yield Statement(_PATIENT)
 
 
@@ -107,7 +107,7 @@ def own_members(schema: str, job_id: int) -> Operation[list[int]]:
 
 
 def hand_signal(schema: str, job_id: int, name: str, value: str) -> Operation[bool]:
-    """Give the signal to this job alone. False if the job has it already."""
+    """Deliver the signal to this job only. Return False if the job already has it."""
     return bool((yield from send(schema, _HAND_SIGNAL, value, job_id, name)))
 
 

@@ -1,13 +1,13 @@
-"""Jobs that wait at gates or in steps, for people to see: how many there are, and what one job waits for.
+"""Reports on jobs that wait at gates or in steps: how many there are, and what one job waits for.
 
     waiting   how many jobs wait for what, and whether gates are checked in time   for metrics and the dashboard
     of_job    which jobs go before one job, and which job holds its key            for the page of a job
 
-Always true: every count stops at a limit. While an old snapshot is open, dead rows remain in the indexes, and a count
-may have to read many of them. So counting ends after a time limit. Then the result is unknown, which does not mean that
-nothing waits.
+Always true: every count stops at a limit. It also has a timeout, because an old snapshot keeps dead rows in the
+indexes, and a count may have to read many of them. After a timeout the result is None, which means unknown rather than
+zero.
 
-Elsewhere: which job may pass (features/keys/sql/gates.sql); the doctor's questions (doctor.py).
+Elsewhere: admitting jobs (features/keys/sql/gates.sql); the doctor's queries (doctor.py).
 """
 
 from typing import Any, Final, NamedTuple
@@ -90,7 +90,7 @@ class JobGate(NamedTuple):
 
     @property
     def whom(self) -> str | None:
-        """The jobs whose end this job waits for, as text. None if none is known."""
+        """The jobs that block this job, as text. None if none is known."""
         if self.parents:
             named = ", ".join(f"job {one} ({status})" for one, status, _ in self.parents)
             more = (self.parents_all or 0) - len(self.parents)

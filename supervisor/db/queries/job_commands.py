@@ -1,4 +1,4 @@
-"""The statements of commands for jobs, as operations for any connection. Each takes the ids of one batch.
+"""The statements of operators' commands, such as retry and cancel. Each is an operation on one batch of job ids.
 
 Elsewhere: what a command does to a job (functions/080_job_commands.sql); finding jobs by a filter (finding.py); the
 only caller (control/).
@@ -47,7 +47,7 @@ def cancel(schema: str, ids: Sequence[int], *, kill_s: float | None = None) -> O
 
 
 def _beside_claims(statement: Callable[[], Operation[Rows]]) -> Operation[Rows]:
-    """Send a statement that locks queued jobs. If workers claim them meanwhile and it deadlocks, send it again."""
+    """Run a statement that locks queued jobs, and retry it if it deadlocks with concurrent claims."""
     tries = 0
     while True:
         try:
@@ -103,7 +103,7 @@ def put_back(schema: str, ids: Sequence[int], start: Start | None = None) -> Ope
 
 
 def committed(schema: str, ids: Sequence[int]) -> Operation[list[int]]:
-    """Those of the jobs that are dead, but are never retried because their transaction is committed."""
+    """Return the dead jobs among *ids* that cannot be retried, because their transaction has committed."""
     text = (
         "select id from {schema}.dead_letter where id = any (%s::text::bigint[]) and reason = 'committed' order by id"
     )
@@ -116,7 +116,7 @@ def repeated_steps(schema: str, job_id: int, start: Start, from_start: bool) -> 
 
 
 def answer_step(schema: str, job_id: int, step: str, value: str | None) -> Operation[bool]:
-    """Say what a step has returned (JSON text), or None to run it again, and retry the job.
+    """Record a step's result (JSON text), or None to run it again, and retry the job.
 
     Returns:
         False if the job is not dead.
@@ -156,7 +156,7 @@ class Moved(NamedTuple):
 
     @property
     def waits_on(self) -> bool:
-        """Whether the job may wait beyond its new time. A sleep ends then."""
+        """Whether the job may keep waiting after its new time. Only a sleep ends at that time."""
         return self.waited_for not in (None, "sleep")
 
 

@@ -1,4 +1,4 @@
-"""The kinds for which running services have handlers, and the options that these handlers declare for their jobs.
+"""Stores and reads which kinds the running supervisors handle, and the options that their handlers declare.
 
 Elsewhere: what the statements do (functions/025_kinds.sql); who calls this (parent/kinds.py).
 """
@@ -27,7 +27,7 @@ async def declare(
 
 
 async def catch_up_follow_ups(conn: AsyncConnection, schema: str, kinds: Iterable[str], seconds: float) -> None:
-    """Add the follow-ups that jobs of *kinds* lack, if these have ended in the last *seconds*."""
+    """Enqueue the missing failure handlers for jobs of *kinds* that finished in the last *seconds*."""
     await rows(conn, schema, "catch_up_follow_ups", kinds=list(kinds), seconds=seconds)
 
 
@@ -42,6 +42,6 @@ async def call_back(conn: AsyncConnection, schema: str, kinds: Iterable[str]) ->
 
 
 def declared(conn: Connection, schema: str, kind: str) -> tuple[dict[str, Any], list[str]]:
-    """The options that are declared for jobs of *kind*, and all kinds for which running services have handlers."""
+    """The options that are declared for jobs of *kind*, and all kinds that running supervisors handle."""
     [(options, running)] = rows_sync(conn, schema, "kind_declared", kind=kind)
     return options or {}, running

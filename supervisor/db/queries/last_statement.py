@@ -1,6 +1,6 @@
-"""The statement of the worker that ends a handler's transaction: it ends jobs, or stores a step.
+"""Sends the worker's final statement in a handler's transaction, which finishes jobs or records a step.
 
-Always true: if a run has lost its job, the caller learns it, and nothing is committed.
+Always true: if a run has lost its lease, the caller is told, and nothing is committed.
 
 Elsewhere: the transactions (worker/transactions.py); a commit in the same round trip (connections/lent_connection.py).
 """
@@ -34,7 +34,7 @@ class LastStatement(NamedTuple):
 
 
 def commits_too(conn: object) -> bool:
-    """Whether *conn* is in a transaction of a pool, which `send_last` also commits. Others commit by their block."""
+    """Whether `send_last` also commits, as it does on a lent connection. Others commit when their block exits."""
     return isinstance(conn, AsyncLentConnection | LentConnection)
 
 
@@ -65,7 +65,7 @@ def send_last_sync(conn: Connection[Any], schema: str, last: LastStatement) -> b
 
 
 def _failing(last: LastStatement, schema: str) -> tuple[Prepared, dict[str, object]]:
-    """*last* in a form that fails if a run has lost its job, and its parameters."""
+    """Rewrite *last* to raise an SQL error if a run has lost its lease. Return it with its parameters."""
     if last.expected is None:
         return Prepared(last.name, (_bare(statement(last.name, schema)) % last.parameters).encode(), ()), {}
     return _counted(last.name, schema), {**last.parameters, "expected": last.expected}

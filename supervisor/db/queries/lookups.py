@@ -1,6 +1,6 @@
-"""Lets a login read jobs that may select from the tables, but call no function. A DBA may have granted just that.
+"""A fallback for roles that may select from the tables but not execute functions, as a DBA may have granted.
 
-Its statements get a plain query in place of each lookup. That finds the same rows, but locks every day of the history.
+Each call of a lookup function is replaced by a plain query, which finds the same rows but locks every partition.
 
 Elsewhere: the lookups (schema/functions/016_lookup.sql); who may call them (schema/rights.py).
 """
@@ -31,7 +31,7 @@ _CALL: Final = re.compile(rf'"\w+"\.({"|".join(_PLAIN)})\((.+?)\)(?= \w)', re.DO
 
 
 def permitted(schema: str, text: str) -> Operation[str]:
-    """Our statement *text*, in a form that the caller may run. A refusal would end the caller's transaction."""
+    """Return the statement *text* in a form that the caller may run. A denial would abort its transaction."""
     [(may_call,)] = yield from send(schema, _MAY_CALL, often=True)
     if may_call:
         return text
@@ -39,6 +39,6 @@ def permitted(schema: str, text: str) -> Operation[str]:
 
 
 def look_up(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:
-    """Do what `ask` does, for a statement that calls no other functions than lookups."""
+    """Like `ask`, for a statement whose only function calls are lookups."""
     text, names = positional(name, schema)
     return (yield from send(schema, (yield from permitted(schema, text)), *[arguments[one] for one in names]))

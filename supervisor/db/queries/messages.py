@@ -32,7 +32,7 @@ class WaitingMessage(NamedTuple):
 
     @property
     def line(self) -> str:
-        """Its value for people."""
+        """The value, formatted for display."""
         return "(encrypted)" if self.value.startswith(encryption.START) else self.value + "…" * self.cut
 
 
@@ -44,7 +44,7 @@ class Mailbox(NamedTuple):
 
 
 class Unreceived(NamedTuple):
-    """The messages of one topic that an ended job has left."""
+    """The number of messages on one topic that a finished job never received."""
 
     id: int
     status: str
@@ -78,7 +78,7 @@ def hand_on(schema: str, ended: int, to: int) -> Operation[int]:
 
 
 def unreceived(conn: Connection[Any], schema: str, most: int) -> list[Unreceived]:
-    """What ended jobs have left, the latest job first."""
+    """List the unreceived messages of finished jobs, the latest job first."""
     return [Unreceived(*row) for row in rows_sync(conn, schema, "unreceived_messages", most=most)]
 
 

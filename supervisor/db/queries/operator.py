@@ -1,4 +1,4 @@
-"""The details of one job, the connection of the command line, and the errors that operators see.
+"""Operators' database access: the command line's connection, the translation of errors, and a job's details.
 
 The command line opens a sync connection for each command. The dashboard has connections of its own
 (db/connections/dashboard_pool.py).

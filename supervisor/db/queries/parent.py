@@ -1,6 +1,6 @@
-"""The statements of a supervisor's parent, with one typed function for each.
+"""The statements that the parent process sends, with one typed function for each.
 
-They are about lanes, sweeps, the parent's own row, gates, vacuums and counts.
+They cover lanes, sweeps, the supervisor's heartbeat, gates, vacuums and counts.
 
 Elsewhere: sessions (sessions.py); when and how often each is sent (parent/maintenance, parent/reporting).
 """
@@ -23,7 +23,7 @@ _MOST_LEASED: Final = 2000
 
 
 class LowWater(NamedTuple):
-    """Where a lane's unclaimed rows begin, whether one is due, when the next one is due, and the time of the search."""
+    """A lane's low-water mark, whether a job is due, the seconds until the next one is, and the search's duration."""
 
     lane: Lane
     mark: Mark
@@ -42,7 +42,7 @@ class Swept(NamedTuple):
 
 
 class SweptSessions(NamedTuple):
-    """What ended sessions held, and whether more may come. See sweep_ended in functions/070_sweep.sql."""
+    """The jobs that ended sessions held, and whether more may appear. See sweep_ended in functions/070_sweep.sql."""
 
     held: int
     released: int
@@ -86,7 +86,7 @@ async def leased_of(
 
 
 async def look(conn: AsyncConnection, schema: str) -> datetime | None:
-    """Note that this supervisor checks the leases now. Return the time, or None if another one checks at this moment.
+    """Record that this supervisor is checking leases. Return the time, or None if another one is checking now.
 
     Call it in a transaction of its own, because renewals wait for the rows that it changes.
     """
@@ -151,7 +151,7 @@ async def low_water_of_all(
 
 
 async def next_lapse(conn: AsyncConnection, schema: str, *, parent: int) -> float | None:
-    """Seconds until the next lease of any other supervisor than *parent* ends, unless it is renewed. None: no lease."""
+    """Seconds until the earliest lease of a supervisor other than *parent* expires, or None if there is none."""
     lapse_s: float | None = await value(conn, schema, "next_lapse", parent=parent)
     return lapse_s
 
@@ -190,7 +190,7 @@ class SweepRange:
 
 
 async def lane_cuts(conn: AsyncConnection, schema: str, starts: Mapping[Lane, Mark], *, most: int) -> dict[Lane, Mark]:
-    """The places that lie *most* jobs after *starts*, in the lanes that have more before their parked ones."""
+    """Return the mark *most* jobs after each of *starts*, for lanes that have more jobs than that, except parked."""
     lanes = list(starts)
     found = await rows(
         conn,
@@ -254,7 +254,7 @@ async def sweep_ended(
 
 
 async def publish_marks(conn: AsyncConnection, schema: str, marks: Mapping[Lane, Mark], *, lower: bool = False) -> None:
-    """Raise the published *marks*. One is lowered only with *lower*, or if it lies ahead of the clock."""
+    """Advance the published *marks*. A mark moves back only with *lower*, or if it is in the future."""
     if marks:
         await execute(conn, schema, "publish_marks", **_by_lane(marks.items()), lower=lower)
 
@@ -301,18 +301,18 @@ async def version(conn: AsyncConnection, schema: str) -> Installed:
 
 
 class Passed(NamedTuple):
-    """The result of one check of the gates.
+    """The result of processing the due timers.
 
     Attributes:
-        looked: How many notes were handled. -1: another supervisor checks the gates at this moment.
-        let_in: How many jobs may run now.
-        next_s: Seconds until the next note is due. None: there is none.
-        read_ms: How many milliseconds it took to find the notes.
+        looked: How many timers were handled, or -1 if another supervisor is processing them.
+        let_in: How many jobs were admitted.
+        next_s: Seconds until the next timer is due, or None if there is none.
+        read_ms: How many milliseconds it took to find the timers.
         expired: The queue and kind of each job that was cancelled because it had not started in time.
-        needs: What jobs lack: each need with the time when it was closed (epoch microseconds). None as a value: jobs
-            that need it may run.
-        overdue: The same as *expired*, for jobs that are dead because they were not done in time.
-        unreceived: For each job that has ended without some messages: its id, their number and topics, and an error.
+        needs: Maps each dependency to the time when it became unavailable (epoch microseconds), or to None if its
+            jobs may run.
+        overdue: Like *expired*, for jobs that are dead because they were not done in time.
+        unreceived: For each job that finished with unreceived messages: its id, their number and topics, and an error.
     """
 
     looked: int
@@ -326,13 +326,13 @@ class Passed(NamedTuple):
 
 
 async def pass_gates(conn: AsyncConnection, schema: str, *, since: float, most: int) -> Passed:
-    """Handle at most *most* notes, from *since* (epoch seconds) on. Let jobs pass the gates that the notes name."""
+    """Process up to *most* timers, starting at *since* (epoch seconds), and admit the jobs that may run."""
     [passed] = await rows(conn, schema, "pass_gates", since=since, most=most)
     return Passed(*passed)
 
 
 async def set_note_aside(conn: AsyncConnection, schema: str, *, since: float) -> str | None:
-    """Set aside what `pass_gates` does first. Return a name for it, or None if nothing is due."""
+    """Set aside the timer that `pass_gates` would process first. Return a description, or None if none is due."""
     for gate, key in await rows(conn, schema, "set_note_aside", since=since):
         [name] = (name for name, number in (GATES | OTHER_NOTES).items() if number == gate)
         if name == "step":

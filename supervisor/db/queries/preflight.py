@@ -1,6 +1,6 @@
-"""What a check of a release reads. It comes before the migration, so it also reads the tables of earlier releases.
+"""The queries of `supervisor check`. It runs before migrating, so they also support earlier releases' tables.
 
-Always true: it calls no function of the schema, and needs only the rights of a reader.
+Always true: they call no function of the schema, and need only the reader's privileges.
 
 Elsewhere: the check (supervisor/preflight).
 """
@@ -60,7 +60,7 @@ class Wanted(NamedTuple):
 
 
 class Share(NamedTuple):
-    """The jobs of one process: share *number* *of* several, up to *last_id*. The rest is as in `Wanted`."""
+    """The jobs that one process checks: shard *number* of *of*, up to *last_id*. The rest is as in `Wanted`."""
 
     number: int
     of: int
@@ -110,7 +110,7 @@ def pages(conn: Connection, schema: str, share: Share) -> Iterator[list[StoredJo
 
 
 def added_schedules(conn: Connection, schema: str, share: Share) -> list[tuple[str, str, str]]:
-    """The name, kind and payload of each schedule that an application has added. A release defines the others anew."""
+    """The name, kind and payload of each schedule added at run time. The new release redeclares the others."""
     if "added_at" not in _columns(conn, schema, "schedule"):
         return []
     return _rows(conn, schema, _SCHEDULES, queues=share.queues, ignored=share.ignored)

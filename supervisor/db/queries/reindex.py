@@ -32,9 +32,9 @@ class Past(NamedTuple):
     """The last rebuild of an index.
 
     Attributes:
-        outcome: begun (it still runs, or its supervisor was killed), failed or done.
-        next_s: Seconds until the index may be rebuilt again. Below 0: it has been allowed for so long.
-        wait_s: How long the whole wait for the next rebuild is.
+        outcome: begun (it is still running, or its supervisor was killed), failed or done.
+        next_s: Seconds until the index may be rebuilt again; negative if that time has passed.
+        wait_s: The total interval before the next rebuild.
         before_bytes, after_bytes: The size before and after it. after_bytes is None if the rebuild did not succeed.
     """
 
@@ -102,9 +102,9 @@ async def state(conn: AsyncConnection, schema: str) -> IndexInventory:
 async def opened(
     conninfo: str, schema: str, *, connect_timeout_s: float, lock_s: float, work_s: float
 ) -> AsyncIterator[ServiceConnection | None]:
-    """Open a connection that has the sole right to rebuild indexes, and close it at the end.
+    """Open a connection that holds the exclusive lock for rebuilding indexes, and close it afterwards.
 
-    The connection is None if another supervisor has that right now.
+    Yields None if another supervisor holds that lock.
 
     Args:
         lock_s: The longest wait for one lock, or for one transaction.

@@ -28,7 +28,7 @@ async def drop_partitions(conn: AsyncConnection, schema: str, *, keep_s: float) 
 
 
 async def compact_partition(conn: AsyncConnection, schema: str) -> list[str]:
-    """Give back the free space of one partition from which jobs were removed. Return its name, if any."""
+    """Reclaim the free space of one partition from which jobs were removed. Return its name, if any."""
     return [row[0] for row in await rows(conn, schema, "compact_partition")]
 
 
@@ -43,7 +43,7 @@ async def index_day(conn: AsyncConnection, schema: str) -> bool:
 
 
 async def prune(conn: AsyncConnection, schema: str, chores: Sequence[str], *, keep: Keep, limit: int) -> list[int]:
-    """Do one piece of each chore. Return how many rows each has dealt with; -1 if another supervisor does it."""
+    """Run one piece of each chore. Return the rows that each processed, or -1 if another supervisor is running it."""
     found = await rows(conn, schema, "prune", chores=quoted(chores), keep=json.dumps(keep), limit=limit)
     return [row[0] for row in found]
 

@@ -1,4 +1,4 @@
-"""The statements that store what came of runs, outside of a claim: results, failures, progress and costs."""
+"""The statements other than `work()` that store the outcomes of runs: results, failures, progress and costs."""
 
 import json
 from collections.abc import Sequence
@@ -28,7 +28,7 @@ async def settle(
     keep: int,
     unknown_limit_s: float,
 ) -> list[SettledJob]:
-    """End runs that did not succeed, or release jobs. If a job is missing in the answer, its lease was lost."""
+    """Store unsuccessful outcomes, or release jobs. A job that is missing from the result has lost its lease."""
     found = await rows(
         conn,
         schema,
@@ -49,7 +49,7 @@ async def settle(
 
 
 End: TypeAlias = tuple[Ack, str | None, float]
-"""The end of a run that has succeeded: the ack, the result as JSON text or None, and how many seconds it is kept."""
+"""A successful run: its acknowledgement, its result as JSON text or None, and the result's retention in seconds."""
 
 
 async def finish_with_results(
@@ -122,7 +122,7 @@ Cost: TypeAlias = tuple[int, int, int]
 
 
 async def note_spent(conn: AsyncConnection[Any], schema: str, session: int, costs: Sequence[Cost]) -> None:
-    """Store what runs have cost. Their ends must be stored later. Runs that the session no longer holds are skipped."""
+    """Store the actual costs of runs. Call this before storing their outcomes. Runs without a lease are skipped."""
     if costs:
         await rows(conn, schema, "note_spent", **_spent(session, costs))
 

@@ -1,9 +1,9 @@
-"""The table `run_stats`: ends, run times and waiting times by queue and kind, for charts.
+"""Writes and reads the table `run_stats`: outcomes, run times and waiting times by queue and kind, for charts.
 
     supervisors --add--> a row per minute, per quarter of an hour and per six hours --sums, lines--> the dashboard
 
-Always true: the rows depend on the pairs of queue and kind that have run, never on the number of jobs. The buckets are
-those of the metrics, so a change of these needs a migration.
+Always true: the number of rows depends on the pairs of queue and kind, never on the number of jobs. The buckets are
+those of the metrics, so changing these needs a migration.
 
 Elsewhere: what is added when (parent/reporting/throughput.py); how long rows stay (functions/090_history.sql).
 """
@@ -32,7 +32,7 @@ _WAIT_BOUNDS: Final = (*WAIT_SECONDS, inf)
 
 @dataclass(frozen=True, slots=True)
 class Times:
-    """Durations: their sum, and how many lie in each bucket. A bucket is named by its upper bound in seconds."""
+    """A histogram of durations: their sum, and the count in each bucket, keyed by its upper bound in seconds."""
 
     total_s: float = 0.0
     buckets: Mapping[float, int] = field(default_factory=dict)
@@ -55,7 +55,7 @@ class Times:
 
 @dataclass(frozen=True, slots=True)
 class Stats:
-    """Some runs: how many had each outcome, how long they ran, and how long they had waited."""
+    """The statistics of a set of runs: counts by outcome, run times and waiting times."""
 
     ends: Mapping[str, int] = field(default_factory=dict)
     run: Times = Times()

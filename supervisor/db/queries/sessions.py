@@ -1,4 +1,4 @@
-"""The statements of a worker's session: open, renew, move and close it, and ask what it has lost."""
+"""The statements that open, renew, move and close a worker's session, and find the runs that it has lost."""
 
 from collections.abc import Sequence
 from typing import Final
@@ -67,7 +67,7 @@ async def renew(conn: AsyncConnection, schema: str, *, sessions: Sequence[int], 
 
 
 async def overtaken(conn: AsyncConnection, schema: str, runs: Sequence[tuple[int, int, bool]]) -> set[tuple[int, int]]:
-    """Find runs whose results were certainly not stored, after the answer to the storing statement was lost.
+    """Find runs whose outcomes were certainly not stored, after the response to that statement was lost.
 
     Each of *runs* is (id, token, whether its result removes the job from the table). Returns (id, token) pairs.
     """

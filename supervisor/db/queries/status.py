@@ -27,12 +27,12 @@ class QueueDepth:
     """The numbers of jobs of one queue.
 
     Attributes:
-        scheduled: Jobs that are due later. Those at a gate are waiting too.
-        waiting: Jobs in a step, at a gate or with a closed need. None if counting took too long; so is running.
+        scheduled: Jobs that are due later. Those at a gate also count as waiting.
+        waiting: Jobs that wait in a step, at a gate or for a dependency. None, like `running`, if counting timed out.
         oldest_due_s: How many seconds the first due job has waited.
         at_least: The names of the counts that are lower bounds.
-        counted_s_ago: The age of the counts, if a supervisor has made them. None: they were made now.
-        due_estimate, due_margin: About how many jobs are due, if `due` is a lower bound. See `depths.Depth`.
+        counted_s_ago: The age of the counts if they came from the cache, or None if they are fresh.
+        due_estimate, due_margin: The estimated number of due jobs, if `due` is a lower bound. See `depths.Depth`.
     """
 
     queue: str
@@ -112,7 +112,7 @@ def depths(
     running: bool = True,
     fresh: bool = False,
 ) -> list[QueueDepth]:
-    """The numbers of jobs of every queue in use, sorted by name. They are counted unless a supervisor has done that.
+    """Return the numbers of jobs of every queue in use, sorted by name. Cached counts are used if available.
 
     Args:
         most: The most jobs to count per lane; *in_all*: in all lanes together.
@@ -153,8 +153,7 @@ def _shown(one: Depth, age_s: float | None) -> QueueDepth:
 def register_lanes(conn: Connection, schema: str) -> None:
     """Register lanes that are missing in the table of lanes.
 
-    Usually the parents do this. If no supervisor runs, this call does it. It has no effect in a read-only session,
-    or for a login with none of the roles that may look.
+    Running supervisors normally do this. It has no effect in a read-only session, or for a role without the privilege.
     """
     with suppress(errors.InsufficientPrivilege, errors.ReadOnlySqlTransaction), conn.transaction():
         conn.execute(statement("discover", schema))

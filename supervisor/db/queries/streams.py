@@ -1,10 +1,10 @@
-"""Writes the streams of jobs, and reads them: on the caller's connection, or on one connection for a whole process.
+"""Writes and reads the streams of jobs. Readers use the caller's connection, or share one per process.
 
     fill        LISTEN --> query (registers the reader) --> nothing new: wait for a notification --> query again
     StreamHub   the same for many readers at once
 
-Always true: a reader's place is its offset, so it may lose notifications and connections. It also asks without a
-notification, soon after an event and once a second at last. Afterwards the caller's connection is as before.
+Always true: a reader's only state is its offset, so it tolerates lost notifications and connections. It also polls,
+quickly after an event and slowing to once a second. The caller's connection is left unchanged.
 
 Elsewhere: the SQL functions (durable/sql/streams.sql); the public functions (client/streams.py).
 """
@@ -44,7 +44,7 @@ _PAUSE_S: Final = (0.02, 1.0)
 
 
 class StreamChange(NamedTuple):
-    """What a run has to store about its streams. It has one chunk at most; `write_streams` describes it."""
+    """One change to a run's streams, with at most one chunk. The SQL function `write_streams` describes the fields."""
 
     what: str
     nth: int | None
@@ -85,12 +85,12 @@ def names_of(schema: str, job_id: int) -> Operation[list[str]]:
 
 
 def _new_waiter(schema: str) -> str:
-    """The name of a channel on which only one reader, or one hub, listens. `tell_readers` knows it by the s."""
+    """Return a new channel name for one reader or hub. `tell_readers` recognizes it by the `s` after the colon."""
     return f"{channel(schema)}:s{secrets.token_hex(6)[1:]}"
 
 
 def checksum(event: StreamEvent) -> str:
-    """What tells *event* from another one at the same offset."""
+    """Return a checksum that distinguishes *event* from another one at the same offset."""
     return f"{zlib.crc32(ascii(event).encode()):08x}"
 
 
@@ -122,15 +122,15 @@ class StreamReader:
         self._checksum: str | None = None  # of the event at `after`
 
     def verify(self, latest: str | None) -> None:
-        """Let each query compare the latest event again, whose checksum is *latest* if that is known.
+        """Make each query verify the last event that was read. *latest* is its checksum, if known.
 
-        After a failover that has lost commits, other events get the offsets of the lost ones.
+        After a failover that has lost commits, new events reuse the offsets of the lost ones.
         """
         self._verifies, self._checksum = True, latest
 
     @property
     def asks_after(self) -> int:
-        """The offset behind which the next query begins."""
+        """The offset after which the next query begins."""
         return self.after if self._checksum is None else max(0, self.after - 1)
 
     def take(self) -> list[StreamEvent]:
@@ -145,10 +145,10 @@ class StreamReader:
         return min(most, max(least, (time.monotonic() - self._news_at) / 2))
 
     def learn(self, found: Rows) -> bool:
-        """Note its rows of read_streams. Return whether there is anything to take.
+        """Process this reader's rows from read_streams. Return whether `take` has events.
 
         Raises:
-            JobUnknown, StreamGone, CannotDecrypt; InvalidJob if the stream lacks the reader's place.
+            JobUnknown, StreamGone, CannotDecrypt; InvalidJob if the reader's offset does not match the stream.
         """
         _, status, last, *_ = found[0]
         if status == "gone" or (status is None and self._lived and self.after):
@@ -167,12 +167,12 @@ class StreamReader:
             if offset == before:
                 if checksum(event) != self._checksum:
                     raise InvalidJob("after", f"is {before}, but job {self.job_id} now has another event there")
-            elif what != "taken_back" or part <= before:  # else its chunks were gone before this reader came to them
+            elif what != "taken_back" or part <= before:  # otherwise this reader never saw the part's chunks
                 self._events.append(event)
             self.after, self._checksum = offset, checksum(event) if self._verifies else None
         if status != "living" and self.after == last:
             self.ended = True
-            self._events.append(StreamEnd(last, status or "done"))  # None: it has lived, and no history is kept
+            self._events.append(StreamEnd(last, status or "done"))  # None: done, and history is disabled
         if self.after != before:
             self._news_at = time.monotonic()
         return bool(self._events)
@@ -189,7 +189,7 @@ def _parameters(waiter: str | None, readers: Sequence[StreamReader]) -> dict[str
 
 
 def _read(reader: StreamReader, waiter: str | None) -> Operation[bool]:
-    """Fetch until there is anything to take, or nothing is left for now. Return which."""
+    """Fetch until there are events to take or no more rows. Return whether there are events."""
     while True:
         before = reader.after
         has_events = reader.learn((yield from ask(reader.schema, "read_streams", **_parameters(waiter, [reader]))))
@@ -224,7 +224,7 @@ class StreamHub(Listening):
         self._due: dict[asyncio.Future[None], float] = {}
 
     async def fill(self, reader: StreamReader, seconds: float) -> None:
-        """Do what the function `fill` does. Even without *seconds*, this waits for one answer of the database."""
+        """Like the function `fill`. Even if *seconds* is 0, this waits for one query."""
         self._check_open()
         filled: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._readers[filled], self._due[filled] = reader, 0.0
@@ -255,7 +255,7 @@ class StreamHub(Listening):
         for nth, of_one in groupby(found, lambda row: row[0]):
             filled = due[nth - 1]
             if (reader := self._readers.get(filled)) is None:
-                continue  # it has stopped waiting, and may read on in another thread
+                continue  # it has stopped waiting, and another thread may be using it
             before = reader.after
             try:
                 if reader.learn(list(of_one)):

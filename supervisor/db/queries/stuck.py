@@ -21,7 +21,7 @@ _LEAST_S: Final = 60.0
 _TIMES_USUAL: Final = 3
 _WITHOUT_HISTORY_S: Final = 300.0
 PARAMETERS: Final[dict[str, Any]] = {"least_s": _LEAST_S, "most": 2_000}
-"""Those of the statement silent_jobs."""
+"""The parameters of the statement silent_jobs."""
 
 
 class StuckJob(NamedTuple):
@@ -87,7 +87,7 @@ class _Period(NamedTuple):
         return max(0, sum(self.buckets) - self.done - self.failed)
 
     def successful(self, *, with_others: bool) -> list[int]:
-        """The buckets of the successful runs. The statistics have only their number, so they count as the fastest."""
+        """Estimate the buckets of the successful runs. Only their count is known, so assume they were the fastest."""
         good = self.done + (self.others if with_others else 0)
         within = [*accumulate(self.buckets)]
         fast = next((runs for runs in within if runs >= good), good)
@@ -98,7 +98,7 @@ class _Period(NamedTuple):
 
 def _usual_s(periods: list[_Period], has_steps: bool) -> float | None:
     """An upper bound of the times of successful runs. The slowest 1% are left out, because they may have hung too."""
-    # A workflow that waits has at least one such run for each that is done.
+    # A workflow that waits has at least one run in `others` for each run that is done.
     waits = has_steps and sum(one.others for one in periods) >= sum(one.done for one in periods) > 0
     buckets = [sum(bucket) for bucket in zip(*(one.successful(with_others=waits) for one in periods), strict=True)]
     if not (runs := sum(buckets)):

@@ -44,7 +44,7 @@ def is_read_only() -> Operation[bool]:
 
 
 def was_served(schema: str) -> Operation[bool | None]:
-    """Whether a service has ever run this queue. None if there is no such queue of this release."""
+    """Whether a supervisor has ever run this queue. None if there is no such queue of this release."""
     [(exists,)] = yield from send(schema, "select to_regprocedure({schema_literal} || '.was_served()') is not null")
     return bool((yield from send(schema, "select {schema}.was_served()"))[0][0]) if exists else None
 

@@ -3,14 +3,14 @@
     start --> bring_forward --> (let_in --> claim --> guard --> the handler --> unguard --> finish or settle)*
           --> pass_time, and on --> lanes --> end
 
-The service's own statements change the jobs: `work` claims them, and `settle` ends their runs. There are differences:
+Jobs are changed by the same SQL functions as in production, `work` and `settle`, with these differences:
 
-* Each claim takes one job, and a scan of the table finds the lanes.
-* Jobs do not wait for the rate of a key. That of their queue applies.
+* Each claim takes one job, and lanes are found by scanning the table.
+* The rate limits of keys are ignored. Those of queues apply.
 * Each run has its own savepoint.
 * The session is not renewed, and it ends with the transaction.
 * Successful runs are acknowledged one by one, and not with the next claim.
-* Time does not pass by itself: `pass_time` moves what waits in steps towards the present.
+* Waiting is simulated: `pass_time` moves the wake-up times of steps towards the present.
 
 Elsewhere: running the operations (supervisor/adapters); running handlers (supervisor/testing).
 """
@@ -193,9 +193,9 @@ def next_wait(schema: str, queue: str | None) -> Operation[float | None]:
 
 
 def pass_time(schema: str, seconds: float, queue: str | None) -> Operation[float]:
-    """Let time pass until the next wait in a step ends, but *seconds* at most.
+    """Simulate time passing until the next wait in a step ends, if that is within *seconds*.
 
-    Returns how much has passed for the jobs that wait in steps; 0 if none goes on in this time.
+    Returns the seconds that were skipped, or 0 if no wait ends in that time.
     """
     passed = yield from next_wait(schema, queue)
     if passed is None or passed > seconds:
@@ -259,14 +259,14 @@ def claim(schema: str, session: int, queue: str | None) -> Operation[ClaimedJob 
 
 
 def claim_dead(schema: str, session: int, job_id: int) -> Operation[ClaimedJob | None]:
-    """Retry a dead job and claim it, whatever it would have to wait for. None if it is not dead."""
+    """Retry a dead job and claim it, ignoring whatever would block it. None if it is not dead."""
     if not (yield from ask(schema, "retry_job", ids=numbers([job_id]))):
         return None
     return (yield from claim_now(schema, session, job_id))
 
 
 def claim_now(schema: str, session: int, job_id: int) -> Operation[ClaimedJob]:
-    """Claim a queued job, whatever it would have to wait for."""
+    """Claim a queued job, ignoring whatever would block it."""
     yield from send(schema, _WITHOUT_KEYS, job_id)
     [row] = yield from send(schema, _CLAIM_ONE, session, job_id)
     return ClaimedJob(*row)
@@ -339,13 +339,13 @@ def guard(adapter: Adapter) -> Operation[bool]:
 
 
 def guard_again(adapter: Adapter) -> Operation[None]:
-    """Set the savepoint anew: what was written up to now stays, whatever the handler does later."""
+    """Set the savepoint again, so that the writes so far survive whatever the handler does later."""
     if adapter.in_transaction:
         yield Statement("savepoint supervisor_run")
 
 
 def undo_if_marked(adapter: Adapter) -> Operation[bool]:
-    """Go back to the savepoint if a failed write of Django's ORM asks for it. Return whether it has."""
+    """Roll back to the savepoint if Django has marked the transaction for rollback. Return whether it had."""
     if not adapter.take_rollback_mark():
         return False
     yield Statement("rollback to savepoint supervisor_run")
@@ -371,7 +371,7 @@ def begin_rehearsal() -> Operation[None]:
 
 
 def begin_trial(adapter: Adapter) -> Operation[bool]:
-    """Note the state of the database for `undo_trial`. False if the caller has no transaction, so all writes stay."""
+    """Set a savepoint for `undo_trial`. Return False if the caller has no transaction, so nothing can be undone."""
     if not adapter.in_transaction:
         return False
     yield Statement("savepoint supervisor_trial")

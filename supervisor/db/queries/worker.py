@@ -1,9 +1,9 @@
-"""The statements by which a worker claims jobs.
+"""The statements with which a worker claims jobs.
 
 Each function takes a connection, sends one statement and returns its answer. The header of the statement or SQL
 function says what a missing row means. These functions do not retry, log or keep any state.
 
-Elsewhere: its session (sessions.py); the ends of its runs (run_ends.py). The same holds there.
+Elsewhere: its session (sessions.py); the outcomes of its runs (run_ends.py). The same conventions apply there.
 """
 
 from collections.abc import Iterable, Sequence
@@ -50,18 +50,18 @@ async def work(
 ) -> WorkAnswer:
     """Acknowledge *acks* and claim up to *limit* due jobs of *lanes*, the best lane first.
 
-    Any number of workers may call this at once. Each job goes to one of them. The claimed jobs are sorted by lane, and
-    then by (run_at, id). Their attempt and token are already raised. If a job has several acks, only the one of its
-    latest run is sent, because the others are stale.
+    Any number of workers may call this concurrently, and each job goes to one of them. The claimed jobs are sorted by
+    lane, then by (run_at, id). Their attempt and token are already incremented. If a job has several acks, only that of
+    its latest run is sent, because the others are stale.
 
     Args:
         hands: The most jobs to claim from queues with a limit. None: *limit*.
-        slots: How many of the claimed jobs can start at once. They get had_slot. None: *limit*.
+        slots: How many of the claimed jobs can start at once. These are marked had_slot. None: *limit*.
         foreign: Kinds that are left to other supervisors.
         running: For each lane, how many jobs of its queue this worker holds. Without it, the worker gets no jobs of
-            queues that have a limit within each worker.
+            queues that have a per-worker limit.
         backlog: The lane in which to skip what other workers have claimed meanwhile.
-        guard: The kinds that must not wait in the worker. The jobs that are released for that are among `unloaded`.
+        guard: The kinds that must not be prefetched. Jobs that violate it are returned in `unloaded`.
 
     Raises:
         psycopg.Error QS001: The session is closed. Nothing was acknowledged or claimed.
@@ -136,8 +136,9 @@ async def work(
 async def claim_one(
     conn: ServiceConnection, schema: str, *, session: int, job_id: int
 ) -> tuple[ClaimedJob, float] | None:
-    """Claim the job *job_id*, which a wake-up has named. Returns it with the database's time, or None: then use
-    `work`. Raises what `work` does."""
+    """Claim the job *job_id* that a notification has named. Return it with the database's time, or None if the caller
+    should fall back to `work`. Raises like `work`.
+    """
     found = await conn.fetch(prepared("claim_one", schema), {"session": session, "id": job_id})
     if not found:
         return None
@@ -160,11 +161,11 @@ async def put_back(
     limit_s: float,
     limit: int,
 ) -> tuple[int, bool]:
-    """Move due jobs whose kinds are not *known* to a later time, without claiming them.
+    """Postpone due jobs whose kinds are not *known*, without claiming them.
 
     Args:
-        due_s: Only jobs that have been due for so many seconds. Until then, workers that know the kind can take them.
-        limit_s: Only jobs whose kind has been unknown for less than this. Others are left for a claim, which ends them.
+        due_s: Only jobs that have been due for this long, so that workers that know the kind can take them first.
+        limit_s: Only jobs whose kind has been unknown for less than this. The others are left to a claim.
         limit: The most rows to read.
 
     Returns:

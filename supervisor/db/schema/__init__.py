@@ -1,1 +1,1 @@
-"""The tables and functions of the queue: migrations, roles, databases for tests."""
+"""Installs and upgrades the queue's schema: migrations, SQL functions, roles, and databases for tests."""

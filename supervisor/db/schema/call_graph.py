@@ -1,4 +1,4 @@
-"""Which SQL function calls which, according to the text of the function files.
+"""Derives the call graph of the SQL functions from their source text.
 
 Always true: a call is found if it is written as `{schema}.name(`, in the function or in one of its placeholders. A name
 that is put together at run time is not found. Overloads share a name, and so they share their grants.

@@ -1,20 +1,20 @@
-"""Passes rights on to the tables, sequences and functions that a migration creates, so that no login stops working.
+"""Copies existing privileges to the tables, sequences and functions that a migration creates, so no role loses access.
 
     note() --> the migrations and the functions --> carry()      (PL/pgSQL, in one transaction)
 
 A new object gets
-* the rights of what had its name, such as the form of `enqueue` with fewer parameters;
-* each right that someone had on all of the queue's objects of its kind, as after `grant ... on all tables in schema`.
-  The four group roles are left out here, because rights.py states their rights.
+* the privileges of an earlier object with the same name, such as the overload of `enqueue` with fewer parameters;
+* each privilege that a role had on all of the queue's objects of that type, as after `grant ... on all tables in
+  schema`. The four group roles are excluded here, because rights.py defines their privileges.
 
-Whoever may read the view `jobs` may also call a new function of LOOKUPS. That includes `pg_read_all_data`.
+Any role that may read the view `jobs` may also call a new function of LOOKUPS. That includes `pg_read_all_data`.
 
-PostgreSQL opens a new function to PUBLIC. Unless one of the two rules does so too, it is closed again if it has had a
-namesake, if the schema has the group roles, or if PUBLIC could call none of the earlier functions.
+PostgreSQL grants new functions to PUBLIC. Unless one of the two rules does so too, that grant is revoked if a function
+of the same name existed, if the schema has the group roles, or if PUBLIC could call none of the earlier functions.
 
-Always true: the rights on an object that existed before are not changed.
+Always true: the privileges on existing objects are not changed.
 
-Elsewhere: the rights of the group roles (roles.py).
+Elsewhere: the privileges of the group roles (roles.py).
 """
 
 from collections.abc import Iterable
@@ -91,12 +91,12 @@ _CARRY: Final = """
 
 
 def note() -> str:
-    """PL/pgSQL that notes the rights until the end of the transaction. It still has its placeholders."""
+    """Return PL/pgSQL that records the privileges for this transaction, with unfilled placeholders."""
     return _NOTE.format(rights=_RIGHTS)
 
 
 def carry() -> str:
-    """PL/pgSQL that gives the objects made since `note` their rights. It still has its placeholders."""
+    """Return PL/pgSQL that grants privileges on objects created since `note`, with unfilled placeholders."""
     ours = _array([*TABLES, *SEQUENCES, *FUNCTIONS])
     return _CARRY.format(rights=_RIGHTS, ours=ours, purposes=_array(PURPOSES), lookups=_array(LOOKUPS))
 

@@ -1,11 +1,11 @@
-"""What a migration does on a server with Citus. Without Citus, these steps change nothing.
+"""The extra steps of a migration on a server with Citus. Without Citus, they change nothing.
 
-    stay local --> refuse what cannot work --> (the migration) --> on a coordinator: make its commits two-phase
+    stay local --> reject unsupported setups --> (the migration) --> on a coordinator: make its commits two-phase
 
-Citus does not count the queue's tables when it decides how to commit. If a transaction on the coordinator writes to one
-node, that node commits first. A crash then leaves a row without its job, or a handler's rows without the job's end. But
-Citus uses two phases as soon as a transaction writes to a table that it manages on the coordinator. So each table of
-the queue gets a trigger that deletes from such a table, `two_phase`, which is always empty.
+Citus ignores the queue's tables when it chooses a commit protocol. If a transaction on the coordinator writes to one
+node, that node commits first. A crash can then leave a row without its job, or a handler's rows with the job
+unfinished. Citus does use two-phase commit once a transaction writes to a table that it manages on the coordinator. So
+each table of the queue gets a trigger that deletes from such a table, `two_phase`, which is always empty.
 
 Always true: no object of the queue's schema is copied to another server, so each node can have a queue of its own.
 `two_phase` has a schema of its own, because Citus copies that schema to the nodes and drops it there too. Only the
@@ -21,7 +21,7 @@ from typing import Final
 from supervisor.db import statements
 
 REFUSED: Final = "QS090"
-"""The SQLSTATE of a refusal. Its message has the cause and the remedy."""
+"""The SQLSTATE for an unsupported Citus setup. The message has the cause and the remedy."""
 
 SETTINGS: Final = """(select jsonb_object_agg(name, current_setting(name, true)) from unnest(array[
         'citus.enable_ddl_propagation', 'citus.enable_schema_based_sharding', 'citus.use_citus_managed_tables']) as name
@@ -129,7 +129,7 @@ _FACTS: Final = ("has_citus", "citus_place", "citus_managed", "citus_marker", "c
 
 
 def refusals(schema: str, tables: Iterable[str]) -> str:
-    """The statement that fails with REFUSED if Citus keeps a queue with these *tables* from working in *schema*."""
+    """Return a statement that fails with REFUSED if a queue with these *tables* cannot work in *schema*."""
     return _filled(_REFUSE, schema, tables)
 
 

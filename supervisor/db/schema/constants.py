@@ -1,7 +1,7 @@
-"""Named values that both SQL and Python use. The SQL has them as placeholders, such as {rate_gate}.
+"""Constants that SQL and Python share. The SQL refers to them by placeholders, such as {rate_gate}.
 
-Rows and indexes hold the values that are defined here, so changing one needs a migration. Defaults and limits are
-only imported here, so that SQL and Python cannot disagree about them.
+The values that are defined here are stored in rows and indexes, so changing one needs a migration. Defaults and limits
+are imported from their own modules, so that SQL and Python cannot disagree about them.
 """
 
 from typing import Final, NamedTuple
@@ -39,7 +39,7 @@ PARKED_AT: Final = "9999-12-31 00:00:00.000000+00"
 """The latest possible run_at. Jobs that wait at a gate have it, so claims never reach them."""
 
 GATES: Final = {"parents": 1, "order": 2, "concurrency": 3, "rate": 4}
-"""What a job may wait for, in the order in which it passes them, each with its number in `gated.gate`."""
+"""The gates in the order in which a job passes them, each with its number in `gated.gate`."""
 
 ENDED: Final = {"cancelled": 8, "dead": 9}
 """`gated.gate` of a job that is in the dead letters. It is null once a job may run."""
@@ -66,19 +66,19 @@ PRUNED: Final = (
 """The chores of retention (functions/091_retention.sql)."""
 
 NEED_HEADER: Final = "supervisor-need:"
-"""This prefix and a need's name form a header: the time when the job was admitted although the need was closed."""
+"""Prefixes a dependency's name to form a header: when the job was admitted although the dependency was unavailable."""
 
 WANTED_HEADER: Final = "supervisor-result-wanted"
-"""The header of a job that another producer has added, and that a job gathers because of its unique key."""
+"""Marks an existing job that a workflow has gathered through its unique key."""
 
 FORGOTTEN_ORIGIN: Final = "0 - - "
-"""The origin of a step that no call takes any more. Its row stays for people to see."""
+"""The `origin` of a step that no call matches any more. Its row is kept for display."""
 
 TIMER_STEP: Final = "asyncio.timeout"
-"""The name of the steps of kind sleep that are time limits of asyncio, and no sleeps of the handler."""
+"""The name of the steps of kind sleep that represent asyncio timeouts rather than the handler's own sleeps."""
 
 BRANCH_END_STEP: Final = "end of a branch"
-"""The name of the steps that say when a task or a thread of the handler has ended."""
+"""The name of the steps that record when one of the handler's tasks or threads has finished."""
 
 
 class EncryptedColumn(NamedTuple):
@@ -107,7 +107,7 @@ ENCRYPTED: Final = {
     "states of Celery": EncryptedColumn("celery_state", "value", "json"),
     "logs": EncryptedColumn("run_log", "lines", "text"),
 }
-"""Every place that may hold encrypted values, by its name for people. `supervisor keys` reads and rewrites these."""
+"""Every column that may hold encrypted values, by display name. `supervisor keys` reads and rewrites these."""
 
 _IN_ORDER: Final = [str(number) for number in GATES.values()]
 _NAMES: Final = {number: f"'{name}'" for name, number in GATES.items()}
@@ -128,10 +128,10 @@ PLACEHOLDERS: Final = {
     ),
     "id_range": str(id_ranges.SIZE),
     "parked_at": f"'{PARKED_AT}'::timestamptz",
-    # Whether the queued job x is called waiting: it is parked, or it is due later because of one of its steps.
+    # Whether the queued job x is shown as waiting: it is parked, or it is due later because of one of its steps.
     "is_waiting": "(x.run_at = {parked_at} or x.gated and x.run_at > now() and exists (select from {schema}.step s"
     " where s.job_id = x.id and (s.state = 'waiting' or s.state = 'begun' and s.until > now()) offset 0))",
-    # Whether the job of g, a row of gated, stands at its gate only because a step of it waits. It asks for no turn yet.
+    # Whether the job of g, a row of gated, is at its gate only because a step is waiting, and not yet competing.
     "in_step": "(g.due_at > now() and exists (select from {schema}.step s"
     " where s.job_id = g.job_id and (s.state = 'waiting' or s.state = 'begun' and s.until > now()) offset 0))",
     # is_waiting for a row of the view jobs.

@@ -1,15 +1,15 @@
-"""The door at which calls of the installed release wait for a migration, before they lock a table.
+"""The "door": a temporary advisory lock that holds back calls of the installed SQL functions during a migration.
 
-    fit(), commit --> each call takes a shared advisory lock first --> the migration takes it alone (locking.py)
+    fit(), commit --> each call takes a shared advisory lock first --> the migration takes it exclusively (locking.py)
                   --> REMOVE, with the migration or after its failure --> a call that has waited starts again
 
-Callers lock the tables in different orders, so a migration cannot get them one by one beside transactions that overlap.
-And a call that waits for a table goes on with its old text, which may not fit the new tables.
+Callers lock tables in different orders, so a migration cannot acquire them one by one among overlapping transactions.
+Also, a call that waits for a table lock continues with its old code, which may not match the new tables.
 
-Always true: a function does the same with its door and without it. So a door does no harm if a migration is killed, and
-the next one removes it. Between migrations there is no door, so it costs nothing.
+Always true: a function behaves the same with and without its door. So doors are harmless if a migration is killed, and
+the next one removes them. Between migrations there are none, so they cost nothing.
 
-Elsewhere: calls that have met no door (functions/998_previous.sql).
+Elsewhere: calls that did not pass a door (functions/998_previous.sql).
 """
 
 from typing import Final
@@ -22,9 +22,9 @@ FITTED: Final = "pg_catalog.to_regtype('{schema}.door') is not null"
 
 _NEVER_WAIT: Final = {"renew"}
 
-# A transaction that holds one of the tables passes, because the migration waits for it. A session learns of changed
-# functions only when it locks a table, so it reads a small one. The caller's lock_timeout does not apply: after a
-# gather has met its own, a worker of 0.3.0 makes the next job dead that stores a step.
+# A transaction that already holds one of the tables passes, because the migration is waiting for it. A session notices
+# changed functions only when it locks a table, so the door reads a small one. The caller's lock_timeout is suspended:
+# after a lock timeout in a gather, a 0.3.0 worker makes the next job that stores a step dead.
 _DOOR: Final = f"""/*<door*/ begin
     if not pg_catalog.pg_try_advisory_xact_lock_shared({KEY}) then
         declare
@@ -88,11 +88,11 @@ REMOVE: Final = f"""
         end if;
     end;
 """
-"""PL/pgSQL that gives each function that still has a door its own text back."""
+"""PL/pgSQL that restores the original source of each function that still has a door."""
 
 
 def fit(tables: str) -> str:
-    """PL/pgSQL that gives a door to the functions that roles call. It needs a transaction of its own, and no table.
+    """Return PL/pgSQL that adds a door to the functions that roles call. It needs its own transaction, and no table.
 
     Args:
         tables: An expression for the array of the tables that the migration will lock.

@@ -1,6 +1,6 @@
-"""The release whose behaviour the programs of a database expect. The table `migration` holds it.
+"""Stores and reads the release whose behaviour a database's applications expect, in the table `migration`.
 
-Always true: an upgrade does not change it. Until a migration has stored it, the version of the schema tells it.
+Always true: an upgrade does not change it. Until a migration has stored it, it is derived from the schema version.
 
 The release is the greatest value of the column `as_release`. The row of version 1 has the value EXACT instead, if the
 database came straight from that release or its owner chose it. Release 0.4.0 ignores that value and never stores it.
@@ -24,7 +24,7 @@ select coalesce(max(to_jsonb(m) ->> 'as_release')
                         then '{VIA_0_4}' else '' end,
                 case when max(m.version) <= 29 then '0.2' when max(m.version) <= 42 then '0.3' else '{LATEST}' end)
   from {{schema}}.migration m"""
-"""It reads the schema of any release."""
+"""A query for the expected release that works with the schema of any release."""
 
 NOTE: Final = f"perform set_config('pg_supervisor.as_release', ({QUERY}), true);"
 """PL/pgSQL that comes before the migrations. The one that adds the column stores this value."""
@@ -36,7 +36,7 @@ MARK_EXACT: Final = f"""
 
 
 def storing(release: str) -> str:
-    """The statement that lets the database expect *release*. Raises ValueError for an unknown one."""
+    """Return the statement that stores *release* as the expected one. Raises ValueError for an unknown release."""
     stored, via, _ = release_of(release).partition(VIA_0_4)
     value = f"case version when 1 then '{stored if via else EXACT}' else '{stored}' end"
     return f"update {{schema}}.migration set as_release = {value};"

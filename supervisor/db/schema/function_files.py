@@ -64,5 +64,5 @@ def read(folder: str) -> dict[str, str]:
 
 def path_of(folder: str) -> Path:
     """Where *folder* below supervisor/ is installed."""
-    # The name `supervisor` itself may lead to the folder of supervisord (patches/namesake.py).
+    # Avoid the name `supervisor` itself, which may resolve to supervisord's package (patches/namesake.py).
     return cast(Path, files("supervisor.db")).parent.joinpath(*folder.split("/"))

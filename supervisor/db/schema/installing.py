@@ -1,10 +1,10 @@
 """The SQL that installs the functions over those of any other release or build. `migrate` and its script both run it.
 
-`create or replace` cannot change a function's result, rename a parameter or take a default away. Where PostgreSQL
-refuses for such a reason, the old function is renamed and the file runs again. The last file, 999_replaced.sql, drops
-it. By then the views that called it have been replaced.
+`create or replace` cannot change a function's result type, rename a parameter or remove a default. In that case the old
+function is renamed and the file runs again. The last file, 999_replaced.sql, drops the old function, after the views
+that called it have been replaced.
 
-Always true: a function that can be replaced in place is never dropped, because running services are calling it.
+Always true: a function that can be replaced in place is never dropped, because running supervisors are calling it.
 """
 
 from collections.abc import Iterator

@@ -41,7 +41,7 @@ _NOT_FOR_HISTORY: Final = {"timeout", "started_at"}
 _NOT_FOR_RETRY: Final = {"run_at", "started_at", "attempts", "crashes", "errors"}
 """A retried job starts with new values in these columns."""
 _NOT_FOR_BURIAL: Final = {"run_at", "started_at", "priority", "attempts", "crashes", "last_error", "errors"}
-"""The end of the last run may change these columns."""
+"""The outcome of the last run may change these columns."""
 _AS_HISTORY: Final = {
     "priority": "{schema}.own_priority(j.priority)",
     "payload": "case when p_keep > 1 then j.payload end",

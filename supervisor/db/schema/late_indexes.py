@@ -1,10 +1,10 @@
-"""Indexes on tables that may be large. A migration asks for one by `create index concurrently`.
+"""Builds indexes on large tables after the migration. A migration requests one with `create index concurrently`.
 
     the table is small --> built in the migration's transaction
     the table is large --> left out there; `migrate` builds it after its commit, while jobs are added and claimed
 
-Always true: the product is right without such an index, only slower. If a build is interrupted, the next `migrate` goes
-on with it.
+Always true: these indexes affect only speed, never correctness. If a build is interrupted, the next `migrate` resumes
+it.
 
 Elsewhere: the transaction (migrate.py, script.py); the doctor reports an index that is missing.
 """
@@ -24,7 +24,7 @@ from supervisor.db.connections.cancelling import cancelled_when
 from supervisor.db.connections.link import connect_sync, is_pooled
 
 SMALL_BYTES = 16 * 2**20
-"""Reading a table of this size holds up claims no longer than a migration's wait for a lock does."""
+"""Indexing a table of this size blocks claims no longer than a migration's wait for a lock does."""
 
 _LATE: Final = re.compile(r"^create index concurrently (\w+) on \{schema\}\.(\w+) ([^;]+);", re.MULTILINE)
 _PARTS: Final = """
@@ -72,12 +72,12 @@ def missing(conn: psycopg.Connection, schema: str) -> list[LateIndex]:
 
 
 def build(conn: psycopg.Connection, schema: str, index: LateIndex, *, wait_s: float, blocking_s: float) -> None:
-    """Build *index*. Raises psycopg.OperationalError if that has to wait for too long.
+    """Build *index*. Raises psycopg.OperationalError if a wait times out.
 
     Args:
         conn: In autocommit.
-        wait_s: The longest wait for an older transaction. Nothing waits behind it.
-        blocking_s: The longest wait for a lock that acknowledgements wait behind.
+        wait_s: The longest wait for an older transaction. This wait blocks nobody.
+        blocking_s: The longest wait for a lock while acknowledgements queue up behind it.
     """
 
     def run(text: str) -> list[tuple[int, str]]:
@@ -88,7 +88,7 @@ def build(conn: psycopg.Connection, schema: str, index: LateIndex, *, wait_s: fl
         if not is_pooled(conn):
             run(text)
             return
-        # Only a session can have a lock_timeout for such a statement, and other clients would get it.
+        # This statement cannot use a local lock_timeout, and a session setting would leak through the pooler.
         with connect_sync(address_of(conn), statement_timeout_s=0) as watcher:
             wait = _Wait(watcher, wait_s)
             try:
@@ -118,12 +118,12 @@ def build(conn: psycopg.Connection, schema: str, index: LateIndex, *, wait_s: fl
 
 
 class _Wait:
-    """Watches how long the statement that begins with `mark` waits for a lock.
+    """Emulates lock_timeout by polling how long the statement that begins with `mark` has waited for a lock.
 
     *watcher* is in autocommit: the build would wait for a transaction that has taken a snapshot.
 
     Attributes:
-        cause: Why it has to be cancelled, if it has.
+        cause: The reason to cancel the statement, or None.
     """
 
     def __init__(self, watcher: psycopg.Connection, most_s: float) -> None:
@@ -134,7 +134,7 @@ class _Wait:
         self._since: float | None = None
 
     def is_too_long(self) -> bool:
-        """Look once. If that fails, the wait would have no limit, so it ends too."""
+        """Poll once. If polling fails, return True, because the wait would otherwise be unbounded."""
         try:
             cur = self._watcher.execute(_WAITS, (self.mark,))
         except psycopg.Error as error:

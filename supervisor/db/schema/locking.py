@@ -1,12 +1,12 @@
-"""How a migration gets its locks. `migrate` and its script run the same PL/pgSQL.
+"""Acquires a migration's locks under load. `migrate` and its SQL script run the same PL/pgSQL.
 
     watch until the transactions in the way have ended --> close the door (door.py) --> lock the tables --> migrate
       ^                                                                                       |
-      '------------- after HOLD_UP_S: give every lock back, and pause ------------------------'
+      '------------- after HOLD_UP_S: release every lock, and pause --------------------------'
 
-Always true: nobody waits for the migration while it watches, so a long transaction holds up only the migration. It does
-not begin to wait for a table whose holder waits for it. So the server finds a deadlock in the migration first, and does
-not end a producer. A table that was in the way is taken first the next time.
+Always true: the migration blocks nobody while it watches, so a long transaction delays only the migration. It never
+starts waiting for a table whose holder is waiting for it. So the server detects any deadlock in the migration first,
+and does not abort a producer. A table that could not be locked is tried first the next time.
 """
 
 import re
@@ -16,9 +16,9 @@ from supervisor.db import statements
 from supervisor.db.schema import door, ownership
 
 HOLD_UP_S: Final = 1.5
-"""For how long one try lets others wait until it has its locks. A transaction that lasts longer is a long one."""
+"""How long one attempt to get the locks may block others. A transaction that lasts longer is reported as long."""
 LOCK_WAIT_S: Final = 0.2
-"""How long the migration waits for a lock that nobody should have."""
+"""The lock timeout for locks that are expected to be free."""
 WAITS: Final = "PSM01"
 """The SQLSTATE of the notice that names a long transaction."""
 
@@ -40,7 +40,7 @@ _TABLES: Final = """array(
 _LOCKS: Final = """(select * from pg_catalog.pg_locks
                      where pid is distinct from pg_backend_pid() and coalesce(database, here) = here)"""
 
-# An autovacuum has no user. It gives way by itself.
+# Autovacuum, which has no user, is ignored because it cancels itself when it blocks a lock.
 _WATCH: Final = f"""
             began := clock_timestamp();
             watched := null;

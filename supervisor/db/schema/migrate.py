@@ -3,11 +3,11 @@
 Migrations only go forward, and each is applied once. All of them run in one transaction under an advisory lock. So any
 number of processes may migrate at once, and a failure leaves the schema as it was.
 
-Functions are installed again after each migration, and if their text differs from the installed one. But if a newer
-release has installed them, they stay: two releases may have the same schema version and different functions.
+The functions are reinstalled after each migration, and whenever their text differs from the installed one. Those of a
+newer release are kept, since two releases may share a schema version but have different functions.
 
-Calls of the installed release wait at a door meanwhile (door.py), so the migration gets its locks under load
-(locking.py). What it makes belongs to the schema's owner (ownership.py). Indexes on large tables are built after the
+Meanwhile, calls of the installed functions wait on an advisory lock (door.py), so the migration gets its locks under
+load (locking.py). New objects belong to the schema's owner (ownership.py). Indexes on large tables are built after the
 transaction (late_indexes.py). With Citus, the migration stays on its server (citus.py).
 
 Always true: a schema or functions newer than this code are never changed. Supervisors of older releases keep working
@@ -92,11 +92,11 @@ class MigrationReport:
         before, after: The version of the schema before and after it.
         applied: The migrations that were applied.
         functions_installed: Whether the functions were installed.
-        functions_of: The newer release whose functions were left as they are. None if there is none.
-        roles: The roles that were granted their rights.
-        named: The name that the database has got now. None if it has got none, or had it before.
-        earlier_ids: The last job id that it gave out before it got that name; else 0.
-        as_release: The release that it expects, if that was asked for, or is an earlier one after an upgrade.
+        functions_of: The newer release whose functions were kept, or None.
+        roles: The roles that were granted their privileges.
+        named: The name that this call gave the database, or None.
+        earlier_ids: The last job id that was assigned before it got that name, or 0.
+        as_release: The expected release, if it was set explicitly, or is an earlier one after an upgrade.
     """
 
     schema: str
@@ -218,7 +218,7 @@ def migrate(
 
 
 def _build_indexes(guard: psycopg.Connection, conninfo: str, schema: str, patience_s: float) -> None:
-    """Build the indexes that migrations have left, unless another process does. *guard* holds the lock for that."""
+    """Build the deferred indexes, unless another process is doing so. *guard* holds the advisory lock."""
     with guard.transaction(), connect_sync(conninfo, statement_timeout_s=0) as conn:
         cur = guard.cursor(row_factory=tuple_row)
         cur.execute(_NO_LIMITS)
@@ -243,7 +243,7 @@ def _build_indexes(guard: psycopg.Connection, conninfo: str, schema: str, patien
 
 
 def preparation(schema: str) -> str:
-    """PL/pgSQL for a transaction before that of the migration. It fits the doors, if there is something to install."""
+    """Return PL/pgSQL to commit before the migration. It adds the doors, if there is something to install."""
     is_newer = older_in_sql(VERSION, "to_jsonb(m) ->> 'functions_by'")
     fit = door.fit(locking.tables())
     return _PREPARATION.format(known=known_version(), digest=functions_digest(schema), is_newer=is_newer, fit=fit)
@@ -251,11 +251,11 @@ def preparation(schema: str) -> str:
 
 @contextmanager
 def _alone(conn: psycopg.Connection, schema: str) -> Iterator[psycopg.Cursor[tuple[Any, ...]]]:
-    """A transaction beside which no other migration of *schema* runs."""
+    """Open a transaction that excludes other migrations of *schema*."""
     with conn.transaction():
         cur = conn.cursor(row_factory=tuple_row)
-        # The time limits of the role are meant for other work. Behind a pooler the session still has them. Without
-        # limits, this waits for another migration as long as that takes.
+        # The role's timeouts are meant for other work, and behind a pooler the session still has them. Without them,
+        # this waits for another migration for as long as it takes.
         cur.execute(_NO_LIMITS)
         cur.execute(_LOCK.encode(), (schema,))
         cur.execute(f"set local lock_timeout = '{LOCK_WAIT_S} s'; set local client_min_messages = notice".encode())
@@ -266,7 +266,7 @@ def _alone(conn: psycopg.Connection, schema: str) -> Iterator[psycopg.Cursor[tup
 
 @contextmanager
 def _behind_doors(conn: psycopg.Connection, schema: str) -> Iterator[psycopg.Cursor[tuple[Any, ...]]]:
-    """The transaction of a migration. If it fails, the functions get their own text back."""
+    """Add the doors and open the migration's transaction. If it fails, remove the doors again."""
     with _alone(conn, schema) as cur:
         _run_block(cur, schema, preparation(schema))
     try:
@@ -299,7 +299,7 @@ def _migrate(
     row = cur.fetchone()
     functions, by = row or (None, None)
     kept = by if functions not in (None, digest) and older(VERSION, by) else None
-    install = functions != digest and kept is None  # so it is after any migration
+    install = functions != digest and kept is None  # always true after a migration
     if install:
         _run_block(cur, schema, ownership.refusal() + carried_rights.note() + expected_release.NOTE)
     hand_over = ownership.hand_over()

@@ -1,8 +1,8 @@
-"""The name of a database, and with it its range of job ids.
+"""Names a database, which also assigns it a range of job ids.
 
     no name --migrate with a name--> the sequence of job ids moves into the range; its comment holds the name
 
-The comment also holds the last id that was given out before. Jobs keep those ids, and `parents_problem` accepts them
+The comment also holds the last id that was assigned before. Jobs keep those ids, and `parents_problem` accepts them
 (features/after/sql/validation.sql). Every role can read a comment, and pg_dump keeps it.
 
 Always true: a database is named once. Its ids never go down, because they order the jobs of a key.
@@ -99,7 +99,7 @@ class DatabaseIdentity(NamedTuple):
             raise SettingsInvalid([": ".join(mismatch)])
 
     def instead_of(self, wanted: DatabaseIdentity) -> str | None:
-        """Where an address of this database leads, in words, if that is not the *wanted* one."""
+        """Describe how this database differs from the *wanted* one, or return None if they are the same."""
         if self.place == wanted.place:
             return None
         if self.place[0] == wanted.place[0]:

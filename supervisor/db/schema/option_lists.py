@@ -1,4 +1,4 @@
-"""The lists of a job's options in the SQL of enqueueing, made from the table in model/options.py.
+"""Generates the lists of job options in the SQL for enqueueing, from the table in model/options.py.
 
 A placeholder names a group and a form, as in `{more_record}`. `{x.more_names}` reads the options from the row `x`.
 
@@ -8,7 +8,7 @@ A placeholder names a group and a form, as in `{more_record}`. `{x.more_names}` 
     declared   unique_key, and DECLARED                 kept      those that are columns of ADDED (job_columns.py)
     apart      those of rest that are not stored in the headers
 
-The forms are the cases of `placeholder`. A length of time is an interval in `enqueue`, and seconds in JSON and checks.
+The forms are the cases of `_item`. A duration is an interval in `enqueue`, and seconds in JSON and in checks.
 """
 
 from typing import Final

@@ -1,8 +1,8 @@
-"""Keeps an application's tables in sight on the database of compose.yaml.
+"""Keeps an application's tables visible after an upgrade of the database in compose.yaml.
 
-There the role and the queue's schema have one name. Under release 0.1.0 the search path was `"$user", public`, so
-tables without a schema name went into the queue's schema. Later releases start the server with `public, "$user"`. No
-one path serves both: `create table if not exists` looks only into the first schema, and its table hides the other one.
+There the role and the queue's schema have the same name. Under release 0.1.0 the search path was `"$user", public`, so
+unqualified tables were created in the queue's schema. Later releases start the server with `public, "$user"`. No single
+path serves both: `create table if not exists` checks only the first schema, and its new table hides the other.
 
     own tables in the queue's schema? --no--> nothing to do
       '-- it comes from 0.1.0, or `public` has only such empty tables? --yes--> the role gets its old path back

@@ -1,7 +1,7 @@
-"""The objects of the queue belong to the owner of its schema, whoever has migrated it.
+"""Transfers the queue's objects to the owner of its schema, whichever role ran the migration.
 
-Else that owner could not migrate again, and `security definer` functions would run with a superuser's rights. If the
-queue was installed by a role that is only a guest in the schema, as in `public`, that role counts as the owner.
+Otherwise that owner could not migrate again, and `security definer` functions might run as a superuser. If the queue
+was installed by a role that does not own the schema, as in `public`, that role counts as the owner.
 
 Always true: objects that users have made in the schema keep their owners.
 
@@ -73,7 +73,7 @@ _REFUSAL: Final = """
 
 
 def foreign() -> str:
-    """The query for the objects of the queue that have another owner, and whether this role can change that."""
+    """Return a query for the queue's objects that have the wrong owner, and whether this role can change that."""
     files = [*statements.scripts("schema/migrations"), *statements.scripts("schema/functions")]
     made = {found for _, text in files for found in _CREATES.findall(text)}
 

@@ -1,4 +1,4 @@
-"""Every table, sequence and function of the schema, and which role may use it.
+"""The privileges of the four roles on every table, sequence and function of the schema.
 
     producer   adds jobs and events, only by functions
     worker     runs jobs: claims, results, leases, sweeps, retention
@@ -26,7 +26,7 @@ PURPOSES: Final = ("producer", "worker", "operator", "reader")
 
 
 class Access(NamedTuple):
-    """The rights to one table, in the words of GRANT. An empty text grants nothing."""
+    """The privileges on one table, in GRANT syntax. An empty string grants nothing."""
 
     worker: str = ""
     look: str = ""
@@ -143,7 +143,7 @@ class _FunctionRights(Mapping[str, tuple[str, ...]]):
 
 
 FUNCTIONS: Final[Mapping[str, tuple[str, ...]]] = _FunctionRights()
-"""The roles that may execute each function. Those without a role are for functions that run as the owner."""
+"""The roles that may execute each function. One without a role is called only by functions that run as the owner."""
 
 
 def _entry_points() -> dict[str, list[str]]:

@@ -1,4 +1,4 @@
-"""Creating the least-privilege roles, and granting them their rights.
+"""Creates the least-privilege roles, and grants them their privileges.
 
 The producer, the worker, the operator and the reader are group roles that cannot log in. A DBA grants them to roles
 that can. Their names consist of a prefix and the purpose, as in supervisor_producer. The usual prefix is the name of
@@ -7,8 +7,8 @@ the schema.
     migrate --roles --> create missing roles, revoke everything, grant the listed rights   (one transaction)
     migrate         --> grant the listed rights again if it installed something; the table `migration` has the prefix
 
-Always true: after `migrate --roles` the four roles have exactly the rights that rights.py lists, and PUBLIC has none. A
-plain `migrate` takes no right away. Both let whoever may read the view `jobs` call the functions of LOOKUPS.
+Always true: after `migrate --roles` the four roles have exactly the privileges in rights.py, and PUBLIC has none. A
+plain `migrate` revokes nothing. Both let any role that may read the view `jobs` call the functions of LOOKUPS.
 
 Elsewhere: the rest of a migration (migrate.py); the rights of other roles (carried_rights.py); the page
 for DBAs (docs/roles.md).
@@ -26,7 +26,7 @@ from supervisor.db.schema.rights import FUNCTIONS, LOOKUPS, PURPOSES, SEQUENCES,
 from supervisor.db.statements import check_schema
 from supervisor.errors import InvalidJob, SupervisorError
 
-# Release 0.2.0 had the names of rights.py here.
+# The names from rights.py are re-exported, because release 0.2.0 defined them here.
 __all__ = [
     "FUNCTIONS",
     "PURPOSES",
@@ -68,7 +68,7 @@ class RolesRefused(SupervisorError):
         )
 
 
-# Functions are granted by name, because one name may have several forms: one of them for the previous release.
+# Functions are granted by name, because a name may have several overloads, such as one for the previous release.
 _CALLS: Final = """do $$
 declare
     f regprocedure;
@@ -132,7 +132,7 @@ def grants(schema: str, roles: dict[str, str]) -> list[str]:
 
 
 def additions(schema: str, roles: dict[str, str]) -> list[str]:
-    """The statements that give *roles* (name by purpose) the listed rights, beside those that they have."""
+    """The statements that give *roles* (name by purpose) the listed privileges, without revoking any."""
     where, made = _quoted(check_schema(schema)), []
     if roles:
         made.append(f"grant usage on schema {where} to {', '.join(map(_quoted, roles.values()))};")

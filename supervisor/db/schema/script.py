@@ -1,17 +1,17 @@
-"""The schema as SQL, for Alembic, psql and whatever else applies the migrations of an application.
+"""Generates the migration as an SQL script, for Alembic, psql and other migration tools.
 
     script(schema, since) --> one DO statement: check the version, the migrations after *since*, functions, rights
 
 It is one statement, so that every driver can send it and no tool can apply half of it. No colon or percent sign in it
 looks like a parameter to SQLAlchemy.
 
-It takes its locks as `migrate` does (locking.py), and tries for the caller's `lock_timeout`, or for a minute without
-one. The doors (door.py) need a commit before the migration, so a script inside of a transaction does without them. It
-says so if supervisors run, and if it gives up.
+It takes its locks as `migrate` does (locking.py), and retries for the caller's `lock_timeout`, or for a minute without
+one. The doors (door.py) need a commit before the migration, so inside a transaction the script runs without them. It
+mentions this in a warning if supervisors are running, and in its error if it gives up.
 
 Always true: the script produces the same schema as `migrate`, except for indexes on large tables (late_indexes.py). It
-too leaves the functions of a newer release alone. It gives the settings of Citus back, because the caller's transaction
-may go on with tables that Citus must distribute.
+also keeps the functions of a newer release. It restores the Citus settings, because the caller's transaction may
+continue with tables that Citus must distribute.
 
 Elsewhere: migrating directly (migrate.py); rights (roles.py).
 """

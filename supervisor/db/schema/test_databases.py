@@ -129,9 +129,9 @@ def forget_jobs(address: str, schema: str) -> int:
 
 
 def forget_all(address: str, schema: str) -> None:
-    """Delete the jobs, and all else that applications and operators have stored: limits, pauses, schedules, events.
+    """Delete all jobs, and everything else that applications and operators stored: limits, pauses, schedules, events.
 
-    What running services have declared stays.
+    The declarations of running supervisors are kept.
     """
     with psycopg.connect(address) as conn:
         _delete_jobs(conn, schema)
