@@ -1,4 +1,4 @@
-"""What a job and an event are: handlers, options, payloads, outcomes, cron. This package uses no database."""
+"""The data model: handlers, options, payloads, outcomes, events and schedules. Nothing here uses a database."""
 
 from pathlib import Path
 

@@ -1,4 +1,4 @@
-"""The statements that the service sends. There is one module per caller."""
+"""Typed functions for the SQL statements that the package sends, with one module per caller."""
 
 from pathlib import Path
 
