@@ -160,8 +160,10 @@ def run(options: argparse.Namespace, say: Say) -> Report:
             _worst("aged-gather", f"a gather, times that of {count:,} jobs", {f"{10 * count:,} jobs": growth}, _GATHER),
         ]
         return Report(
-            f"aged: beside {size.last_id:,} jobs of {size.days} days, an operation takes at most "
-            f"{max(ratios[name] for name in work):.2f} x its time ({ground.where()})",
+            f"aged: with {size.last_id:,} jobs from {size.days} days, job operations take at most "
+            f"{max(ratios[name] for name in work):.2f} x as long as on a young database. This excludes `status` and "
+            f"the dashboard's pages, which take up to {max(ratios[name] for name in looks | searches):.2f} x as long "
+            f"({ground.where()})",
             {**ground.facts(), "jobs": size.last_id, "ratios": ratios, "locks": locks, "gather_growth": growth},
             [
                 Table("aged", ("operation", "young, ms", "aged, ms", "ratio"), table),
