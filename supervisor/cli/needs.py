@@ -16,7 +16,7 @@ NeedArgument = Annotated[
 
 @with_database_options
 def list_(db: DatabaseOptions, as_json: Json = False) -> None:
-    """List the dependencies that are unavailable or were recently. Any that are not listed are available."""
+    """List the dependencies that are unavailable or have recently failed. All others are available."""
     from supervisor.cli import output
     from supervisor.features.needs.api import needs
 

@@ -93,7 +93,10 @@ class StepInfo:
 
     @property
     def value(self) -> Any:
-        """The step's result as JSON data, or None if no result is stored. Raises CannotDecrypt."""
+        """The step's result as JSON data, or None if no result is stored.
+
+        Reading this attribute raises `CannotDecrypt` if the result is encrypted and this process cannot decrypt it.
+        """
         return _value(self._stored)
 
 
@@ -149,9 +152,9 @@ class JobInfo:
 
     @property
     def payload(self) -> dict[str, Any] | None:
-        """The job's payload. Raises CannotDecrypt.
+        """The job's payload. None for a done job, unless it uses `@workflow` or SUPERVISOR_KEEP_PAYLOAD is set.
 
-        None for a done job, unless it uses `@workflow` or SUPERVISOR_KEEP_PAYLOAD is set.
+        Reading this attribute raises `CannotDecrypt` if the payload is encrypted and this process cannot decrypt it.
         """
         payload: dict[str, Any] | None = _value(self._stored[0])
         return payload
@@ -169,7 +172,10 @@ class JobInfo:
 
     @property
     def result(self) -> Any:
-        """The handler's return value as JSON data, or None if `has_result` is false. Raises CannotDecrypt."""
+        """The handler's return value as JSON data, or None if `has_result` is false.
+
+        Reading this attribute raises `CannotDecrypt` if the result is encrypted and this process cannot decrypt it.
+        """
         return _value(self._stored[2])
 
 

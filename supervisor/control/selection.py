@@ -148,7 +148,10 @@ class JobFilter(TypedDict, total=False):
     older_than: Annotated[
         timedelta | float | None,
         Condition(
-            "Only jobs enqueued longer ago than this. Commands take 90 (seconds), 10m, 6h, 2d.", _age, "LENGTH", seconds
+            "Only jobs enqueued longer ago than this. In a command, write 90 (seconds), 10m, 6h or 2d.",
+            _age,
+            "LENGTH",
+            seconds,
         ),
     ]
     within: Annotated[

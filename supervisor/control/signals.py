@@ -60,11 +60,12 @@ def send_awaited(conn: SyncConn, schema: str, job_id: int, name: str, value: obj
 
 
 def send_message(conn: SyncConn, schema: str, job_id: int, topic: str, value: object = None) -> None:
-    """Send a message to a job.
+    """Send a message to a job, after checking that this process uses the same encryption key as the workers.
 
     Raises:
-        MessageRefused: The job takes no message.
-        InvalidJob: Nothing was sent. The field is `topic` or `value` if that is bad, and `jobs send` for a wrong key.
+        MessageRefused: The job has finished, does not exist, or has too many unread messages.
+        InvalidJob: Nothing was sent. The exception's `field` is `topic` or `value` if that argument is invalid, and
+            `jobs send` if this process has the wrong encryption key or none.
     """
     if (row := operator_sql.show_job(conn, schema, job_id)) is not None:
         _check_key(conn, schema, row, value, WRONG_KEY_FIELD)

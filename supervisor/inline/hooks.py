@@ -30,8 +30,10 @@ provided: Final[dict[StartHook[Any], Any]] = {}
 def provide(hook: StartHook[T], value: T) -> Iterator[T]:
     """Replace the value of a start hook for the duration of a `with` block. The hook itself is not called.
 
-    with provide(http, FakeClient()):
-        run(fetch, url="https://example.org")
+    For example, to give a handler a fake HTTP client:
+
+        with provide(http, FakeClient()):
+            run(fetch, url="https://example.org")
     """
     before = provided.copy()
     provided[hook] = value

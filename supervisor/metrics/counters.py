@@ -147,7 +147,9 @@ class Metrics:
         self.consumers = gauge(
             "consumers", "Consumers of events in this supervisor, by state of their broker: up or down.", "broker"
         )
-        self.schedule_fired = counter("schedule_fired_total", "Scheduled times that this supervisor has fired.", "kind")
+        self.schedule_fired = counter(
+            "schedule_fired_total", "Scheduled times for which this supervisor enqueued a job.", "kind"
+        )
         self.schedule_skipped = counter(
             "schedule_skipped_total",
             "Scheduled times for which no job was enqueued, because the run was missed or another job held the "

@@ -1,4 +1,4 @@
-"""The settings. They are read and checked at the start, and never change afterwards.
+"""A supervisor's settings, which are read and validated at startup and do not change while it runs.
 
     command line > SUPERVISOR_X > SUPERVISOR_X_FILE (secrets only) > default
 

@@ -39,7 +39,7 @@ _PARTS: Final = {
 
 
 def document() -> str:
-    """The text of docs/settings.md."""
+    """Generate the Markdown source of docs/settings.md."""
     fields = Fields.model_fields
     assert fields.keys() >= _PARTS.keys()
     lines = [_HEAD]

@@ -32,7 +32,7 @@ ALL_SECRETS: Final = SECRETS + LISTS + WORDS + BROKERS
 
 
 def variable(field: str) -> str:
-    """The environment variable of a field."""
+    """Return the name of the environment variable for a setting, such as `SUPERVISOR_LEASE_S` for `lease_s`."""
     return PREFIX + field.rstrip("_").upper()
 
 

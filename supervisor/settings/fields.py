@@ -37,9 +37,9 @@ from supervisor.settings.values import (
     runtime_dir,
 )
 
-#: How many jobs a worker claims in advance, beyond those that it runs.
+#: The default number of jobs that a worker claims in advance, in addition to the jobs that it is running.
 PREFETCH: Final = 10
-#: How many it claims in advance at most, if its jobs are short.
+#: The default maximum number of jobs that a worker claims in advance when its jobs are short.
 PREFETCH_SHORT: Final = 400
 
 SecondsSetting = Annotated[float, Field(ge=0.01, le=366 * 86400, allow_inf_nan=False)]

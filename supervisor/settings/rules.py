@@ -377,5 +377,5 @@ def _read_listed(field: str, name: str | None, path: str) -> str:
 
 
 def unknown_variables(environ: Mapping[str, str] = os.environ) -> list[str]:
-    """One line for each variable that looks like a misspelt setting."""
+    """Return a warning for each environment variable that looks like a misspelled setting."""
     return strangers(environ, Settings.model_fields)

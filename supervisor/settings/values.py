@@ -20,16 +20,18 @@ from supervisor.runtime.durations import sum_of
 from supervisor.runtime.platform.windows import is_windows
 from supervisor.settings.quoting import parts
 
-#: Stands for every queue in SUPERVISOR_QUEUES.
+#: The wildcard in SUPERVISOR_QUEUES. It matches all queues that are not listed by name.
 ALL_QUEUES: Final = "*"
 
 
 class QueueWeight(NamedTuple):
-    """A queue with its weight. Of two queues with due jobs, one with twice the weight comes first twice as often.
+    """A queue and its weight, as listed in SUPERVISOR_QUEUES.
+
+    If two queues both have due jobs and one has twice the weight, workers try that queue first twice as often.
 
     Attributes:
-        name: The name of the queue, or `*` for all.
-        weight: A whole number from 1.
+        name: The queue's name, or `*` for all queues that are not listed by name.
+        weight: An integer from 1 to 1,000.
     """
 
     name: str
@@ -40,7 +42,7 @@ _NUMBER: Final = re.compile(r"[+-]?[0-9]*\.?[0-9]+", re.ASCII)
 
 
 def parse_queues(text: str) -> tuple[QueueWeight, ...]:
-    """The queues of `critical*4,default*2,bulk`, with their weights. `*` stands for all other queues."""
+    """Parse a list of queues and weights, such as `critical*4,default*2,bulk`. A lone `*` matches all other queues."""
     found: list[QueueWeight] = []
     for part in parts(text, "*"):
         if not part:
@@ -120,7 +122,7 @@ def read_port(value: object) -> object:
 
 
 def is_loopback(host: str) -> bool:
-    """Whether only this machine can reach a server that is bound to *host*."""
+    """Return whether *host* is a loopback address, so that a server bound to it is reachable only from this machine."""
     name = host.strip().strip("[]").lower()
     if name == "localhost":
         return True

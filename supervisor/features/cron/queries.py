@@ -58,23 +58,27 @@ class Open(NamedTuple):
 
 
 class Schedule(NamedTuple):
-    """An entry as operators see it.
+    """A snapshot of a schedule's settings and state, as returned by `schedules`.
 
     Attributes:
-        name: The name of the entry.
-        kind, queue: Those of its jobs.
-        cron, tz, missed: The settings that apply now. For an interval, *cron* is a text such as "every 90m".
-        defined_cron, defined_tz, defined_missed: Those of the handler, or of the application that has added the entry.
-        added_at: When an application added it. None: a handler declares it.
-        set_at, set_by: When an operator changed its settings, and who did.
-        paused_at, paused_by: When it was paused, and by whom.
-        retired_at: Since when no running supervisor declares it.
-        next_at: Its next tick.
-        problem: Why the next tick cannot be computed.
-        fired, skipped: How many of its ticks were fired, and how many were not.
-        last_tick, last_at, last_job: The last tick that was fired, when that happened, and the id of its job.
-        now: The database's clock when this was read.
-        jitter_s: The most seconds by which its jobs are due after their ticks.
+        name: The schedule's name.
+        kind, queue: The kind and queue of the jobs that the schedule enqueues.
+        cron, tz, missed: The effective cron expression, time zone and maximum number of missed runs to catch up on,
+            including any overrides from `set_schedule`. For an interval schedule, *cron* is a string such as "every
+            90m".
+        defined_cron, defined_tz, defined_missed: The same settings without overrides, as declared by the handler or
+            passed to `add_schedule`.
+        added_at: When the schedule was created with `add_schedule`, or None if a handler declares it.
+        set_at, set_by: When an operator overrode the settings, and who did so.
+        paused_at, paused_by: When the schedule was paused, and by whom.
+        retired_at: When the schedule was retired because no running supervisor declares it any more.
+        next_at: The next scheduled time.
+        problem: Why the next scheduled time cannot be computed, or None if there is no problem.
+        fired, skipped: How many scheduled times enqueued a job, and how many were skipped.
+        last_tick, last_at, last_job: The last scheduled time that enqueued a job, when the job was actually enqueued,
+            and the job's id.
+        now: The time of this snapshot, by the database's clock.
+        jitter_s: The maximum delay between a scheduled time and the time at which its job is due, in seconds.
     """
 
     name: str
@@ -104,14 +108,14 @@ class Schedule(NamedTuple):
 
     @property
     def state(self) -> str:
-        """The state: retired, paused, broken (its next tick cannot be computed) or open."""
+        """One of `open` (active), `paused`, `retired` and `broken` (the next scheduled time cannot be computed)."""
         if self.retired_at is not None:
             return "retired"
         return "paused" if self.paused_at is not None else "broken" if self.problem is not None else "open"
 
     @property
     def overdue_s(self) -> float:
-        """For how many seconds its next tick has been due. 0 if it is not due, or is not to be fired."""
+        """How many seconds the next run is overdue. 0 if no run is due, or if the schedule is paused or retired."""
         if self.state in ("retired", "paused") or self.next_at is None:
             return 0.0
         return max(0.0, (self.now - self.next_at).total_seconds())

@@ -42,7 +42,7 @@ _MAX_BY_BYTES: Final = 200
 def needs(
     conn: UserConn | AsyncUserConn, *, schema: str | None = None
 ) -> list[Need] | Coroutine[None, None, list[Need]]:
-    """List the dependencies that are unavailable or were recently, sorted by name.
+    """List the dependencies that are unavailable or have recently failed, sorted by name.
 
     A dependency that is not listed is available.
     """

@@ -23,18 +23,21 @@ if TYPE_CHECKING:
 
 
 class Need(NamedTuple):
-    """Something that jobs need, and have lacked lately.
+    """The state of a dependency (`needs=`) that is unavailable or has recently failed, as returned by `needs`.
 
     Attributes:
-        name: As handlers write it in `needs`.
-        state: "watched": some jobs have failed for lack of it, and all may run. "closed": jobs wait, and one at a time
-            probes. "opening": it works again, and jobs are admitted in growing groups.
-        since: When this state began.
-        until: No job probes before this time. None: there is no such time.
-        closed_by: Who closed it. None: the failures of jobs.
-        waiting: How many jobs wait for it.
-        error: The error of the failed jobs. None: it was closed without failures.
-        age_s: How many seconds ago this state began.
+        name: The dependency's name, as handlers declare it in `needs=`.
+        state: The state of the circuit breaker. `watched` means that some jobs have failed because of the dependency,
+            but all jobs may still run. `closed` means that the dependency is unavailable: its jobs wait, and one job at
+            a time runs as a probe. `opening` means that the dependency is recovering, and waiting jobs are released in
+            increasingly large groups.
+        since: When the dependency entered this state.
+        until: The earliest time at which a job may probe the dependency, or None if no such time is set.
+        closed_by: Who marked the dependency as unavailable, or None if it was not marked by hand.
+        waiting: The number of jobs that are waiting for the dependency.
+        error: The error of a job that failed because of the dependency. None if the dependency was marked as
+            unavailable without any job having failed.
+        age_s: How long the dependency has been in this state, in seconds.
     """
 
     name: str
@@ -48,12 +51,12 @@ class Need(NamedTuple):
 
     @property
     def away(self) -> bool:
-        """Whether jobs wait for it."""
+        """Whether jobs have to wait for the dependency. True if `state` is `closed` or `opening`."""
         return self.state != "watched"
 
     @property
     def words(self) -> str:
-        """Its state, in two sentences."""
+        """A two-sentence description of the state and the number of waiting jobs, for display."""
         how = f"closed by {self.closed_by}" if self.closed_by else "unavailable"
         state = f"{self.name} has been {'back' if self.state == 'opening' else how} for {length(self.age_s)}"
         return f"{state}. {count(self.waiting)} {'job is' if self.waiting == 1 else 'jobs are'} waiting for it."

@@ -27,18 +27,23 @@ _READ_AT_ONCE: Final = 100_000
 
 
 class QueueSettings(NamedTuple):
-    """The settings of a queue.
+    """A queue's limits and pause state, as returned by `queue_settings`.
 
     Attributes:
-        name: The name of the queue.
-        paused_at, paused_by, paused_s: When it was paused, by whom, and how many seconds ago. None: it is not paused.
-        limited_at: When max_running was set.
-        max_running: How many of its jobs may run at one time. None: no limit.
-        counted: Whether the running jobs have been counted for max_running. Before that nothing is claimed.
-        running: How many permits are in use. None if there is no max_running.
-        rate_limit, rate_period_s: At most rate_limit jobs start in any rate_period_s seconds. None: no limit.
-        rate_free: How many jobs the rate allows to start now. None if there is no rate.
-        max_per_worker: How many of its jobs each worker runs at a time. None: no limit.
+        name: The queue's name.
+        paused_at, paused_by, paused_s: When the queue was paused, by whom, and how many seconds ago. All are None if
+            the queue is not paused.
+        limited_at: When `max_running` was set.
+        max_running: The maximum number of the queue's jobs that run at once across all workers, or None if there is no
+            limit.
+        counted: Whether the jobs that were already running when `max_running` was set have been counted. Workers claim
+            no jobs from a queue with `max_running` until this count is complete.
+        running: The number of jobs that currently count towards `max_running`, or None if that limit is not set.
+        rate_limit, rate_period_s: At most `rate_limit` jobs start in any period of `rate_period_s` seconds. None if the
+            queue has no rate limit.
+        rate_free: The number of jobs that the rate limit allows to start now, or None if the queue has no rate limit.
+        max_per_worker: The maximum number of the queue's jobs that each worker runs at once, or None if there is no
+            limit.
     """
 
     name: str
@@ -56,7 +61,7 @@ class QueueSettings(NamedTuple):
 
     @property
     def paused(self) -> bool:
-        """Whether the queue is paused, so that nothing is claimed from it."""
+        """Whether the queue is paused. Workers do not claim jobs from a paused queue."""
         return self.paused_at is not None
 
 
