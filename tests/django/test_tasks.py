@@ -167,7 +167,7 @@ def test_system_checks_name_the_cause_and_the_remedy(site: Any) -> None:
     with override_settings(SUPERVISOR_PROCESES="3"), pytest.MonkeyPatch.context() as environment:
         environment.setenv("SUPERVISOR_LEASE_S", "soon")
         assert said("SUPERVISOR_LEASE_S=soon") == {"supervisor.E002", "supervisor.W002"}
-        assert said("is SUPERVISOR_PROCESSES meant")
+        assert said("did you mean SUPERVISOR_PROCESSES")
     with override_settings(DATABASE_ROUTERS=["tests.django.test_tasks.ToLite"]):
         assert said("database 'lite', which is sqlite") == {"supervisor.E001"}
     site.cursor().execute("update supervisor.migration set functions = 'old', functions_by = '0.0.1'")

@@ -21,7 +21,7 @@ def test_all_read_it_alike(text, wanted):
 def test_all_refuse_it_alike(text):
     with pytest.raises(ValueError, match="not a duration"):
         seconds(text)
-    with pytest.raises(ValueError, match="with a unit that fits"):
+    with pytest.raises(ValueError, match="with a valid unit"):
         amount(text, "lease_s")
     with pytest.raises(InvalidQueue, match="must be like 10/s"):
         read_rate(f"3/{text}")

@@ -76,7 +76,7 @@ def test_an_empty_variable_counts_as_unset_but_not_for_the_database(monkeypatch:
     monkeypatch.setenv("SUPERVISOR_CONCURRENCY", "")
     assert Settings.load().concurrency == 10
     monkeypatch.setenv("SUPERVISOR_DATABASE_URL", "")
-    assert problems() == ["SUPERVISOR_DATABASE_URL is set but empty: unset it or give an address"]
+    assert problems() == ["SUPERVISOR_DATABASE_URL is set but empty: unset it or give a URL"]
 
 
 def test_all_problems_are_told_at_once_one_line_each(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -188,7 +188,7 @@ def test_a_value_of_nothing_but_quotes_is_none(monkeypatch: pytest.MonkeyPatch, 
     monkeypatch.setenv("SUPERVISOR_CONCURRENCY", nothing)
     assert Settings.load().concurrency == 10
     monkeypatch.setenv("SUPERVISOR_DATABASE_URL", nothing)
-    assert problems() == ["SUPERVISOR_DATABASE_URL is set but empty: unset it or give an address"]
+    assert problems() == ["SUPERVISOR_DATABASE_URL is set but empty: unset it or give a URL"]
 
 
 LISTS = {  # each setting that is a list, and items for it
