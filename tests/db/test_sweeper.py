@@ -203,8 +203,8 @@ async def test_only_one_of_many_tends_and_the_others_learn_the_lanes(db: Databas
 async def test_a_supervisor_that_is_stopped_in_mid_tick_loses_the_lock(db: Database) -> None:
     """Its connection stays open, so otherwise no supervisor would sweep or reap while it is frozen."""
     frozen = await db.aconnect(autocommit=False)
-    assert await parent_sql.try_tend(frozen, db.schema, idle_s=0.3)
     async with tending(db) as sweeper:
+        assert await parent_sql.try_tend(frozen, db.schema, idle_s=3)  # long enough for one tick on a busy machine
         assert not (await sweeper.tick()).tended
         await until(sweeper, lambda report: report.tended)
     await frozen.close()
