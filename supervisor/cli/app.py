@@ -68,6 +68,16 @@ class _CommandLine(GroupWithEnvFile):
     def list_commands(self, ctx: Any) -> list[str]:
         return sorted(self.commands, key=[name for names in _SECTIONS.values() for name in names].index)
 
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        """Find the command. If the user has left out its group, as in `supervisor retry`, suggest the full name."""
+        name = args[0]
+        if name not in self.commands and not ctx.resilient_parsing:
+            groups = [group for group, one in self.commands.items() if name in getattr(one, "commands", ())]
+            if groups:
+                meant = " or ".join(f"'{group} {name}'" for group in groups)
+                ctx.fail(f"No such command {name!r}. Did you mean {meant}?")
+        return super().resolve_command(ctx, args)
+
 
 app = typer.Typer(
     name="supervisor",

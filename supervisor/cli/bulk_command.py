@@ -80,7 +80,13 @@ def _made(part: type[T], options: Mapping[str, Any]) -> T:
 def _jobs(kind: type[JobCommand], options: Mapping[str, Any]) -> Selection | list[int]:
     """The ids that the options give, or their filter. Without --status, it reaches all that the command can change."""
     if any(options[name] not in (None, []) for name in CONDITIONS) == bool(options["ids"]):
-        raise wrong_use("[ID]...", f"or a filter ({', '.join(map(option_of, CONDITIONS))}) is required, but not both")
+        if options["ids"]:
+            raise wrong_use("[ID]...", "or a filter is required, but not both: leave out the ids or the filter options")
+        raise wrong_use(
+            "[ID]...",
+            f"or a filter is required: give job ids, as in `supervisor jobs {kind.name} 42`, or select jobs with "
+            + ", ".join(map(option_of, CONDITIONS)),
+        )
     if options["ids"]:
         return sorted(set(options["ids"]))
     return chosen(options, lambda values: kind.select({"status": kind.statuses, **values}), strict=kind is DeleteJobs)
@@ -121,7 +127,9 @@ def _give(form: CommandForm, jobs: Selection | list[int], how: How) -> None:
         if answer.left:
             say(f"skipped: {_some(answer.left)}: {given.why_left}")
         if unfit := sorted(set(missing).difference(form.refused)):
-            say(f"{given.unfit}{', or not in the plan' if unplanned else ''}: {_some(unfit)}")
+            say(f"{given.unfit}{', or not in the plan' if unplanned else ''}: {_some(unfit)}{form.unfit_hint}")
+        if how.dry_run and answer.done + answer.asked:  # scripts may parse the summary, so it reads as in a real run
+            say("DRY RUN: the lines above show what would happen. To do it, run the command without --dry-run")
     if answer.added:
         say(
             f"enqueued while the command ran, possibly as failure handlers: {_some(answer.added)}: {given.verb} again "

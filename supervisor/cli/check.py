@@ -72,7 +72,8 @@ def check(
     the job's arguments. `key` means that an encryption key is missing. `step` means that a recorded step cannot be read
     or matched. `order` means that a recorded step was renamed, or a new step was inserted before it. `error` means that
     the code raises an exception while it replays the recorded steps. `workflow` means that a workflow would lose or
-    repeat a side effect. `unchecked` means that the code ended the checking process or exceeded --time-limit.
+    repeat a side effect. `unsupported` means that a `@workflow` does something that is not allowed, such as passing a
+    lambda to a step. `unchecked` means that the code ended the checking process or exceeded --time-limit.
 
     Warnings: `unknown` means that a job could not be checked, because code between its steps or in a start hook uses
     the network, changes a file or takes more than 30 s. `agent` means that a job could not be checked, because release
@@ -140,7 +141,6 @@ def _show(findings: Findings) -> None:
     from rich.text import Text
 
     from supervisor.cli import output
-    from supervisor.preflight.findings import RULES
 
     out = output.console()
 
@@ -152,6 +152,6 @@ def _show(findings: Findings) -> None:
         line((group.level, STYLES[group.level]), group.what)
         if group.examples:
             line(("  e.g.", "dim"), ", ".join(map(str, group.examples)))
-        line(("  do", "bold"), RULES[group.rule].remedy)
+        line(("  do", "bold"), group.remedy)
     checked = f"{findings.jobs:,} jobs ({findings.replayed:,} with steps) and {findings.schedules:,} schedules checked"
     out.print(checked + ("" if findings.groups else ": all are compatible"), soft_wrap=True)

@@ -114,6 +114,7 @@ def enqueue(
     from supervisor.db.queries.operator import refusals
     from supervisor.errors import InvalidJob
     from supervisor.model.new_job import NewJob
+    from supervisor.model.payload import NOT_AN_OBJECT
 
     on_conflict = given.pop("on_conflict")
     options = {
@@ -125,7 +126,13 @@ def enqueue(
         raise wrong_use("--lines", "takes the payloads from its file: leave out PAYLOAD-JSON")
     payload = payload_text(payload)
     # Check the job before connecting: this reports a mistyped option even if the database cannot be reached.
-    job = NewJob(kind, payload, **options)
+    try:
+        job = NewJob(kind, payload, **options)
+    except InvalidJob as error:
+        if error.field != "payload" or not error.reason.startswith(("is not JSON", NOT_AN_OBJECT)):
+            raise
+        example = """Write the arguments as a quoted JSON object, such as '{"user_id": 7}'"""
+        raise InvalidJob(error.field, f"{error.reason}. {example}") from None
     jobs = {1: job} if lines is None else enqueue_lines.read_jobs(lines, kind, options)
     with db.connect() as conn, refusals(db.schema), conn.transaction():
         if lines is not None:

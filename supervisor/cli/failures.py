@@ -5,12 +5,14 @@ Elsewhere: which errors are one failure (db/queries/failures.py); retrying all j
 
 from __future__ import annotations
 
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.cli.options import Json
+
+_STORED_CHARS: Final = 200  # of a failure's message (db/schema/functions/058_failures.sql)
 
 
 @with_database_options
@@ -41,15 +43,17 @@ def failures(
     columns = ("failure", "dead", "retried", "last hour", "last", "first", "kind", "error")
     table = output.table("", columns, right=("dead", "retried", "last hour"), fold=("error",))
     for one in found:
+        text = one.text + ("…" if len(one.message) >= _STORED_CHARS else "")
+        trend = "" if one.last_hour == 1 and one.trend == "rising" else f" {one.trend}"  # one job is no trend
         table.add_row(
             one.id,
             output.cell(failures_sql.counted(one.dead), "bold red" if one.dead else ""),
             failures_sql.counted(one.retried),
-            f"{failures_sql.counted(one.last_hour)} {one.trend}",
+            failures_sql.counted(one.last_hour) + trend,
             output.ago(one.last_at),
             output.ago(one.first_at),
             output.cell(one.kind),
-            output.cell(f"{one.text} in {one.place}" if one.place else one.text),
+            output.cell(f"{text} in {one.place}" if one.place else text),
         )
     out.print(table)
     if found[0].failures > len(found):

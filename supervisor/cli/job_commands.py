@@ -44,6 +44,8 @@ _AFTER_WAIT = {
 class CommandForm:
     """One call of a command: it reads the command's own options, and prints its answer."""
 
+    unfit_hint = ""  # follows the list of jobs that have the wrong status
+
     def __init__(self, command: JobCommand) -> None:
         self.command = command
         self.refused: list[int] = []  # jobs that have a fitting status; `tell` says why they were not changed
@@ -69,6 +71,8 @@ class CommandForm:
 
 
 class _RetryForm(CommandForm):
+    unfit_hint = "; only dead and cancelled jobs can be retried. To run a queued job now, use `jobs reschedule`"
+
     def __init__(
         self,
         from_: Annotated[
@@ -107,6 +111,7 @@ class _RetryForm(CommandForm):
         super().__init__(RetryJobs(from_, from_start, new_keys=new_keys))
         self._preview = partial(retry_preview.preview, from_step=from_, from_start=from_start, new_keys=new_keys)
         self._steps: dict[int, list[retry_preview.RepeatedStep]] = {}
+        self._obstacles: dict[int, retry_preview.Obstacles] = {}
         self._compensating = False
         self._repeats, self._new_keys = from_ is not None or from_start, new_keys
         if new_keys and not self._repeats:
@@ -131,6 +136,7 @@ class _RetryForm(CommandForm):
                     self.refused = run(retry_preview.committed(settings.schema_, jobs))
                     self._steps = {one: run(self._preview(settings.schema_, one)) for one in few}
                     self._compensating = any(retry_preview.is_compensating(conn, settings.schema_, one) for one in few)
+                    self._obstacles = {one: retry_preview.obstacles(conn, settings.schema_, one) for one in few}
                 except Exception as error:
                     if sqlstate(error) != _NOT_PERMITTED:  # the retry itself needs no right on a table
                         raise
@@ -166,13 +172,45 @@ class _RetryForm(CommandForm):
         if answer.done and self._new_keys:
             say("the repeated steps get new idempotency keys, so external services will do the work again")
         elif answer.done and self._repeats:
-            say(
-                "steps that were not compensated keep their idempotency keys, so external services may ignore the "
-                "repeated calls; --new-keys gives them new keys. Transactions run again, and a repeated gather "
-                "enqueues new child jobs with new keys"
-            )
+            say(self._about_keys())
         if answer.done and (self._repeats or self._repeated(answer)):
             say(retry_preview.REACHED if self._new_keys else retry_preview.caveat(compensating=self._compensating))
+        for job_id, found in self._obstacles.items():
+            if answer.done and job_id not in answer.left:
+                self._tell_obstacles(job_id, found)
+
+    def _about_keys(self) -> str:
+        """What --from does to idempotency keys. It mentions only what the jobs have, if their steps were read."""
+        steps = [step for found in self._steps.values() for step in found]
+        kinds = {step.kind for step in steps} if self._steps else {"transaction", "jobs"}
+        compensated = (
+            not self._steps
+            or self._compensating
+            or any(one.blocked_by for one in self._obstacles.values())
+            or any(step.new_key and step.kind != "jobs" for step in steps)
+        )
+        return (
+            f"{'steps that were not compensated' if compensated else 'the repeated steps'} keep their idempotency "
+            "keys, so external services may ignore the repeated calls; --new-keys gives them new keys"
+            + (". Transactions run again" if "transaction" in kinds else "")
+            + (". A repeated gather enqueues new child jobs with new keys" if "jobs" in kinds else "")
+        )
+
+    def _tell_obstacles(self, job_id: int, found: retry_preview.Obstacles) -> None:
+        if found.blocked_by is not None:
+            say(
+                f"job {job_id} cannot start until its compensation job (failure handler), job {found.blocked_by}, has "
+                f"succeeded, but that job is dead or cancelled. Fix the cause, then run "
+                f"`supervisor jobs retry {found.blocked_by}`. That undoes the remaining steps, and job {job_id} then "
+                "runs them again"
+            )
+        if found.handled and not self._repeats:
+            verb = "may" if self._steps.get(job_id) or found.blocked_by else "will"  # compensated steps run again
+            say(
+                f"job {job_id} caught a step's error and then failed. A plain retry replays that error, so it {verb} "
+                "fail the same way unless you have changed the code. To run the step again, retry the dead job with "
+                f"--from. Preview that with `supervisor jobs retry {job_id} --dry-run --from STEP`"
+            )
 
 
 class _CancelForm(CommandForm):

@@ -226,9 +226,9 @@ def _show(
     why = f" ({output.clean(row['reason'])})" if row["reason"] else ""
     status = output.status_cell(status_word(row["status"], row["waiting"]))
     grid.add_row("job", Text.assemble((str(row["id"]), "bold"), "  ", status, why))
-    for relation in ("parent", "follows", "follow_up"):
+    for relation, label in (("parent", "parent"), ("follows", "handles failure of"), ("follow_up", "failure handler")):
         if row[relation] is not None:
-            grid.add_row(relation.replace("_", "-"), f"job {row[relation]}")
+            grid.add_row(label, f"job {row[relation]}")
     grid.add_row("kind", output.cell(row["kind"], "bold"))
     grid.add_row("queue", Text(f"{output.clean(row['queue'])}, priority {row['priority']}"))
     grid.add_row("attempts", f"{row['attempts']} of {row['max_attempts']}")

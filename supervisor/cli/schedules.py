@@ -306,7 +306,9 @@ def _send(
         return
     text = f"schedule {output.clean(name)} {done if changed else as_before}"
     if now or ticks:
-        text += f"; next: {', '.join(map(_time, ticks)) or 'never'}"
+        times = ", ".join(map(_time, ticks)) or "never"
+        paused = now is not None and now.state == "paused"
+        text += f"; next: none until it is resumed (otherwise {times})" if paused else f"; next: {times}"
     if now and now.jitter_s:
         text += f"; its jobs are due up to {length(now.jitter_s)} later"
     output.console().print(text, style="green" if changed else "yellow", markup=False)

@@ -59,6 +59,27 @@ def is_compensating(conn: SyncConn, schema: str, job_id: int) -> bool:
     return any(one["finished_at"] is None for one in operator_sql.job_names(conn, schema, [row["follow_up"]]).values())
 
 
+class Obstacles(NamedTuple):
+    """Why a retry may not help: the job died as `handled`, or its failure handler job *blocked_by* has failed."""
+
+    handled: bool = False
+    blocked_by: int | None = None
+
+
+def obstacles(conn: SyncConn, schema: str, job_id: int) -> Obstacles:
+    """Read the obstacles to a retry of the job. Call this before the retry."""
+    row = operator_sql.show_job(conn, schema, job_id, most=0)
+    if row is None or row["status"] not in ("dead", "cancelled"):
+        return Obstacles()
+    handler = row["follow_up"]
+    found = {} if handler is None else operator_sql.job_names(conn, schema, [handler])
+    blocks = any(one["status"] in ("dead", "cancelled") for one in found.values()) and any(
+        step["kind"] in ("step", "transaction", "jobs")
+        for step in operator_sql.job_steps(conn, schema, job_id, chars=1)
+    )
+    return Obstacles(row["reason"] == "handled", handler if blocks else None)
+
+
 def caveat(*, compensating: bool) -> str:
     """The sentences that say what a preview cannot know."""
     return " ".join([REACHED, RENAMED, *([COMPENSATING] if compensating else [])])

@@ -47,6 +47,7 @@ _DEAD: Final = {
     "payload": "dead: its payload is not valid for its handler",
     "cancel": "dead: its handler reported that a retry cannot help",
     "no_retry": "dead: its handler is configured not to retry this error",
+    "result": "dead: its handler's result could not be stored",
     "unknown_kind": "dead: no worker had a handler for it in time",
     "no_key": "dead: no worker had the key to decrypt its payload in time",
     "in_doubt": "dead: a step may or may not have taken effect; resolve it with `supervisor jobs answer`",
@@ -231,6 +232,8 @@ def _entry(entry: Mapping[str, Any]) -> Step:
         if (point := _time(entry.get(name))) is not None:
             facts[name] = utc(point)
     sentence = _RUNS.get(event) or _COMMANDS.get(event)
+    if event == "dead" and str(entry.get("error")).partition(":")[0] != "Cancel":  # the handler did not ask for this
+        sentence = "attempt {attempt} failed with an error that is not retried automatically"
     if event == "cancelled" and "parent" in entry:
         sentence = "cancelled, because job {parent} no longer waits for it"
     if event == "rescheduled" and facts.get("was", "").startswith(str(_NEVER)):

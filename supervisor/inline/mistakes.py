@@ -126,7 +126,8 @@ class _Source:
             if call in on_error and function in compensations:
                 yield call.lineno, f"{name} is in `compensate` too, so it could run twice: remove this step"
             for option in sorted({str(one.arg) for one in call.keywords} & {*parameters[len(args) :]}):
-                yield call.lineno, f"`{option}=` is for the step: to pass it to {name}, use functools.partial"
+                advice = f"To pass it to your function, write `functools.partial({name}, {option}=...)`"
+                yield call.lineno, f"`{option}=` is for the step itself, so {name}() does not receive it. {advice}"
             used = {name_of(one) for one in self._nodes if getattr(one, "lineno", 0) > (call.end_lineno or 0)}
             own = {one.id for one in self._nodes if isinstance(one, ast.Name) and isinstance(one.ctx, ast.Store)}
             for arg, parameter in zip(args, parameters, strict=False):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
@@ -10,6 +11,8 @@ LEVELS: Final = ("problem", "warning", "note")
 _EXAMPLES: Final = 5
 _MOST_GROUPS: Final = 200
 _OTHERS: Final = "other findings of this sort"
+_OTHER_PARAMETERS: Final = re.compile(r"\((missing|extra_forbidden|unexpected_)")
+_WRONG_VALUE: Final = "make the parameter's type accept the stored values until these jobs are done"
 
 
 class Rule(NamedTuple):
@@ -33,7 +36,12 @@ RULES: Final = {
         "give new parameters a default, and keep the old ones until these jobs are done",
     ),
     "key": Rule("problem", "could not be decrypted", "keep that key in SUPERVISOR_PAYLOAD_KEYS, also for the check"),
-    "step": Rule("problem", "would fail permanently at a recorded step", "keep the old code until these jobs are done"),
+    "step": Rule(
+        "problem",
+        "would fail permanently at a recorded step",
+        "if you renamed the step, add formerly= with its old name. Otherwise keep the old code until these jobs are "
+        "done",
+    ),
     "order": Rule(
         "problem",
         "would run a new step before, or instead of, a recorded step",
@@ -46,6 +54,7 @@ RULES: Final = {
         "make the code between the steps accept the recorded results",
     ),
     "workflow": Rule("problem", "would lose or repeat an effect", "change the workflow as described above"),
+    "unsupported": Rule("problem", "would fail at a line that @workflow does not allow", "change that line"),
     "unchecked": Rule("problem", "could not be checked", "fix the error that stopped the check, or raise --time-limit"),
     "unknown": Rule(
         "warning",
@@ -109,11 +118,18 @@ class Group:
         said = f"{self.count:,} {self.of if self.count > 1 else self.of[:-1]}{whose} {RULES[self.rule].outcome}"
         return f"{said}: {self.detail}" if self.detail else said
 
+    @property
+    def remedy(self) -> str:
+        """What to do about the finding."""
+        if self.rule == "payload" and self.detail != _OTHERS and not _OTHER_PARAMETERS.search(self.detail):
+            return _WRONG_VALUE
+        return RULES[self.rule].remedy
+
     def document(self) -> dict[str, Any]:
         """The group as data for programs."""
         return {
             "level": self.level, "check": self.rule, "of": self.of, "kind": self.kind, "count": self.count,
-            "examples": self.examples, "detail": self.detail, "what": self.what, "remedy": RULES[self.rule].remedy,
+            "examples": self.examples, "detail": self.detail, "what": self.what, "remedy": self.remedy,
         }  # fmt: skip
 
 

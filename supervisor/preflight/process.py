@@ -97,7 +97,9 @@ def _of_handlers() -> Findings:
     findings = Findings()
     for handler in dict.fromkeys(registry().values()):
         for reason in why_not_strict(handler) if handler.is_strict else ():
-            findings.add("handlers", handler.kind, Misfit("strict", reason), [])
+            findings.add(
+                "handlers", handler.kind, Misfit("unsupported" if handler.is_workflow else "strict", reason), []
+            )
         for mistake in mistakes_in(handler):
             findings.add("handlers", handler.kind, Misfit("workflow", mistake), [])
     for adviser in advisers:

@@ -133,7 +133,9 @@ class Replay(Performance):
         if self.store.needs_results:
             return Misfit("unknown", "the results of a gather are too large to be read here")
         if isinstance(error, InvalidStep):
-            return Misfit("step", self._general(f"step {_without_number(error.step)!r}: {error.reason}"))
+            # The job has not failed yet, so leave out the last sentence if it says how to retry it.
+            reason = re.sub(r"\. [^.]*: supervisor jobs retry \d+$", "", error.reason)
+            return Misfit("step", self._general(f"step {_without_number(error.step)!r}: {reason}"))
         if isinstance(error, CannotDecrypt):
             return Misfit("key", self._general(str(error)))
         if not (left_out := self._left_out()):
@@ -171,7 +173,8 @@ class Replay(Performance):
 
     def _general(self, text: str) -> str:
         """*text* as it is the same for other jobs."""
-        return re.sub(rf"(?<=retry |nswer ){self.run.job.id}\b", "ID", text.partition("\n")[0])[:_MOST_CHARS]
+        line = re.sub(rf"(?<=retry |nswer ){self.run.job.id}\b", "ID", text.partition("\n")[0])
+        return line if len(line) <= _MOST_CHARS else line[: _MOST_CHARS - 1].rsplit(" ", 1)[0] + "…"
 
 
 def _counts(step: StoredStep) -> bool:

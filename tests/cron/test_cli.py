@@ -51,6 +51,7 @@ def test_entries_are_listed_paused_run_and_set(cli: Cli, db: Database) -> None:
 
     assert cli("schedules", "pause", "k", "--by", "ann").out.startswith("schedule k paused; next: ")
     assert cli("schedules", "pause", "k", "--json").document["changed"] is False
+    assert "; next: none until it is resumed (otherwise 2" in cli("schedules", "pause", "k").out
     assert "paused" in cli("schedules", "list").out
     ran = cli("schedules", "run", "k", "--json").document
     assert ran["created"] is True

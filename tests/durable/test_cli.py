@@ -70,7 +70,10 @@ def test_a_retry_from_a_step_says_what_becomes_of_the_keys(cli, db, flags, said)
     [job_id] = enqueue(db, "k")
     begun(db, job_id, "charge")
     db.execute("select supervisor.cancel_job(array[%s::bigint])", [job_id])
-    assert said in cli("jobs", "retry", str(job_id), "--from", "charge", *flags).err
+    notes = cli("jobs", "retry", str(job_id), "--from", "charge", *flags).err
+    assert said in notes
+    assert "compensated" not in notes
+    assert "gather" not in notes
     assert db.rows("select renewed from supervisor.past_step") == [(bool(flags),)]
 
 
@@ -210,3 +213,21 @@ def test_no_command_retries_a_job_that_has_committed_its_transaction(cli, db, wo
     assert "has committed its transaction" in ran.err
     assert "neither" not in ran.err
     assert (job(db, job_id)["status"], db.rows("select state from supervisor.step")) == ("dead", [("begun",)])
+
+
+def test_a_retry_says_why_it_will_not_help(cli, db):
+    db.execute("""select supervisor.declare_follow_ups('{"k": {"parameter": "ended", "job": {"kind": "undo"}}}')""")
+    [job_id] = enqueue(db, "k")
+    begun(db, job_id, "charge")
+    db.execute("select supervisor.cancel_job(array[%s::bigint])", [job_id])
+    undo = db.value("select id from supervisor.job where kind = 'undo'")
+    db.execute("select supervisor.cancel_job(array[%s::bigint])", [undo])
+    db.execute("update supervisor.dead_letter set status = 'dead', reason = 'handled'")
+    assert f"failure handler job {undo}" in " ".join(cli("jobs", "show", str(job_id)).out.split())
+    would = cli("jobs", "retry", str(job_id), "--dry-run")
+    assert would.out == "1 queued again\n"
+    assert "DRY RUN" in would.err.splitlines()[-1]
+    said = cli("jobs", "retry", str(job_id)).err
+    assert f"is dead or cancelled. Fix the cause, then run `supervisor jobs retry {undo}`" in said
+    assert f"`supervisor jobs retry {job_id} --dry-run --from STEP`" in said
+    assert db.rows("select parent, failed from supervisor.job_after") == [(undo, "hold")]

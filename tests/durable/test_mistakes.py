@@ -109,6 +109,7 @@ async def is_right(job: AsyncJob):
         (draws_an_id, "uuid.uuid4() differs in each replay"),
         (reads_the_clock, "datetime.now() differs in each replay"),
         (loses_a_keyword, "`timeout=` is for the step"),
+        (loses_a_keyword, "does not receive it. To pass it to your function, write `functools.partial("),
         (changes_an_argument, "a replay would miss how discount changes 'cart'"),
         (names_another_key, "`job.step_key` names 'payment', but no step"),
         (counts_one_signal, "only the first signal of a name counts"),

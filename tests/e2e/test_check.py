@@ -100,6 +100,7 @@ def test_counts_examples_remedies_filters_and_schedules(db, shop):
     assert "problem 7 jobs of 'mail' would fail payload validation: to (missing), user (extra_forbidden)" in said
     assert f"e.g. {', '.join(map(str, ids[:5]))} do give new parameters a default" in said
     assert "1 schedule of 'mail' would fail payload validation: to (string_type) e.g. digest:7" in said
+    assert "e.g. digest:7 do make the parameter's type accept the stored values" in said
     assert said.endswith("9 jobs (0 with steps) and 2 schedules checked")
     rest = shop.found("--queue", "default", "--ignore-kind", "of another service", "--fail-on", "never", code=0)
     assert (rest["jobs"], [one["of"] for one in rest["findings"]]) == (1, ["schedules"])
@@ -341,3 +342,20 @@ def test_it_says_which_handlers_and_jobs_would_not_do_as_strict(db, shop):
     assert [(one["kind"], one["check"]) for one in found] == [("tasks", "step"), ("tasks", "strict")]
     assert "job.spawn" in of_job["detail"]
     assert "shop.py:4: gather" in of_handler["detail"]
+
+
+def test_it_explains_a_renamed_step_and_a_lambda_in_a_workflow(db, shop):
+    source = (
+        "from supervisor import Job, workflow\n"
+        "async def charge(): ...\n"
+        "@workflow('order')\nasync def order(job: Job):\n"
+        "    await job.step('charge', charge)\n    await job.wait_for('go')\n"
+    )
+    shop.write(source)
+    enqueue(db.connect(), "order")
+    shop.until_all_wait(1)
+    shop.write(source.replace("'charge'", "'pay'") + "    await job.step('mail', lambda: 1)\n")
+    found = {one["check"]: one for one in shop.found()["findings"]}
+    assert found["step"]["detail"].endswith("get the time and random values from `job`"), found
+    assert "add formerly=" in found["step"]["remedy"]
+    assert "@workflow does not allow" in found["unsupported"]["what"]

@@ -24,3 +24,10 @@ def test_failures_are_listed_and_retried(cli: Cli, db: Database) -> None:  # noq
     assert cli("jobs", "cancel", "--failure", odd["id"], "--yes").out == "0 cancelled\n", "they are dead"
     assert cli("jobs", "retry", "--failure", odd["id"], "--yes").out == "3 queued again\n"
     assert db.rows("select id from supervisor.dead_letter") == [(other,)]
+
+
+def test_a_long_error_is_marked_as_cut_and_one_job_is_no_trend(cli: Cli, db: Database) -> None:  # noqa: F811
+    bury(db, 1, error="ValueError: " + "word " * 60)
+    shown = cli("jobs", "failures").out
+    assert "…" in shown
+    assert "rising" not in shown

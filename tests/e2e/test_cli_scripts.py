@@ -33,3 +33,10 @@ def test_a_cancel_says_which_jobs_it_skips(db, cli):
     assert "skipping" not in cli("jobs", "cancel", "--kind", "undo", "--yes").err
     enqueue(db, "k", count=2, ordering_key="one")
     assert "skipping 2 waiting jobs" in cli("jobs", "cancel", "--status", "scheduled", "--yes").err
+
+
+def test_a_mistyped_command_shows_the_right_form(db, cli):
+    assert "Did you mean 'jobs retry'?" in cli("retry", "5").err
+    assert "as in `supervisor jobs retry 42`" in cli("jobs", "retry").err
+    assert """such as '{"user_id": 7}'""" in cli("enqueue", "hello", "user_id=7").err
+    assert "only dead and cancelled jobs can be retried" in cli("jobs", "retry", "5").err

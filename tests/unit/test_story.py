@@ -99,6 +99,9 @@ def test_a_job_with_a_past() -> None:
     ]
     assert [step.after_s for step in story.steps] == [None, 1, 3, 5, 51, 1, 29, 1, 4]
     assert story.steps[1].error == "ValueError: no\nTraceback ..."
+    assert story.steps[3].text == "attempt 2 failed, and its handler reported that a retry cannot help"
+    invalid = tell(row(errors=[entry(9, "dead", attempt=1, error="InvalidStep: no")]), at(10))
+    assert invalid.steps[1].text == "attempt 1 failed with an error that is not retried automatically"
     assert [step.by for step in story.steps if step.by] == ["alice", "alice"]
     assert "alice" in story.steps[4].text
     assert "after 4.0 s" in story.steps[-1].text

@@ -29,4 +29,5 @@ async def blocking(context: Context) -> Iterable[Verdict]:
     ]
     if len(found) > _NAMED:
         verdicts.append(note(f"{count(len(found) - _NAMED)} more when_dead handlers block other jobs"))
-    return verdicts or [ok("no when_dead handler has blocked another job for long")]
+    limit = length(context.limits.late_s)
+    return verdicts or [ok(f"no failure handler (when_dead) that is older than {limit} is blocking another job")]
