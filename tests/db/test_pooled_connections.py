@@ -309,3 +309,10 @@ async def test_waits_and_idle_connections_end_in_time(db: Database, monkeypatch:
             await pools.connection().__aenter__()
     await wait_until_async(lambda: pools.stats() == {"open": 0, "idle": 0, "waiting": 0})
     await pools.close()
+
+
+async def test_a_thread_whose_timeout_has_expired_is_told_why_it_gets_no_connection(db: Database) -> None:
+    pools = HandlerPools(db.conninfo, name="t", size=1, timeout_s=30, connect_timeout_s=30)
+    with pytest.raises(PoolTimeout, match="the timeout has expired"), pools.sync_connection(0, lambda _: None):
+        pass
+    await pools.close()

@@ -144,8 +144,13 @@ class HandlerPools:
         *lent* is called with the connection that the thread uses, so that other threads can close it. It is called with
         None when the thread no longer uses it.
         """
-        pool = self.sync_pool()
-        until = min(deadline, time.monotonic() + self._timeout_s)
+        pool, now = self.sync_pool(), time.monotonic()
+        if deadline <= now:
+            raise PoolTimeout(
+                "the timeout has expired, and too little of the grace period (kill_after) is left for a transaction. "
+                "Increase the timeout if the work needs more time"
+            )
+        until = min(deadline, now + self._timeout_s)
         while True:
             conn = pool.getconn(_left(until))
             try:
