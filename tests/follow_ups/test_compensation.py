@@ -12,7 +12,19 @@ import pytest
 from psycopg import Connection
 from pydantic import BaseModel
 
-from supervisor import AsyncJob, Cancel, Ended, Job, SyncJob, answer_step, cancel_jobs, handler, retry_jobs, workflow
+from supervisor import (
+    AsyncJob,
+    Cancel,
+    Ended,
+    Job,
+    SyncJob,
+    answer_step,
+    cancel_jobs,
+    delete_jobs,
+    handler,
+    retry_jobs,
+    workflow,
+)
 from supervisor.errors import InvalidHandler
 from supervisor.testing import run
 from tests.db.shared import shares_db
@@ -246,6 +258,31 @@ def test_a_step_that_was_renamed_is_not_skipped(stage, shop):
     workflow(stage.ran[0].kind, compensate={"pay": shop.refund, "charge": shop.refund})(fulfil)
     retry_jobs(stage.conn, last(stage).id)
     assert stage.go().effects == ["charge", "refund charge 2030"]
+
+
+@pytest.mark.parametrize("retried_too_early", [False, True])
+def test_a_workflow_resumes_without_a_refund_if_its_dead_compensation_job_is_deleted(stage, shop, retried_too_early):
+    name, formerly = ["charge"], []
+
+    def fulfil(job: SyncJob):
+        job.step(name[0], shop.charge, job, formerly=formerly)
+        job.wait_for("packed")
+        job.step("ship", stage.do, "ship")
+
+    stage.start(fulfil, declare=workflow, compensate={"charge": shop.refund})
+    name[0] = "pay"
+    workflow(stage.ran[0].kind, compensate={"pay": shop.refund})(fulfil)
+    stage.signal("packed").error("step")
+    compensation = last(stage).id
+
+    formerly.append("charge")
+    workflow(stage.ran[0].kind, compensate={"pay": shop.refund, "charge": shop.refund})(fulfil)
+    if retried_too_early:
+        assert stage.retry().status == "queued"
+        cancel_jobs(stage.conn, stage.id)
+        stage.go()
+    delete_jobs(stage.conn, compensation)
+    assert stage.go().retry().done() == ["charge", "ship"]
 
 
 def test_a_test_finds_a_former_name_without_a_compensation(stage, shop):
