@@ -257,13 +257,16 @@ class InvalidStep(_KindError, ValueError):
         reason: The cause and the remedy. It contains no argument or result values.
     """
 
+    _is_step = True  # false if `step` is the name of a misused method of Job
+
     def __init__(self, kind: str, step: str, reason: str) -> None:
         super().__init__(kind, reason)
         self.args: tuple[str, str, str] = (kind, step, reason)
         self.step = step
 
     def __str__(self) -> str:
-        return f"step {self.step!r} of kind {self.kind!r}: {self.reason}"
+        subject = f"step {self.step!r}" if self._is_step else f"{self.step} in a job"
+        return f"{subject} of kind {self.kind!r}: {self.reason}"
 
 
 class SignalTimeout(SupervisorError, TimeoutError):

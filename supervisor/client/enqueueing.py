@@ -25,7 +25,7 @@ from __future__ import annotations
 
 from collections.abc import Coroutine, Iterable, Mapping, Sequence
 from itertools import repeat
-from typing import TYPE_CHECKING, Any, Final, Unpack
+from typing import TYPE_CHECKING, Any, Final, Unpack, cast
 
 from supervisor import adapters
 from supervisor.adapters.base import MAX_DOCUMENT_BYTES
@@ -42,6 +42,7 @@ from supervisor.model.new_job import (
     SimilarJobs,
     all_sealed,
     elements,
+    explain_unknown_option,
     job_options,
     sealed_payload,
     similar,
@@ -108,7 +109,16 @@ def enqueue(
     if isinstance(kind, BoundHandler):
         job = kind.at(**options).from_payload({} if payload is None else payload)
     else:
-        job = NewJob(kind, payload, **job_options(options))
+        try:
+            job = NewJob(kind, payload, **job_options(options))
+        except TypeError as error:
+            explain_unknown_option(error, options)
+            raise
+        except InvalidJob as error:
+            if error.field == "kind" and isinstance(cast(object, conn), str | BoundHandler):
+                hint = "The first argument must be a connection: enqueue(conn, kind, payload)"
+                raise InvalidJob("kind", f"{error.reason}. {hint}") from None
+            raise
     return _CLIENT.one(conn, job, job.payload_json, options.get("on_conflict"), options.get("schema"))
 
 

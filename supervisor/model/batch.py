@@ -152,7 +152,7 @@ class BatchSignature(Signature):
         try:
             return self.one.bind(f"{_BEFORE}{plain}}}", None)["item"]
         except PayloadInvalid as error:
-            raise type(error)(self.kind, re.sub(r"(^|, )item\.", r"\1", error.reason)) from None
+            raise type(error)(self.kind, re.sub(r"(^|[,:] )item\.", r"\1", error.reason)) from None
 
     def call_with(self, batch: Batch[Any], made: Mapping[StartHook[Any], Any] | None) -> dict[str, Any]:
         """Return the keyword arguments of the call for *batch*."""

@@ -25,7 +25,7 @@ from typing import (
 from supervisor.errors import InvalidJob
 from supervisor.model.job_options import Enqueued
 from supervisor.model.keys import filled, filled_many, with_braces
-from supervisor.model.new_job import NewJob, SimilarJobs, job_options
+from supervisor.model.new_job import NewJob, SimilarJobs, explain_unknown_option, job_options
 from supervisor.model.options import EnqueueOptions, combined
 from supervisor.model.payload import EMPTY, JsonText
 
@@ -117,7 +117,11 @@ class BoundHandler(Generic[P]):
             UniqueConflict: The unique key is in use, and `on_conflict` is `"raise"`. The transaction is still usable.
         """
         signature = self._owner.signature
-        payload = signature.encode(signature.given(args, kwargs))
+        try:
+            payload = signature.encode(signature.given(args, kwargs))
+        except InvalidJob as error:
+            self._reject_option(error, kwargs, "enqueue(conn, ...)")
+            raise
         like = self._like or self._checked()
         if self._unfilled:
             like = self._job(payload)
@@ -156,11 +160,22 @@ class BoundHandler(Generic[P]):
         kinds in one call.
         """
         signature = self._owner.signature
-        return self._job(signature.encode(signature.given(args, kwargs)))
+        try:
+            return self._job(signature.encode(signature.given(args, kwargs)))
+        except InvalidJob as error:
+            self._reject_option(error, kwargs, "new_job(...)")
+            raise
 
     def from_payload(self, payload: Mapping[str, object]) -> NewJob:
         """Build a job from a mapping of arguments, without enqueuing it. Otherwise the same as `new_job`."""
         return self._job(self._owner.signature.encode(_arguments(payload)))
+
+    def _reject_option(self, error: InvalidJob, kwargs: Mapping[str, object], call: str) -> None:
+        """Raise *error* with a hint if it is about an enqueue option that was passed as a handler's argument."""
+        name = error.field.removeprefix("payload.")
+        if name in kwargs and name in EnqueueOptions.__annotations__ and name not in self._owner.signature.fields:
+            hint = f"To set the enqueue option, write .at({name}=...).{call}"
+            raise InvalidJob(error.field, f"{error.reason}. {hint}") from None
 
     def _job(self, payload: JsonText) -> NewJob:
         """Return a job with the already validated *payload*, and with its key templates filled in."""
@@ -172,7 +187,11 @@ class BoundHandler(Generic[P]):
         owner = self._owner
         # The handler's timeout is not stored, so the worker applies the one that is declared when the job runs.
         options = combined({**owner.settled, "unique_key": owner.unique_key, **owner.more}, job_options(self._options))
-        like = NewJob(owner.kind, EMPTY, **options)
+        try:
+            like = NewJob(owner.kind, EMPTY, **options)
+        except TypeError as error:
+            explain_unknown_option(error, options)
+            raise
         object.__setattr__(like, "as_given", True)
         self._unfilled = with_braces(options)
         self._like = like

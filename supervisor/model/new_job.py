@@ -45,6 +45,7 @@ from supervisor.model.steps import INHERITED_HEADER
 from supervisor.runtime import encryption
 
 _UNCHOSEN: Final = (UsualText, UsualNumber)
+_DELAYS: Final = ("delay", "countdown", "eta")  # what other queues call `in_` and `run_at`
 
 _LATEST: Final = datetime(9999, 12, 31, tzinfo=UTC)  # representable in every time zone; the table has the same bound
 
@@ -342,3 +343,18 @@ def job_options(options: Mapping[str, Any]) -> dict[str, Any]:
     """Return the *options* that are arguments of NewJob. Unknown names are kept, so that NewJob rejects them."""
     sending = ("on_conflict", "schema")
     return {name: value for name, value in options.items() if value is not None and name not in sending}
+
+
+def explain_unknown_option(error: TypeError, options: Mapping[str, Any]) -> None:
+    """Append a hint to *error* if NewJob raised it because one of *options* does not exist."""
+    for name in options:
+        if f"unexpected keyword argument {name!r}" not in str(error):
+            continue
+        if name in _DELAYS:
+            hint = "To run the job later, pass in_=SECONDS or run_at=DATETIME"
+        else:
+            hint = (
+                "It is not an enqueue option. If it is an argument of the handler, pass it in the payload dict, as in "
+                f"enqueue(conn, kind, {{{name!r}: ...}}), or write handler.enqueue(conn, {name}=...)"
+            )
+        error.args = (f"{error}{'' if str(error).endswith('?') else '.'} {hint}",)

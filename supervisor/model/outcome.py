@@ -58,6 +58,7 @@ from supervisor.model.steps import Waiting
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.causes import leaves, shown_before, with_causes
 from supervisor.runtime.secrets import mask
+from supervisor.runtime.suggestions import preview_retry
 from supervisor.runtime.tracebacks import cut_middle, is_application_file, shorten_traceback
 
 #: The maximum size of a stored error text, in UTF-8 bytes.
@@ -312,10 +313,14 @@ class Outcome:
         return cls(JobEvent.FAILED, _error_text(exc), delay, "error")
 
     @classmethod
-    def handled(cls, exc: BaseException, step: str) -> Outcome:
+    def handled(cls, exc: BaseException, step: str, job_id: int) -> Outcome:
         """The handler caught the error of *step* and acted on it, and then raised *exc*."""
         headline, _, rest = _error_text(exc).partition("\n")
-        why = f"  no retry: the handler has acted on the error of step {step!r}, so that step stays failed"
+        why = (
+            f"  no retry: the handler has acted on the error of step {step!r}, so that step stays failed. It ran "
+            "another step after the error, which may have reversed earlier work, such as a payment. If it is safe "
+            f"to run the failed step again, preview the retry with: {preview_retry(job_id, step)}"
+        )
         return cls(JobEvent.DEAD, _fit("\n".join(filter(None, [headline, why, rest]))), None, "handled")
 
     @classmethod

@@ -31,7 +31,10 @@ _DECIDE_THEMSELVES = (Retry, Snooze, Cancel, InDoubt, Unavailable)
 def check_retry_on(given: object) -> RetryOn:
     """Validate *given* and return an immutable copy. Raises ValueError for an invalid entry."""
     if not isinstance(given, Mapping):
-        raise ValueError(f"retry_on must map exception classes to waits, not be a {type(given).__name__}")
+        raise ValueError(
+            f"retry_on must map exception classes to waits, not be a {type(given).__name__}. For example, "
+            "retry_on={ConnectionError: Backoff(), Exception: None} retries only connection errors"
+        )
     for error, wait in given.items():
         if not (isinstance(error, type) and issubclass(error, BaseException)):
             raise ValueError(f"retry_on: {error!r} is not an exception class")

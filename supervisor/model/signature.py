@@ -20,7 +20,7 @@ import typing
 from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass
 from types import NoneType, SimpleNamespace, UnionType
-from typing import Annotated, Any, Final
+from typing import TYPE_CHECKING, Annotated, Any, Final
 
 from pydantic import BaseModel, ConfigDict, Field, TypeAdapter, ValidationError, create_model
 from pydantic.errors import PydanticSchemaGenerationError
@@ -36,6 +36,9 @@ from supervisor.model.payload import JsonText, encode, encode_flat
 from supervisor.model.payload_bulk import columns
 from supervisor.runtime import encryption
 
+if TYPE_CHECKING:
+    from pydantic_core import ErrorDetails
+
 _CONFIG: Final = ConfigDict(
     extra="forbid",
     arbitrary_types_allowed=False,
@@ -50,6 +53,19 @@ _CONFIG: Final = ConfigDict(
 _PLAIN_TYPES: Final = frozenset({str, int, bool, NoneType})
 _MAX_PROBLEMS: Final = 5
 _UNKNOWN: Final = ("extra_forbidden", "unexpected_keyword_argument")  # the second is reported for dataclasses
+#: What pydantic's error types `NAME_type` and `NAME_parsing` expect, by NAME.
+_EXPECTED: Final = {
+    "int": "an integer", "float": "a number", "decimal": "a decimal number", "bool": "a boolean", "string": "a string",
+    "bytes": "bytes", "list": "a list", "tuple": "a tuple or list", "set": "a set or list", "dict": "a dict",
+    "frozen_set": "a set or list", "model": "an object with named fields", "dataclass": "an object with named fields",
+    "date": "a date", "time": "a time", "datetime": "a datetime", "time_delta": "a duration", "uuid": "a UUID",
+    "url": "a URL", "date_from_datetime": "a date", "datetime_from_date": "a datetime",
+}  # fmt: skip
+_EXPECTED_BY_TYPE: Final = {
+    **{f"{name}_{how}": words for name, words in _EXPECTED.items() for how in ("type", "parsing")},
+    **dict.fromkeys(("enum", "literal_error"), "one of the values that its type allows"),
+    "int_from_float": "an integer",
+}
 _PLAIN_SEGMENT: Final = re.compile(r"[A-Za-z_][A-Za-z0-9_]{0,39}")
 
 
@@ -307,14 +323,29 @@ def _describe(error: ValidationError) -> str:
     ]
     if len(problems) > _MAX_PROBLEMS:
         shown.append(f"and {len(problems) - _MAX_PROBLEMS} more")
-    return ", ".join(shown)
+    explained = ", ".join(filter(None, map(_in_words, problems[:_MAX_PROBLEMS])))
+    return ", ".join(shown) + (f": {explained}" if explained else "")
+
+
+def _in_words(problem: ErrorDetails) -> str:
+    """Explain *problem* without its value. Return an empty string if there is nothing to add to its type."""
+    path = _path(problem["loc"]) or "payload"
+    if problem["type"] in _UNKNOWN:
+        return f"{path} is not a {'parameter of the handler' if len(problem['loc']) == 1 else 'known field'}"
+    expected = _EXPECTED_BY_TYPE.get(problem["type"])
+    return f"{path} must be {expected}" if expected else ""
 
 
 def _first_problem(error: ValidationError) -> tuple[str, str]:
-    problem = error.errors(include_url=False, include_context=False, include_input=False)[0]
+    problem, *others = error.errors(include_url=False, include_context=False, include_input=False)
     path = _path(problem["loc"])
     reasons = {"missing": "is missing", **dict.fromkeys(_UNKNOWN, "is not a parameter of the handler")}
-    return f"payload.{path}" if path else "payload", reasons.get(problem["type"], f"does not fit ({problem['type']})")
+    reason = reasons.get(problem["type"], f"does not fit ({problem['type']})")
+    if expected := _EXPECTED_BY_TYPE.get(problem["type"]):
+        reason += f": it must be {expected}"
+    elif problem["type"] == "missing" and (unknown := [one for one in others if one["type"] in _UNKNOWN]):
+        reason += f", and {_in_words(unknown[0])}"  # probably a misspelling of the missing name
+    return f"payload.{path}" if path else "payload", reason
 
 
 def _path(segments: Sequence[str | int]) -> str:

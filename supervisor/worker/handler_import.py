@@ -16,6 +16,7 @@ from supervisor.errors import HandlersFailed
 from supervisor.worker.starting.preload_names import DJANGO_VARIABLE
 
 _LAUNCHER: Final = "supervisor.django.launcher"
+_NOT_A_PATH: Final = "Give a module name without `.py`, such as `app.handlers` for the file app/handlers.py"
 
 
 def import_handlers(modules: Iterable[str]) -> None:
@@ -30,7 +31,15 @@ def import_handlers(modules: Iterable[str]) -> None:
             _import(name)
             _adopt_django_settings()
         except BaseException as error:
-            raise HandlersFailed(name, traceback.format_exc()) from error
+            text = traceback.format_exc()
+            if isinstance(error, ModuleNotFoundError) and _is_path(name, error):
+                text = f"{text.rstrip()}. {_NOT_A_PATH}\n"  # on the last line, which messages quote
+            raise HandlersFailed(name, text) from error
+
+
+def _is_path(name: str, error: ModuleNotFoundError) -> bool:
+    """Whether *name* itself was not found, and looks like the path of a file."""
+    return name.startswith(error.name or "\0") and (name.endswith(".py") or "/" in name)
 
 
 def _import(name: str) -> None:

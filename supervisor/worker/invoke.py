@@ -290,7 +290,7 @@ def _of_durable(run: Run, error: BaseException) -> Outcome:
             outcome = reclassify(run, _by_class(run, outcome, error), error)
     if run.handled is None or outcome.event == JobEvent.DEAD:
         return outcome
-    return Outcome.handled(error, run.handled)
+    return Outcome.handled(error, run.handled, run.job.id)
 
 
 def _by_class(run: Run, outcome: Outcome, error: BaseException) -> Outcome:

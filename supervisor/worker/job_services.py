@@ -55,7 +55,7 @@ class WorkerRunServices:
         if (writes := writes_of_caller(self._run)) is not None:
             return StepBlock(writes, lend)
         if (handler := self._run.handler) is not None and handler.is_workflow:
-            self.steps.refuse("transaction", _OUTSIDE_OF_STEP.format("await " * handler.is_async))
+            self.steps.refuse("transaction", _OUTSIDE_OF_STEP.format("await " * handler.is_async), is_step=False)
         return FinishingTransaction([self._run], self._shared.transactions.on(lend))
 
     def transaction_of_all(self) -> FinishingTransaction:

@@ -414,3 +414,10 @@ def test_a_line_that_names_no_times_is_refused_with_what_to_write(line: str, fie
 def test_two_time_zones_for_one_entry_are_refused() -> None:
     with pytest.raises(InvalidHandler, match=r"Asia/Tokyo.*Europe/Paris"):
         handler("k", cron="CRON_TZ=Europe/Paris 0 3 * * *", tz="Asia/Tokyo")(lambda: None)
+
+
+def test_a_day_that_the_month_lacks_is_explained() -> None:
+    with pytest.raises(InvalidSchedule, match="bad day-of-month; the chosen months have no such day"):
+        Timetable("0 0 30 2 *")
+    with pytest.raises(InvalidSchedule, match=r"bad day-of-month \("):
+        Timetable("0 0 32 2 *")

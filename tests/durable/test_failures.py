@@ -79,7 +79,7 @@ def test_a_handler_that_compensates_and_raises_never_takes_the_other_way(stage, 
                 await job.step("refund", stage.do, "refund")
 
     assert "acted on the error of step 'ship'" in stage.play(order).error("handled")
-    assert stage.retry().error("handled")
+    assert f"supervisor jobs retry {stage.id} --dry-run --from 'ship'" in stage.retry().error("handled")
     assert stage.effects == ["ship failed", "refund"]
 
 

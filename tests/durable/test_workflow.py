@@ -90,6 +90,7 @@ def test_a_transaction_outside_a_step_fails_before_its_block_even_if_that_is_cau
         await job.step("charge", stage.do, "charge")
 
     assert 'write `await job.step("name", function, job)`' in stage.play(pay, declare=workflow).error("step")
+    assert "InvalidStep: transaction in a job of kind " in stage.error("step")
     assert stage.effects == ["caught"]
 
 

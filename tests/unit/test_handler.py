@@ -16,9 +16,10 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from pydantic import BaseModel, Field, field_validator
 
-from supervisor import Backoff, Job, handler
-from supervisor.errors import InvalidHandler, InvalidJob, PayloadInvalid
+from supervisor import Backoff, Job, enqueue, handler
+from supervisor.errors import HandlersFailed, InvalidHandler, InvalidJob, PayloadInvalid
 from supervisor.model.handler import Handler, registry
+from supervisor.worker.handler_import import import_handlers
 
 handler_module = importlib.import_module("supervisor.model.handler")
 
@@ -351,6 +352,8 @@ def test_a_type_that_does_not_read_back_what_it_writes_is_refused_at_enqueue() -
         ('{"user_id": 1, "counts": {"x@secret": "y"}}', "counts.? (int_parsing)"),
         ('{"uid": 1}', "user_id (missing), uid (extra_forbidden)"),
         ("{}", "user_id (missing)"),
+        ('{"user_id": "secret", "uid": 1}', "user_id must be an integer"),
+        ('{"uid": 1}', ": uid is not a parameter of the handler"),
         ("[1]", "payload (model_type)"),
         ('"secret"', "payload (model_type)"),
         ("nope", "payload (Invalid JSON: expected ident at line 1 column 2)"),
@@ -425,3 +428,25 @@ def test_a_cancelled_job_leaves_the_handler_past_its_except_clauses() -> None:
             job.raise_if_cancelled()
         except Exception:
             pytest.fail("an except clause of the handler caught it")
+
+
+def test_common_mistakes_get_a_hint() -> None:
+    @handler("k")
+    def work(user_id: int) -> None: ...
+
+    loose: Any = work
+    by_kind: Any = enqueue
+    calls: list[tuple[Callable[[], object], type[Exception], str]] = [
+        (lambda: loose.enqueue(None, user_id=[]), InvalidJob, "does not fit (int_type): it must be an integer"),
+        (lambda: loose.enqueue(None, userid=1), InvalidJob, "is missing, and userid is not a parameter"),
+        (lambda: loose.enqueue(None, 1, priority=3), InvalidJob, "write .at(priority=...).enqueue(conn, ...)"),
+        (lambda: loose.new_job(1, priority=3), InvalidJob, "write .at(priority=...).new_job(...)"),
+        (lambda: loose.at(delay=300).enqueue(None, 1), TypeError, "pass in_=SECONDS"),
+        (lambda: by_kind(None, "k", user_id=1), TypeError, "enqueue(conn, kind, {'user_id': ...})"),
+        (lambda: by_kind("k", {"user_id": 1}), InvalidJob, "not dict. The first argument must be a connection"),
+        (lambda: import_handlers(["json.py"]), HandlersFailed, "Give a module name without `.py`"),
+    ]
+    for call, error, hint in calls:
+        with pytest.raises(error) as caught:
+            call()
+        assert hint in str(caught.value)

@@ -81,6 +81,7 @@ def test_the_jobs_own_timeout_is_a_timeout_error() -> None:
     ("retry_on", "reason"),
     [
         ([ValueError], "must map exception classes to waits, not be a list"),
+        ([ValueError], "For example, retry_on={ConnectionError: Backoff"),
         ({"ValueError": None}, "'ValueError' is not an exception class"),
         ({int: None}, "is not an exception class"),
         ({ValueError(): None}, "is not an exception class"),

@@ -285,9 +285,10 @@ class StepCaller:
     def _receives(self, call: Call) -> None:
         """Hook: a branch starts waiting for *call*."""
 
-    def refuse(self, name: str, reason: str) -> NoReturn:
-        """Halt the run, and raise InvalidStep."""
+    def refuse(self, name: str, reason: str, *, is_step: bool = True) -> NoReturn:
+        """Halt the run, and raise InvalidStep. Unless *is_step*, *name* is a method of Job."""
         error = InvalidStep(self.run.job.kind, name, reason)
+        error._is_step = is_step
         self.conductor.halt(error)
         raise error
 

@@ -88,6 +88,8 @@ class Timetable:
         except (CronSimError, ValueError, AssertionError, RecursionError) as error:
             problem = str(error).lower() or "cannot be read"
             named = dict(zip((f"bad {name}" for name, _ in _FIELDS), self._six.split(), strict=True))
+            if problem == "bad day-of-month" and _has_valid_days(self._six):
+                problem += "; the chosen months have no such day, so the schedule would never be due"
             if "-" in named.get(problem, ""):
                 problem += "; a range must go upwards within its field, as in 22-23,0-2"
             if problem.startswith("bad month") and _is_followed_by_year(self.expression):
@@ -252,6 +254,15 @@ def check_zone(zone: object) -> tzinfo:
     except (KeyError, ValueError, OSError):
         pass
     raise InvalidSchedule("tz", f"{zone[:60]!r} is not a known time zone (names are as in Europe/Paris)")
+
+
+def _has_valid_days(six: str) -> bool:
+    """Whether the day-of-month field of *six* is valid for at least one month."""
+    try:
+        CronSim(f"0 0 {six.split()[3]} * *", _EPOCH)
+    except (CronSimError, ValueError, AssertionError, RecursionError):
+        return False
+    return True
 
 
 def _is_followed_by_year(expression: str) -> bool:
