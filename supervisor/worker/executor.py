@@ -61,9 +61,9 @@ from supervisor.worker.run import Run, RunKey
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.shared_services import SharedServices
 from supervisor.worker.threads import NoThread, Threads
-from supervisor.worker.timeouts import hang_up_after
 
 _LEASE_RECHECK_S = 0.05
+_CUT_FOR_S = 1.5
 _STARVED_FOR_S = 0.5
 _UNKNOWN_END = Outcome(
     JobEvent.FAILED, ("the handler finished, but there was no memory left to record its outcome"), None, "error"
@@ -497,7 +497,7 @@ class Executor:
         This unblocks a handler that is waiting for the database before the parent has to kill the process.
         """
         run.stop("timeout")
-        run.timer = self._loop.call_later(hang_up_after(kill_after), run.hang_up)
+        run.timer = self._loop.call_later(kill_after - min(_CUT_FOR_S, kill_after / 2), run.hang_up)
 
     async def _run_async(self, run: Run, handler: Handler[...]) -> None:
         if run.together is None:

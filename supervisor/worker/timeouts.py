@@ -24,12 +24,6 @@ from supervisor.worker.run import Run
 
 _LONGEST_PAUSE_S: Final = 60.0
 """Pauses are capped, so that a worker is still killed if a handler blocks its event loop during one."""
-_CUT_FOR_S: Final = 1.5
-
-
-def hang_up_after(kill_after: float) -> float:
-    """How long after its deadline a run's connection is closed, so that the handler can stop before it is killed."""
-    return kill_after - min(_CUT_FOR_S, kill_after / 2)
 
 
 @dataclass(slots=True)
@@ -49,16 +43,6 @@ class RunTimeouts:
         self._open: dict[Run, list[float]] = {}
         self._pauses: dict[Run, _Pause] = {}
         self._lock = threading.Lock()
-
-    def connection_deadline(self, run: Run) -> float:
-        """Until when (monotonic) the thread of *run* may wait for a connection.
-
-        A handler can still succeed after its deadline. It may then wait until its connection would be closed.
-        """
-        if time.monotonic() < run.deadline or run.handler is None:
-            return run.deadline
-        own = run.handler.own_kill_after
-        return run.deadline + hang_up_after(self._kill_after_s if own is None else own)
 
     @contextmanager
     def until(self, run: Run, deadline: float) -> Iterator[None]:

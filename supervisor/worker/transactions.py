@@ -5,7 +5,7 @@
     any of these in a step   the handler's writes, and the completion of the step
 
 Always true: if the run has lost its lease, the final statement detects it, and everything is rolled back (LeaseLost).
-Waits for a connection or a statement end before `kill_after` is over, so the process need not be killed.
+Waits for a connection or a statement end at the run's deadline, so the process need not be killed.
 
 Elsewhere: the pools (db/connections/handler_pools.py); steps (durable/calls/transaction.py).
 """
@@ -165,8 +165,7 @@ class HandlerTransaction:
             run, pools = self._run, self._transactions.pools
             if isinstance(pools, HandlerPools):
                 with self._transactions.limits.paused(run):
-                    until = self._transactions.limits.connection_deadline(run)
-                    self._conn = self._stack.enter_context(pools.sync_connection(until, run.use_connection, run))
+                    self._conn = self._stack.enter_context(pools.sync_connection(run.deadline, run.use_connection, run))
             else:
                 self._conn = self._stack.enter_context(pools.sync_connection(run.deadline, run.use_connection))
                 self._stack.enter_context(self._conn.transaction())

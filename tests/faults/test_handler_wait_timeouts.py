@@ -3,7 +3,6 @@
 import asyncio
 import itertools
 import threading
-import time
 
 import pytest
 
@@ -29,21 +28,6 @@ def holds(job: Job) -> None:
 def locks(job: Job) -> None:
     with job.transaction() as conn:
         conn.execute("lock table effects")
-
-
-@handler("o.late", kill_after=20)
-def late(job: Job) -> None:
-    while not job.cancelled:
-        time.sleep(0.01)
-    with job.transaction() as conn:
-        conn.execute("select 1")
-
-
-async def test_a_transaction_that_begins_in_the_grace_period_commits(db: Database) -> None:
-    async with worker(db.conninfo) as one:
-        enqueue(db.connect(), "o.late", timeout=0.1, max_attempts=1)
-        one.claim_loop.wake()
-        await wait_until_async(lambda: db.statuses() == {"done": 1})
 
 
 async def test_the_wait_for_a_connection_is_a_time_out(db: Database) -> None:

@@ -147,7 +147,7 @@ class HandlerPools:
         pool, now = self.sync_pool(), time.monotonic()
         if deadline <= now:
             raise PoolTimeout(
-                "the timeout has expired, and too little of the grace period (kill_after) is left for a transaction. "
+                "the timeout has expired, so the handler cannot begin another transaction. "
                 "Increase the timeout if the work needs more time"
             )
         until = min(deadline, now + self._timeout_s)
