@@ -200,7 +200,8 @@ def test_a_dry_run_lists_the_steps_that_would_run_again(cli, db):
 
 
 @pytest.mark.parametrize(
-    "words", ["retry", "retry --dry-run", "retry --from charge", "correct --retry", "answer charge --again"]
+    "words",
+    ["retry", "retry --dry-run", "retry --from charge", "correct --retry --priority 1", "answer charge --again"],
 )
 def test_no_command_retries_a_job_that_has_committed_its_transaction(cli, db, words):
     [job_id] = enqueue(db, "k")
