@@ -103,7 +103,7 @@ def test_two_names_for_one_database_are_refused_and_neither_is_given(unnamed: Fl
 
 def test_an_address_that_leads_to_another_database_is_refused_everywhere(fleet: Fleet, tmp_path: Path) -> None:
     cli = commands(tmp_path, listed(fleet, eu=fleet["us"].conninfo, us=fleet["eu"].conninfo))
-    why = "the address of eu is named us"
+    why = "the database at the URL of eu is named us"
     for words in (("enqueue", "t.effect"), ("migrate",), ("check",)):
         cli(*words, "--database", "eu").refused(exit_codes.CONFIG, why)
     for words in (("run", "--health-port", "off"), ("try", "t.effect")):
