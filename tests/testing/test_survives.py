@@ -327,7 +327,7 @@ async def test_on_asyncpg_steps_work_and_a_transaction_says_what_to_do(shop, ope
             engine = await stack.enter_async_context(open_async.engine("asyncpg"))
             conn = await stack.enter_async_context(engine.connect())
         assert "after 'charge' is stored" in await survives(conn, order, writes=False)
-        with pytest.raises(AssertionError, match=r"but asyncpg\. .*psycopg\.AsyncConnection\.connect"):
+        with pytest.raises(AssertionError, match=r"uses asyncpg\. .*psycopg\.AsyncConnection\.connect"):
             await survives(conn, order, writes=True)
     async with await psycopg.AsyncConnection.connect(shop.conninfo, autocommit=True) as advised:
         await advised.execute("select supervisor.cancel_job(array(select id from supervisor.job))")
