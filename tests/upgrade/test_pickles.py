@@ -32,3 +32,12 @@ def test_a_pickle_of_an_earlier_release_finds_its_class(release):
 
     assert {"Schedule", "QueueSettings", "Need", "Cron"} <= loaded.keys()
     assert loaded == {name: classes[name] for name in loaded}
+
+
+def test_queue_settings_that_0_4_0_has_cached_are_loaded():
+    cached = b"csupervisor.db.queries.queues\nQueueSettings\n(Vemail\nNNI5\nNI01\nI2\ntR."
+
+    settings = pickle.loads(cached)
+
+    assert isinstance(settings, public_classes()["QueueSettings"])
+    assert (settings.name, settings.max_running, settings.running) == ("email", 5, 2)
