@@ -264,6 +264,13 @@ EDITS = {
 }
 """What is replaced in a file, so that its tests can run: pairs of the old text and the new one."""
 
+QUOTED_OUTPUT = {
+    "without the death: 1": "without the crash: 1",
+    "prio  tries  crashes": "prio  attempts  crashes",
+    "order.confirm     0    3/3": "order.confirm     0       3/3",
+}
+"""Reworded output that the manuals of earlier releases quote. Their tests compare those quotations with the product."""
+
 
 def of_release(release, table):
     """The rows of *table* that apply to *release*, by their paths."""

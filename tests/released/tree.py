@@ -7,7 +7,7 @@ import subprocess
 from pathlib import Path
 
 from tests.released import rewordings
-from tests.released.exceptions import EDITS, of_release
+from tests.released.exceptions import EDITS, QUOTED_OUTPUT, of_release
 from tests.released.names import ROOT, place, with_from_imports
 
 PACKAGES = ("supervisor", "pg_supervisor")
@@ -51,6 +51,11 @@ def unpack(release: str, commit: str, root: Path, old_package: Path) -> None:
             text = before + new + after
         text = _DROPS_SETTINGS.sub(r'if \2 == "SUPERVISOR_AS_RELEASE" or \1', text)
         file.write_text(follow_moves(rewordings.reworded(text, new_wording)))
+    for page in root.glob("docs/*.md"):
+        text = page.read_text()
+        for old, new in QUOTED_OUTPUT.items():
+            text = text.replace(old, new)
+        page.write_text(text)
 
 
 def follow_moves(source: str) -> str:
