@@ -1,4 +1,4 @@
-"""A TCP proxy in front of the bench's server. It counts round trips, and can make each of them longer.
+"""A TCP proxy in front of the bench's server. It counts round trips and statements, and can add a delay.
 
     with Distance(server.port, delay_ms=1) as far:
         psycopg.connect(far.url(direct))
@@ -15,7 +15,7 @@ import subprocess
 import sys
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from types import TracebackType
@@ -25,19 +25,25 @@ from bench.tools.ground import Ground
 from bench.tools.service import ROOT
 
 _CHUNK: Final = 256 * 1024
+_PROTOCOL_3: Final = b"\0\3"  # follows the length of a startup message
 _TIMER_SLACK_S: Final = 50e-6  # Linux ends a sleep so much later than it was asked to
 
 
 class Distance:
-    """The proxy for the server on *port* of 127.0.0.1. It runs inside the block."""
+    """The proxy for the server on *port* of 127.0.0.1. It runs inside the block.
 
-    def __init__(self, port: int, delay_ms: float) -> None:
+    Args:
+        only: Application names. Only their connections are counted, and their statements too.
+    """
+
+    def __init__(self, port: int, delay_ms: float, only: Sequence[str] = ()) -> None:
+        self._only = only
         self._target = port
         self._delay_ms = delay_ms
 
     def __enter__(self) -> Self:
         self._process = subprocess.Popen(
-            [sys.executable, "-m", "bench.tools.distance", str(self._target), str(self._delay_ms)],
+            [sys.executable, "-m", "bench.tools.distance", str(self._target), str(self._delay_ms), *self._only],
             cwd=ROOT, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0,
         )  # fmt: skip
         self._port = self._answer()
@@ -51,9 +57,16 @@ class Distance:
         return direct.replace(f":{self._target}/", f":{self._port}/")
 
     def trips(self) -> int:
-        """The round trips of all connections so far."""
+        """The round trips so far."""
+        return self._ask(b"t")
+
+    def statements(self) -> int:
+        """The statements that the server has completed so far, for the connections in *only*."""
+        return self._ask(b"s")
+
+    def _ask(self, question: bytes) -> int:
         assert self._process.stdin is not None
-        self._process.stdin.write(b"?")
+        self._process.stdin.write(question)
         return self._answer()
 
     def _answer(self) -> int:
@@ -92,6 +105,8 @@ class _End:
     is_client: bool
     other: "_End" = field(init=False)
     spoke_last: bool = False
+    counted: bool = False
+    unparsed: bytearray = field(default_factory=bytearray)
     unsent: bytearray = field(default_factory=bytearray)
     closing: bool = False
 
@@ -102,14 +117,15 @@ class _End:
 class _Proxy:
     """The loop. It uses select(), whose timeouts are finer than the milliseconds of epoll."""
 
-    def __init__(self, target: int, delay_s: float) -> None:
+    def __init__(self, target: int, delay_s: float, only: Sequence[str]) -> None:
+        self._only = [b"application_name\0" + name.encode() for name in only]
         self._target = target
         self._delay_s = max(0.0, delay_s - _TIMER_SLACK_S)
         self._door = socket.create_server(("127.0.0.1", 0))
         self._reading: set[_End] = set()
         self._writing: set[_End] = set()
         self._under_way: deque[tuple[float, _End, bytes]] = deque()
-        self._trips = 0
+        self._trips = self._statements = 0
 
     def serve(self) -> None:
         print(self._door.getsockname()[1], flush=True)
@@ -123,8 +139,8 @@ class _Proxy:
                     self._read(one)
                 elif one is self._door:
                     self._accept()
-                elif sys.stdin.buffer.read(1):
-                    print(self._trips, flush=True)
+                elif question := sys.stdin.buffer.read(1):
+                    print(self._trips if question == b"t" else self._statements, flush=True)
                 else:
                     return
             while self._under_way and self._under_way[0][0] <= time.monotonic():
@@ -148,13 +164,27 @@ class _Proxy:
             data = b""
         if not data:
             self._reading.remove(end)
-        elif end.is_client and not end.spoke_last:
+        elif end.is_client and not end.spoke_last and (end.counted or not self._only):
             self._trips += 1
+        if self._only:
+            self._count_statements(end, data)
         end.spoke_last, end.other.spoke_last = True, False
         if end.is_client and self._delay_s:
             self._under_way.append((time.monotonic() + self._delay_s, end.other, data))
         else:
             self._deliver(end.other, data)
+
+    def _count_statements(self, end: _End, data: bytes) -> None:
+        """Count the server's CommandComplete messages. Each message after the start has a type and a length."""
+        if end.is_client:
+            if not end.counted and data[4:6] == _PROTOCOL_3:
+                end.counted = end.other.counted = any(name in data for name in self._only)
+        elif end.counted:
+            stream = end.unparsed
+            stream += data
+            while len(stream) >= 5 and len(stream) > (length := int.from_bytes(stream[1:5])):
+                self._statements += stream.startswith(b"C")
+                del stream[: 1 + length]
 
     def _deliver(self, end: _End, data: bytes) -> None:
         """Send *data* to *end*. No data means that the other end has closed."""
@@ -181,4 +211,4 @@ class _Proxy:
 
 
 if __name__ == "__main__":
-    _Proxy(int(sys.argv[1]), float(sys.argv[2]) / 1000).serve()
+    _Proxy(int(sys.argv[1]), float(sys.argv[2]) / 1000, sys.argv[3:]).serve()

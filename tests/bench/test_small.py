@@ -29,6 +29,7 @@ SMALL: dict[str, tuple[str, set[str] | None]] = {
         {f"options-{name}" for name, row in ROWS.items() if row.least},
     ),
     "features": ("--rows order-one,django --jobs 20 --rounds 1 --processes 1", set()),
+    "costs": ("--only empty --jobs 20 --cpu", set()),
     "latency": ("--jobs 20 --rounds 1 --processes 1", {"latency-bare"}),
     "arrivals": ("--rates 50 --seconds 0.4 --rounds 1 --processes 1 --delay-ms 1", set()),
     "workflows": ("--orders 10 --rounds 1 --processes 1", set()),

@@ -1,0 +1,115 @@
+"""The handlers whose costs are counted, and the counter of a worker's function calls.
+
+The job `costs.begin` starts the counter. From then on, the worker answers each connection to the Unix socket in the
+variable BENCH_COUNTS with the number of calls of each function so far, as JSON. Python and C functions count, in all
+threads except the one that answers.
+"""
+
+import json
+import logging
+import os
+import socket
+import sys
+import threading
+from collections import Counter
+from types import CodeType, FrameType
+from typing import Any, Final
+
+from supervisor import Job, handler
+
+SOCKET: Final = "BENCH_COUNTS"
+_calls: Counter[CodeType | tuple[str, CodeType]] = Counter()
+log = logging.getLogger("bench")
+
+
+@handler("costs.begin")
+async def begin() -> None:
+    """Start counting. Threads that the worker has started before are not counted."""
+    door = socket.create_server(os.environ[SOCKET], family=socket.AF_UNIX)
+    threading.Thread(target=_answer, args=(door,), daemon=True).start()
+    threading.setprofile(_count)
+    sys.setprofile(_count)
+
+
+def _count(frame: FrameType, event: str, function: Any) -> None:
+    if event == "call":
+        _calls[frame.f_code] += 1
+    elif event == "c_call":
+        _calls[function.__qualname__, frame.f_code] += 1
+
+
+def _answer(door: socket.socket) -> None:
+    sys.setprofile(None)
+    while True:
+        with door.accept()[0] as client:
+            names: Counter[str] = Counter()
+            for called, times in dict(_calls).items():
+                names[_name(called) if isinstance(called, CodeType) else f"{_name(called[1])} > {called[0]}"] += times
+            client.sendall(json.dumps(names).encode())
+
+
+def _name(code: CodeType) -> str:
+    return f"{'/'.join(code.co_filename.split('/')[-2:])} {code.co_qualname}"
+
+
+@handler("costs.empty")
+async def empty(n: int) -> None:
+    """Do nothing."""
+
+
+@handler("costs.def")
+def synchronous(n: int) -> None:
+    """Do nothing in a thread."""
+
+
+@handler("costs.log")
+async def logs(n: int) -> None:
+    """Log one line."""
+    log.info("sent %s", n)
+
+
+@handler("costs.fails", max_attempts=1)
+async def fails(n: int) -> None:
+    """Raise at the only attempt."""
+    raise ValueError(n)
+
+
+@handler("costs.transaction")
+async def transaction(job: Job, n: int) -> None:
+    """Insert one row in the job's transaction."""
+    async with job.transaction() as conn:
+        await conn.execute("insert into public.effect values (%s)", [n])
+
+
+async def _same(n: int) -> int:
+    return n
+
+
+@handler("costs.step")
+async def step(job: Job, n: int) -> None:
+    """Run one step."""
+    await job.step("one", _same, n)
+
+
+@handler("costs.five-steps")
+async def five_steps(job: Job, n: int) -> None:
+    """Run five steps with inferred replay."""
+    for name in "abcde":
+        await job.step(name, _same, n)
+
+
+@handler("costs.five-strict", replay="strict")
+async def five_strict(job: Job, n: int) -> None:
+    """Run five steps with strict replay."""
+    for name in "abcde":
+        await job.step(name, _same, n)
+
+
+@handler("costs.order", replay="strict")
+async def order(job: Job, n: int) -> None:
+    """Run two steps, wait for a signal, and run two more."""
+    await job.step("reserve", _same, n)
+    await job.step("charge", _same, n)
+    await job.wait_for(f"approval:{n}")
+    await job.step("ship", _same, n)
+    await job.step("mail", _same, n)

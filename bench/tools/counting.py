@@ -1,0 +1,135 @@
+"""Counts what a job costs one worker: function calls, SQL statements and round trips.
+
+    with counting(url, port) as worker:
+        worker.in_backlog("step"), worker.alone("step")
+
+The costs of a job *alone* are the median of jobs that run one at a time on an idle worker. They hardly depend on the
+machine. In a *backlog*, jobs share round trips, so their costs also depend on how large the batches happen to be.
+"""
+
+import json
+import socket
+import statistics
+import tempfile
+from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import psycopg
+
+from bench.tools import counted_jobs
+from bench.tools.distance import Distance
+from bench.tools.ground import Conn, until
+from bench.tools.service import BenchService
+from supervisor import NewJob, enqueue_many, signal
+
+BACKLOGS: Final = {
+    "empty": 5000, "def": 2000, "ordered": 2000, "log": 1000, "fails": 500, "transaction": 300, "step": 500,
+    "five-steps": 200, "five-strict": 200, "order": 100,
+}  # fmt: skip
+"""The kinds of job, and the size of each one's backlog."""
+_WARM: Final = 50
+_SINGLES: Final = 15
+_KEYS: Final = 1000
+_DEADLINE_S: Final = 300.0
+_WORKERS_CONNECTIONS: Final = [f"pg-supervisor {name}" for name in ("worker", "steps", "handler", "logs")]
+_ALL_WAIT: Final = "select not exists (select from supervisor.job where lease is not null or run_at <= now())"
+
+
+class Cost(NamedTuple):
+    """What one job costs its worker."""
+
+    calls: float
+    statements: float
+    trips: float
+
+
+class Producer:
+    """Enqueues jobs of the kinds in BACKLOGS, and waits until *service* has run them."""
+
+    def __init__(self, conn: Conn, service: BenchService) -> None:
+        self._conn, self._service = conn, service
+        self._numbers = range(0)
+        conn.execute("create table public.effect (n int)")
+
+    def run(self, kind: str, jobs: int) -> None:
+        """Run so many jobs of *kind*."""
+        self._numbers = range(self._numbers.stop, self._numbers.stop + jobs)
+        self._until("select exists (select from supervisor.waiting)")
+        enqueue_many(self._conn, [_new_job(kind, n) for n in self._numbers])
+        if kind == "order":
+            self._until(_ALL_WAIT)
+            for n in self._numbers:
+                signal(self._conn, f"approval:{n}", 1)
+        self._until("select not exists (select from supervisor.job)")
+
+    def _until(self, question: str) -> None:
+        until(self._conn, self._service, question, _DEADLINE_S, 0.01)
+
+
+def _new_job(kind: str, n: int) -> NewJob:
+    if kind == "ordered":
+        return NewJob("costs.empty", {"n": n}, ordering_key=f"key-{n % _KEYS}")
+    return NewJob(f"costs.{kind}", {"n": n})
+
+
+class CountedWorker:
+    """A worker that counts its calls, behind a proxy that counts its statements and round trips."""
+
+    def __init__(self, producer: Producer, proxy: Distance, counts: Path) -> None:
+        self._producer, self._proxy, self._counts = producer, proxy, counts
+        self.by_function: dict[str, float] = {}
+        """The mean calls of each function per job in the last measurement."""
+
+    def in_backlog(self, kind: str, jobs: int | None = None) -> Cost:
+        """The mean cost of a job in a backlog."""
+        self._producer.run(kind, _WARM)
+        return self._measure(kind, rounds=1, jobs=jobs or BACKLOGS[kind])
+
+    def alone(self, kind: str) -> Cost:
+        """The median cost of a single job. The median leaves out the worker's regular tick and the parent's polls."""
+        self._producer.run(kind, _WARM)
+        return self._measure(kind, rounds=_SINGLES, jobs=1)
+
+    def _measure(self, kind: str, rounds: int, jobs: int) -> Cost:
+        first, before = self._when_quiet()
+        costs = []
+        for _ in range(rounds):
+            self._producer.run(kind, jobs)
+            last, after = self._when_quiet()
+            costs.append([(now - then) / jobs for now, then in zip(after, before, strict=True)])
+            before = after
+        self.by_function = {name: times / jobs / rounds for name, times in (last - first).most_common()}
+        return Cost(*map(statistics.median, zip(*costs, strict=True)))
+
+    def _when_quiet(self) -> tuple[Counter[str], Cost]:
+        """The totals so far, once two readings agree. A worker still has work to do after a job has left the queue."""
+        previous = None
+        while (totals := self._totals()) != previous:
+            previous = totals
+        return totals
+
+    def _totals(self) -> tuple[Counter[str], Cost]:
+        with socket.socket(socket.AF_UNIX) as client:
+            client.connect(str(self._counts))
+            with client.makefile("rb") as reply:
+                calls = Counter[str](json.load(reply))
+        return calls, Cost(calls.total(), self._proxy.statements(), self._proxy.trips())
+
+
+@contextmanager
+def counting(url: str, port: int) -> Iterator[CountedWorker]:
+    """Start a supervisor with one worker on the new, migrated database *url*, whose server listens on *port*."""
+    with tempfile.TemporaryDirectory(prefix="bench-counts-") as place, psycopg.connect(url, autocommit=True) as conn:
+        counts = Path(place) / "socket"
+        with (
+            Distance(port, 0, only=_WORKERS_CONNECTIONS) as proxy,
+            BenchService(
+                proxy.url(url), {counted_jobs.SOCKET: str(counts)}, handlers=counted_jobs.__name__, processes=1
+            ) as service,
+        ):
+            counted_jobs.begin.enqueue(conn)
+            until(conn, service, "select exists (select from supervisor.history)", _DEADLINE_S)
+            yield CountedWorker(Producer(conn, service), proxy, counts)
