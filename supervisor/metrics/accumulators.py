@@ -10,6 +10,7 @@ Always true: flushed values count even if the process is killed. Values that are
 Unknown names of kinds and queues stay in memory only until the next flush.
 """
 
+from collections import defaultdict
 from typing import Any, Final
 
 from prometheus_client import Counter, Histogram
@@ -47,11 +48,11 @@ class BatchedCounter:
 
     def __init__(self, counter: Counter, *names: str) -> None:
         self._children = _Children(counter, names)
-        self._new: dict[Key, float] = {}
+        self._new: defaultdict[Key, float] = defaultdict(int)
 
     def inc(self, key: Key = (), amount: float = 1) -> None:
         """Add *amount* to the child with the label values *key*."""
-        self._new[key] = self._new.get(key, 0) + amount
+        self._new[key] += amount
 
     def flush(self) -> None:
         """Write the values since the last flush."""
@@ -67,19 +68,15 @@ class BatchedHistogram:
     def __init__(self, histogram: Histogram, bounds: tuple[float, ...], *names: str) -> None:
         self._children = _Children(histogram, names)
         self._bounds = bounds
-        self._new: dict[Key, list[float]] = {}
+        self._new: defaultdict[Key, list[float]] = defaultdict(list)
 
     def observe(self, value: float, key: Key = ()) -> None:
         """Add one value to the child with the label values *key*."""
-        row = self._new.get(key)
-        if row is None:
-            self._new[key] = [value]
-        else:
-            row.append(value)
+        self._new[key].append(value)
 
     def observe_all(self, values: list[float], key: Key = ()) -> None:
         """Add *values* to the child with the label values *key*."""
-        self._new.setdefault(key, []).extend(values)
+        self._new[key] += values
 
     def flush(self) -> None:
         """Write the values since the last flush."""

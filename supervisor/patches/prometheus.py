@@ -12,7 +12,7 @@ themselves.
 """
 
 import os
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Iterable
 from typing import Any
 
@@ -59,16 +59,12 @@ def observe_all(child: Histogram, bounds: tuple[float, ...], amounts: list[float
     child._sum.inc(sum(amounts))
     amounts.sort()
     buckets: list[Any] = child._buckets
-    below = 0
-    for place, bound in enumerate(bounds):
-        upto = bisect_right(amounts, bound, below)
-        if upto > below:
-            buckets[place].inc(upto - below)
-            below = upto
-        if below == len(amounts):
-            break
-    else:
-        buckets[len(bounds)].inc(len(amounts) - below)
+    below, count = 0, len(amounts)
+    while below < count:
+        place = bisect_left(bounds, amounts[below])
+        upto = count if place == len(bounds) else bisect_right(amounts, bounds[place], below + 1)
+        buckets[place].inc(upto - below)
+        below = upto
 
 
 def accumulated(metrics: dict[str, Metric]) -> Iterable[Metric]:

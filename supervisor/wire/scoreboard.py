@@ -23,11 +23,11 @@ import math
 import mmap
 import os
 import re
-from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from multiprocessing import context, reduction
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
+from supervisor.model.claims import ClaimedJob
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.clock import monotonic_ns
 from supervisor.runtime.platform import shared_memory
@@ -85,10 +85,20 @@ class ScoreboardFull(RuntimeError):
     """The worker holds more jobs than the scoreboard has entries. That is a bug in the worker."""
 
 
+class _Claimed(NamedTuple):
+    """The attributes of a `ClaimedJob` that an entry records."""
+
+    id: int
+    token: int
+    kind: str
+    suspect: bool
+    queue: str = ""
+
+
 class Scoreboard:
     """The scoreboard of one worker, with the layout of scoreboard_layout.py.
 
-    The worker calls `claim`, `flag_task`, `start`, `set_deadline`, `progress`, `return_`, `free`, `tick`,
+    The worker calls `claim`, `claim_all`, `flag_task`, `start`, `set_deadline`, `progress`, `return_`, `free`, `tick`,
     `note_request`, `note_answer`, `set_header` and `fault_fd`, and reads `lease_until_ns`, `void_until` and `flags`.
     The parent calls `create`, `read`, `mark`, `overdue`, `mark_killed`, `withdraw`, `void_claims`,
     `set_lease_until`, `set_flags` and `fault`.
@@ -102,8 +112,8 @@ class Scoreboard:
         self._words = self._bytes.cast("Q")
         self._signed = self._bytes.cast("q")
         self._phases = self._bytes[HEADER + 8 : HEADER + entries * ENTRY : ENTRY]
-        # Use the lowest entries first, so that few memory pages are in use.
-        self._free: deque[int] = deque(range(entries))
+        # Use the lowest entries first, so that few memory pages are in use. The next one is at the end.
+        self._free = list(reversed(range(entries)))
         self._sequence = [0] * entries
         self._kinds: dict[str, tuple[bytes, int]] = {}
         self._read: dict[int, tuple[int, int]] = {}  # used by the parent: the run that it last read at each entry
@@ -139,20 +149,31 @@ class Scoreboard:
 
     def claim(self, job_id: int, token: int, kind: str, suspect: bool = False, queue: int = 0) -> int:
         """Note a claimed job. Returns the index of its entry, which the other calls take."""
-        try:
-            index = self._free.popleft()
-        except IndexError:
-            raise ScoreboardFull(f"all {self.entries} entries of the scoreboard hold jobs") from None
-        text, length = self._kinds.get(kind) or self._cut_kind(kind)
-        offset = HEADER + index * ENTRY
-        word = offset >> 3
-        sequence = self._sequence[index] + 2
-        self._words[word] = sequence - 1
-        now = monotonic_ns()
-        CLAIM.pack_into(self._map, offset + 16, job_id, token, now, 0, 0, _NAN, 0, 0, suspect, length, queue, text)
-        self._phases[index] = 1
-        self._words[word] = self._sequence[index] = sequence
-        return index
+        return self.claim_all([_Claimed(job_id, token, kind, suspect)], {"": queue})[0]
+
+    def claim_all(self, jobs: Sequence[ClaimedJob | _Claimed], queue_numbers: Mapping[str, int]) -> list[int]:
+        """Note the *jobs* of one claim. Returns the indexes of their entries."""
+        if len(jobs) > len(self._free):
+            raise ScoreboardFull(f"all {self.entries} entries of the scoreboard hold jobs")
+        indexes = self._free[: -len(jobs) - 1 : -1]
+        del self._free[len(self._free) - len(jobs) :]
+        memory, words, sequences, phases, now = self._map, self._words, self._sequence, self._phases, monotonic_ns()
+        kind, text, length = "", b"", 0
+        for index, job in zip(indexes, jobs, strict=True):
+            if job.kind != kind:
+                kind = job.kind
+                text, length = self._kinds.get(kind) or self._cut_kind(kind)
+            queue = queue_numbers[job.queue]
+            offset = HEADER + index * ENTRY
+            word = offset >> 3
+            sequence = sequences[index] + 2
+            words[word] = sequence - 1
+            CLAIM.pack_into(
+                memory, offset + 16, job.id, job.token, now, 0, 0, _NAN, 0, 0, job.suspect, length, queue, text
+            )
+            phases[index] = 1
+            words[word] = sequences[index] = sequence
+        return indexes
 
     def flag_task(self, index: int, *, at_most_once: bool) -> None:
         """Note that the job is a task of another framework. Call this before `start`."""
@@ -219,14 +240,10 @@ class Scoreboard:
 
     def free(self, *indexes: int) -> None:
         """Free these entries: their jobs are settled or released, and this worker no longer holds them."""
-        words, sequences, phases = self._words, self._sequence, self._phases
+        phases = self._phases
         for index in indexes:
-            word = (HEADER + index * ENTRY) >> 3
-            sequence = sequences[index] + 2
-            words[word] = sequence - 1
-            phases[index] = 0
-            words[word] = sequences[index] = sequence
-        self._free.extendleft(indexes)
+            phases[index] = 0  # a single store, so it needs no sequence
+        self._free += indexes
 
     @property
     def room(self) -> int:

@@ -29,7 +29,7 @@ The worker writes an entry in this order: an odd sequence, the fields, the phase
 can interrupt it at any point. Since the phase is one byte, a change of phase takes effect completely or not at all. So
 the phase of a dead worker's entry is right even if its sequence is odd: in phase "claimed" or "started" the next phase
 had not begun, and in phase "returned" the result is complete. Sequence, phase and the header words are single aligned
-stores.
+stores. Freeing an entry changes only its phase.
 
 Python has no memory fences. On x86, stores become visible in order. On other processors, a reader may see the stores of
 a *living* worker out of order. So `read` accepts an entry only if two copies, made one after the other, are equal. All

@@ -6,6 +6,10 @@
 
 Async handlers run on the event loop. Synchronous handlers run in threads, one per running job.
 
+Runs that end in the same turn of the event loop are finished as a group, so short jobs share the cost of checking the
+working directory, notifying the claim loop and refilling the slots. Such a group is either the new tasks that returned
+without suspending, or the calls that threads have completed since the last turn.
+
 Always true:
 
 * A job leaves the backlog once: it is either started or released.
@@ -30,7 +34,7 @@ import contextvars
 import math
 import time
 from collections import Counter, deque
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Awaitable, Callable, Mapping, Set
 from functools import partial
 from typing import Protocol
 
@@ -65,6 +69,7 @@ from supervisor.worker.threads import NoThread, Threads
 _LEASE_RECHECK_S = 0.05
 _CUT_FOR_S = 1.5
 _STARVED_FOR_S = 0.5
+_NO_MEMORY_RETRY_S = 0.05
 _UNKNOWN_END = Outcome(
     JobEvent.FAILED, ("the handler finished, but there was no memory left to record its outcome"), None, "error"
 )
@@ -94,8 +99,22 @@ class _Held(Exception):
     """The job's dependency is unavailable."""
 
 
+def _found(kind: str) -> Handler[...]:
+    """The handler of a *kind* that is not registered yet. Raises UnknownKind."""
+    handler = find(kind)
+    if handler is None:
+        metrics().unknown_kinds.inc()
+        raise UnknownKind(kind)
+    return handler
+
+
 def _run_plain(call: Callable[[Run, Handler[...]], None], run: Run, handler: Handler[...]) -> None:
     call(run, handler)
+
+
+async def _run_async(call: Callable[[Run, Handler[...]], Awaitable[None]], run: Run, handler: Handler[...]) -> None:
+    await call(run, handler)
+    run.task = None  # tells the executor that the call has returned
 
 
 class Executor:
@@ -154,12 +173,14 @@ class Executor:
         self._logs_starts = enabled("debug")
         self.adopt_context()
         self._threads = Threads(self._loop, give_back_connections, IDLE_S)
+        self._threads.after_ends = self._finish_ended
         self._resumes: asyncio.TimerHandle | None = None  # set while starts are paused for lack of threads or memory
         self._repeats = LogThrottle(5.0)
         self._endings: set[asyncio.Task[None]] = set()
-        self._on_task_cut = self._task_cut  # cache the bound method, which each async job uses twice
+        self._new_tasks: list[Run] = []  # runs whose tasks were just created, until `_watch_new_tasks`
+        self._ended: list[Run] = []  # runs whose calls have returned, until `_finish_ended`
         self._free_marks = list(reversed(range(board.entries)))
-        self._marked_async = MarkedCopies(Executor._run_async)
+        self._marked_async = MarkedCopies(_run_async)
         self._marked_plain = MarkedCopies(_run_plain)
 
     def adopt_context(self) -> None:
@@ -270,8 +291,7 @@ class Executor:
             found = [self._handlers.get(kind) for kind in {job.kind for job in jobs}]
             together = min(1 if one is None else one.batch or 1 for one in found)
             self._capacity.learn_batches(together, len(jobs), self.slots_used)
-        claim, number = self._board.claim, self._counts.queue_number
-        runs = [Run(job, claim(job.id, job.token, job.kind, job.suspect, number(job.queue))) for job in jobs]
+        runs = list(map(Run, jobs, self._board.claim_all(jobs, self._counts.queue_numbers)))
         if claim_sent < self._board.void_until:
             for run in runs:
                 self._end(run, Outcome(JobEvent.RELEASED, reason="withdrawn"))
@@ -289,19 +309,25 @@ class Executor:
 
     def fill(self) -> None:
         """Start jobs from the backlog while slots are free."""
+        if not self._backlog:
+            return
+        lease_until = self._lease_until()
         while self._backlog and len(self.running) - self._sharing_slots < self._capacity.slots:
             if self._alone or self._stopped or self._resumes is not None:  # `_is_paused`, inlined for speed
-                return
-            if time.monotonic() >= self._lease_until():
+                break
+            now = time.monotonic()
+            if now >= lease_until:
                 # The lease may have expired, so start nothing until the parent has renewed it.
                 if self._recheck is None:
                     self._recheck = self._loop.call_later(_LEASE_RECHECK_S, self._check_lease)
-                return
+                break
             run = self._backlog.popleft()
             try:
-                self._start(run)
+                self._start(run, now)
             except Exception as error:  # only this job fails
                 self._not_started(run, error)
+        if self._new_tasks:
+            self._watch_new_tasks()
 
     def _is_paused(self) -> bool:
         return self._alone or self._stopped or self._resumes is not None
@@ -329,9 +355,10 @@ class Executor:
             self._end(run, Outcome(JobEvent.RELEASED, reason="isolation"))
         else:
             try:
-                self._start(run)
+                self._start(run, time.monotonic())
             except Exception as error:
                 self._not_started(run, error)
+            self._watch_new_tasks()
 
     async def wait_idle(self) -> None:
         """Wait until nothing runs."""
@@ -404,12 +431,12 @@ class Executor:
         self.fill()
         self._sink.room_made()
 
-    def _start(self, run: Run) -> None:
+    def _start(self, run: Run, now: float) -> None:
         job = run.job
-        handler = self._handlers.get(job.kind) or find(job.kind)
-        if handler is None:
-            metrics().unknown_kinds.inc()
-            raise UnknownKind(job.kind)
+        if job.kind in self._handlers:
+            handler = self._handlers[job.kind]
+        else:
+            handler, now = _found(job.kind), time.monotonic()  # finding it may take long, because it imports modules
         timeout = handler.timeout
         if job.timeout_s is not None:
             timeout = job.timeout_s
@@ -419,17 +446,20 @@ class Executor:
             self._check_needs(run, handler)
         if not handler.is_async:
             self._threads.reserve()
+        run.started = now
         self._begin(run, handler, timeout, run)
         if handler.batch is not None:
             self._gather(run, handler, timeout)
         # Nothing may fail once the handler is scheduled, or the job would be recorded as finished while it runs.
         if handler.is_async:
-            calling = self._marked_async[run.mark](self, run, handler)
-            if getattr(self._loop.get_task_factory(), "only_for_branches", False):
-                run.task = task = asyncio.Task(calling, loop=self._loop, context=self._context_of_job())
+            awaited = self._calls.call_async if run.together is None else self._call_together_async
+            calling = self._marked_async[run.mark](awaited, run, handler)
+            factory = self._loop.get_task_factory()
+            if factory is not None and getattr(factory, "only_for_branches", False):
+                run.task = asyncio.Task(calling, loop=self._loop, context=self._context_of_job())
             else:
-                run.task = task = self._loop.create_task(calling, context=self._context_of_job())
-            task.add_done_callback(self._on_task_cut, context=self._clean_context)
+                run.task = self._loop.create_task(calling, context=self._context_of_job())
+            self._new_tasks.append(run)
         else:
             inside = self._context_of_job().run
             call = self._calls.call_sync if run.together is None else self._call_together_sync
@@ -456,6 +486,7 @@ class Executor:
             try:
                 if self._needs.known:
                     self._check_needs(one, handler)
+                one.started = time.monotonic()
                 self._begin(one, handler, timeout, run)
             except Exception as error:
                 self._not_started(one, error)
@@ -468,7 +499,6 @@ class Executor:
     def _begin(self, run: Run, handler: Handler[...], timeout: float | None, first: Run) -> None:
         """Record the start of *run* and arm its timeout. *first* is the first run of its batch, or *run* itself."""
         run.handler = handler
-        run.started = time.monotonic()
         limited = timeout is not None or handler.progress_timeout is not None or PROGRESS_HEADER in run.job.headers
         if limited:
             run.limit(timeout, progress_timeout_of(run.job.headers, handler.progress_timeout))
@@ -499,37 +529,50 @@ class Executor:
         run.stop("timeout")
         run.timer = self._loop.call_later(kill_after - min(_CUT_FOR_S, kill_after / 2), run.hang_up)
 
-    async def _run_async(self, run: Run, handler: Handler[...]) -> None:
-        if run.together is None:
-            await self._calls.call_async(run, handler)
-        else:
-            await call_together(self._calls, run.together, handler)
-        task = run.task
-        self._clean_context.copy().run(self._returned, run)  # in a clean context, since it may start the next job
-        if task is not None:
-            task.remove_done_callback(self._on_task_cut)  # saves the loop one callback per job
-
-    def _task_cut(self, task: asyncio.Task[None]) -> None:
-        """Finish a run whose task was cancelled before it started, or ran out of memory recording its outcome."""
-        failed = not task.cancelled() and task.exception() is not None
-        for run in [run for run in self.running.values() if run.task is task]:
-            self._call_ended(run, failed)
+    async def _call_together_async(self, run: Run, handler: Handler[...]) -> None:
+        await call_together(self._calls, run.together or [run], handler)
 
     def _call_together_sync(self, run: Run, handler: Handler[...]) -> None:
         in_thread(call_together(self._calls, run.together or [run], handler, HandlerThread(self._loop, run.wait_for)))
         give_back_pooled_connections()
 
+    # ---- the end of a run
+
+    def _watch_new_tasks(self) -> None:
+        """Schedule `_check_tasks` right behind the first steps of the tasks that were just created."""
+        runs = self._new_tasks
+        try:
+            self._new_tasks = []
+            self._loop.call_soon(self._check_tasks, runs, context=self._clean_context)
+        except MemoryError as error:
+            while runs:
+                self._starved(runs.pop(), error)
+
+    def _check_tasks(self, runs: list[Run]) -> None:
+        """Finish the *runs* whose handlers have already returned, and add a done callback to the other tasks."""
+        for run in runs:
+            try:
+                if run.task is None:
+                    self._ended.append(run)
+                else:
+                    run.task.add_done_callback(partial(self._task_ended, run), context=self._clean_context)
+            except MemoryError:  # try again: otherwise the job would occupy its slot for ever
+                self._loop.call_later(_NO_MEMORY_RETRY_S, self._check_tasks, [run], context=self._clean_context)
+        self._finish_ended()
+
+    def _task_ended(self, run: Run, task: asyncio.Task[None]) -> None:
+        self._call_ended(run, run.task is not None and not task.cancelled() and task.exception() is not None)
+        self._finish_ended()
+
     def _call_ended(self, run: Run, failed: bool) -> None:
-        """Finish *run* after its task or thread has returned, unless that has already been done."""
-        if self.running.get(run.key) is not run:
-            return
+        """Queue *run* for `_finish_ended`, because its task or thread has returned or has *failed*."""
         for one in run.together or (run,):
             if failed:  # there was no memory to record the outcome
                 one.ended, one.outcome = time.monotonic(), one.outcome or _UNKNOWN_END
                 self._note_end(one, one.outcome)
-            elif one.outcome is None:
+            elif one.outcome is None:  # its task was cancelled before it started
                 self._calls.never_called(one)
-        self._returned(run)
+        self._ended.append(run)
 
     def _note_end(self, run: Run, outcome: Outcome) -> None:
         """Write the outcome of *run* to the scoreboard. A MemoryError is only logged."""
@@ -545,36 +588,60 @@ class Executor:
                 did="storing the result anyway; if this process dies first, that may count as a crash of the job",
             )
 
-    def _returned(self, run: Run) -> None:
-        if run.programs is not None:
-            if all(one.stop_reason is not None for one in run.together or (run,)):
-                self._end_programs(run, run.programs)
-                return
-            rules = run.task_rules
-            run.programs.detach(run.job.kind, every=rules is not None and rules.has_limits)
-        self._leave_slot(run)
-        run.task = None
-        took_s = run.ended - run.started
-        if run.together is not None:
-            took_s /= len(run.together)
-            self._rest_of_batch_returned(run.together[1:])
-        self._capacity.ended(took_s, run.ended)
+    def _finish_ended(self) -> None:
+        """Free the slots of the runs whose calls have returned, hand the runs to the sink, and start further jobs."""
+        if not self._ended:
+            return
+        ended, self._ended = self._ended, []
+        finished: list[Run] = []
+        for run in ended:
+            try:
+                if run.programs is None or not self._waits_for_programs(run, run.programs):
+                    self._finish(run, finished)
+            except Exception as error:  # the other runs of the group must still be finished
+                self._loop.call_exception_handler({"message": "a job could not be finished", "exception": error})
+        if not finished:
+            return
         if not self.running:
             self._all_ended.set()
-        self._directory.run_ended(run, self.running.values())
-        if self._needs.known or (run.outcome is not None and run.outcome.need):
-            self._needs.ended(run)
-        self._sink.returned(run)
+        self._directory.runs_ended(finished, self.running.values())
+        for run in finished:
+            self._sink.returned(run)
         if self._worker_limits is not None:
-            self._worker_limits.ended(run, len(self.running))
+            for run in finished:
+                self._worker_limits.ended(run, len(self.running))
         self.fill()
+
+    def _finish(self, first: Run, finished: list[Run]) -> None:
+        """Free the slot of the call that *first* began, and add the call's runs to *finished*."""
+        first.task = None
+        runs, took_s = first.together, first.ended - first.started
+        if runs is not None:
+            took_s /= len(runs)
+            self._sharing_slots -= len(runs) - 1
+        self._capacity.ended(took_s, first.ended)
+        for run in runs or (first,):
+            self._leave_slot(run)
+            finished.append(run)
+            if self._needs.known or (run.outcome is not None and run.outcome.need):
+                self._needs.ended(run)
+
+    def _waits_for_programs(self, run: Run, programs: Programs) -> bool:
+        """Whether *run* was stopped, and so keeps its slot until its subprocesses exit. Otherwise they are detached."""
+        if all(one.stop_reason is not None for one in run.together or (run,)):
+            self._end_programs(run, programs)
+            return True
+        rules = run.task_rules
+        programs.detach(run.job.kind, every=rules is not None and rules.has_limits)
+        return False
 
     def _end_programs(self, run: Run, programs: Programs) -> None:
         """Finish *run* once its subprocesses have exited, so that they cannot overlap with the job's next run."""
 
         def gone(ending: asyncio.Task[None]) -> None:
             self._endings.discard(ending)
-            self._returned(run)
+            self._ended.append(run)
+            self._finish_ended()
             if not ending.cancelled():
                 ending.result()
 
@@ -582,14 +649,6 @@ class Executor:
         ending = self._loop.create_task(programs.gone(run))
         self._endings.add(ending)
         ending.add_done_callback(gone)
-
-    def _rest_of_batch_returned(self, rest: list[Run]) -> None:
-        self._sharing_slots -= len(rest)
-        for run in rest:
-            self._leave_slot(run)
-            if self._needs.known or (run.outcome is not None and run.outcome.need):
-                self._needs.ended(run)
-            self._sink.returned(run)
 
     def _leave_slot(self, run: Run) -> None:
         if run.timer is not None:

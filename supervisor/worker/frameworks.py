@@ -85,20 +85,22 @@ class AsyncConnections:
 
 def close_stale_connections() -> None:
     """Close this thread's Django connections that are broken or too old; the next query opens new ones."""
+    if "django.db" in sys.modules:
+        _for_each_open(_close_if_stale)
 
-    def close(wrapper: Any) -> None:
-        wrapper.queries_log.clear()  # with DEBUG, Django keeps the queries of a request
-        if _may_be_closed(wrapper.connection) and not wrapper.is_usable():
-            wrapper.close()
-        elif wrapper.errors_occurred or wrapper.settings_dict.get("CONN_MAX_AGE"):
-            wrapper.close_if_unusable_or_obsolete()
 
-    _for_each_open(close)
+def _close_if_stale(wrapper: Any) -> None:
+    wrapper.queries_log.clear()  # with DEBUG, Django keeps the queries of a request
+    if _may_be_closed(wrapper.connection) and not wrapper.is_usable():
+        wrapper.close()
+    elif wrapper.errors_occurred or wrapper.settings_dict.get("CONN_MAX_AGE"):
+        wrapper.close_if_unusable_or_obsolete()
 
 
 def give_back_pooled_connections() -> None:
     """Return this thread's pooled connections to Django's pool, where other threads may be waiting for them."""
-    _for_each_open(lambda wrapper: wrapper.close() if _pooled(wrapper) else None)
+    if "django.db" in sys.modules:
+        _for_each_open(lambda wrapper: wrapper.close() if _pooled(wrapper) else None)
 
 
 def give_back_connections() -> None:

@@ -143,7 +143,8 @@ class Invoker:
         except BaseException as error:
             outcome = in_thread(self.failed(run, error, span, HandlerThread(self._loop, run.wait_for)))
         self.ended(run, outcome)
-        span.end(outcome)
+        if span is not NO_SPAN:
+            span.end(outcome)
         if run.root is not None and outcome.event in _WITHOUT_ERROR and run.root.let_go():
             run.context = run.root = None
         give_back_pooled_connections()
@@ -154,6 +155,8 @@ class Invoker:
     def call_plain(self, run: Run, handler: Handler[...], arguments: dict[str, Any]) -> Any:
         """Call a synchronous handler in the current thread, and return its value."""
         value = run.call(handler, arguments)
+        if value is None:  # the usual case, which needs none of the slow checks below
+            return None
         check_begun(handler, value)
         return self._awaited(run, value) if inspect.isawaitable(value) else value
 

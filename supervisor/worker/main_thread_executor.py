@@ -21,6 +21,7 @@ class MainThreadExecutor(Executor):
     def __init__(self, main: MainThread, needs_main: Callable[[Handler[...]], bool], **arguments: Any) -> None:
         super().__init__(**arguments)
         self._main, self._others = main, self._threads
+        main.after_ends = self._finish_ended
         self._needs_main = needs_main
         self._all_slots = self._capacity.slots
         self._in_main: Run | None = None

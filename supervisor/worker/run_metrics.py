@@ -15,8 +15,8 @@ Elsewhere: the metrics (metrics/counters.py).
 """
 
 import time
-from collections import defaultdict
-from collections.abc import Iterable
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Mapping
 from functools import lru_cache
 from typing import Final
 
@@ -50,7 +50,8 @@ class RunMetrics:
         self._db_ahead = 0.0  # database time minus monotonic time
         self._woken_at = 0.0
         self._counted = 0
-        self._queues = {name: number for number, name in enumerate(known_labels("queue"), 1)}
+        self.queue_numbers: Mapping[str, int] = Counter({name: n for n, name in enumerate(known_labels("queue"), 1)})
+        """The result of `queue_number` for any queue. A `Counter` returns 0 for a missing key, and does not add it."""
 
     def show_zeros(self, known: Iterable[tuple[str, str]]) -> None:
         """Create the series that alerts use with the value 0, for *known* pairs of queue and kind.
@@ -68,7 +69,7 @@ class RunMetrics:
 
     def queue_number(self, queue: str) -> int:
         """The number of *queue* on the scoreboard: from 1 for the queues known by name, 0 for any other."""
-        return self._queues.get(queue, 0)
+        return self.queue_numbers[queue]
 
     def answered(self, database_s: float, *, claimed: int | None, acked: int, sent: float) -> None:
         """Record a round trip.

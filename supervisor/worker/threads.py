@@ -1,8 +1,9 @@
 """The thread pool for synchronous handlers: one thread per running job, started on demand and then reused.
 
-    reserve   ensures that a thread is available for one more call, or raises NoThread
-    submit    passes a call to a thread, which notifies the event loop when it returns
-    on_idle   is called once in a thread each time it has been idle for a while
+    reserve     ensures that a thread is available for one more call, or raises NoThread
+    submit      passes a call to a thread, which notifies the event loop when it returns
+    after_ends  is called on the event loop after each group of such notifications
+    on_idle     is called once in a thread each time it has been idle for a while
 
 Always true: after NoThread, the call never runs. concurrent.futures cannot guarantee that, because it queues a call
 before it starts the thread. If the thread fails to start, the caller gets an error, but the call may still run later.
@@ -12,6 +13,7 @@ The threads are daemons, so a handler that never returns does not keep the proce
 
 import asyncio
 import threading
+from collections import deque
 from collections.abc import Callable
 from queue import Empty, SimpleQueue  # by name: gevent may replace them in their module later
 from typing import Any
@@ -36,6 +38,9 @@ class Threads:
         self._on_idle = on_idle
         self._idle_s = idle_s
         self._calls: SimpleQueue[_Call] = SimpleQueue()
+        self._ends: deque[tuple[Callable[[bool], None], bool]] = deque()
+        self._delivery_due = False  # whether the loop has been asked to deliver `_ends`, and has not begun yet
+        self.after_ends: Callable[[], None] = lambda: None
         self._count = 0
         self._busy = 0
         self._pause = threading.Event()
@@ -65,9 +70,16 @@ class Threads:
         self._calls.put((on_end, call, arguments))
         self._busy += 1
 
-    def _ended(self, on_end: Callable[[bool], None], raised: bool) -> None:
-        self._busy -= 1
-        on_end(raised)
+    def _deliver_ends(self) -> None:
+        self._delivery_due = False  # reset first: a thread that reports from here on must ask again
+        while self._ends:
+            on_end, raised = self._ends.popleft()
+            self._busy -= 1
+            try:
+                on_end(raised)
+            except Exception as error:  # the other ends must still be delivered
+                self._loop.call_exception_handler({"message": "a job could not be finished", "exception": error})
+        self.after_ends()
 
     def _next(self) -> _Call:
         try:
@@ -88,9 +100,17 @@ class Threads:
             del on_end, call, arguments
 
     def _report(self, on_end: Callable[[bool], None], raised: bool) -> None:
+        """Queue the end of a call for the event loop. Calls that end before the loop's next turn share one wake-up."""
+        queued = False
         while True:
             try:
-                self._loop.call_soon_threadsafe(self._ended, on_end, raised)
+                if not queued:
+                    self._ends.append((on_end, raised))
+                    queued = True
+                    if self._delivery_due:
+                        return
+                self._delivery_due = True
+                self._loop.call_soon_threadsafe(self._deliver_ends)
                 return
             except MemoryError:  # try again: without this report, the job would occupy its slot for ever
                 self._pause.wait(_AGAIN_S)

@@ -2,7 +2,7 @@
 
 The audit event `os.chdir` identifies the job that changes it. But an audit hook cannot be removed and is called for
 every event, including each `id()`, which makes `copy.deepcopy` up to twice as slow. So a worker at first only checks
-its directory after each run. It attributes the first change to all running jobs, and only then installs the hook.
+its directory when runs have ended. It attributes the first change to all running jobs, and only then installs the hook.
 
 Always true: the directory is not restored while a job that changed it is still running.
 """
@@ -11,7 +11,7 @@ import contextvars
 import os
 import sys
 import threading
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from typing import Any
 
 from supervisor.runtime.log import LogThrottle, get_logger
@@ -35,10 +35,10 @@ class Directory:
         """Make the current directory the one to restore."""
         self._home = _current()
 
-    def run_ended(self, ended: Any, running: Collection[Any]) -> None:
+    def runs_ended(self, ended: Sequence[Any], running: Collection[Any]) -> None:
         """Restore the directory unless a run in *running* may need the new one. Call it before another run starts."""
         if not self._listens and _current() != self._home:
-            self._changed([ended, *running], _current())
+            self._changed([*ended, *running], _current())
             self._listen()
         if not self._needing:
             return
@@ -48,7 +48,7 @@ class Directory:
                 try:
                     contextvars.Context().run(os.chdir, self._home)  # not attributed to any job
                 except OSError as error:
-                    log.error("directory.not_restored", **ended.log_fields(), reason=repr(error))
+                    log.error("directory.not_restored", **ended[0].log_fields(), reason=repr(error))
 
     def _listen(self) -> None:
         def heard(event: str, arguments: tuple[Any, ...]) -> None:  # Python calls a function faster than a method
