@@ -16,6 +16,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.adapters.operation import Copy, Statement, sqlstate
+from supervisor.db.arrays import quoted
 from supervisor.db.statements import render, statement
 from supervisor.errors import SchemaMissing
 
@@ -61,8 +62,7 @@ def moment(text: str | None) -> datetime | None:
 
 def array(values: Iterable[str | None]) -> str:
     """The text of an array, for use as an argument."""
-    items = ["NULL" if one is None else '"' + one.replace("\\", "\\\\").replace('"', '\\"') + '"' for one in values]
-    return "{" + ",".join(items) + "}"
+    return quoted(values)
 
 
 def _sent(schema: str, instruction: Statement | Copy) -> Operation[Any]:

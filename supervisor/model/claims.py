@@ -5,7 +5,7 @@ Elsewhere: the statements that take and return these (db/queries/worker.py).
 
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 from supervisor.model.outcome import Outcome
 
@@ -86,6 +86,10 @@ class Ack(NamedTuple):
     token: int
     took_s: float
     tid: str = ""
+
+
+AckRow: TypeAlias = tuple[int, int, float, str]
+"""An `Ack`, or a plain tuple of its fields."""
 
 
 class UnfinishedLane(NamedTuple):

@@ -21,12 +21,12 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable
 from typing import Final
 
 from supervisor.runtime.pauses import wait_at_most
 from supervisor.runtime.platform.packets import packets_of
-from supervisor.wire.messages import Message, Unreadable, Wake, decode, encode
+from supervisor.wire.messages import Lanes, Message, Unreadable, decode, encode
 from supervisor.wire.outgoing import Outgoing, merge_wakes
 
 FRAME_BYTES: Final = 32 * 1024
@@ -83,8 +83,8 @@ class Channel:
         """
         if self.closed or self._unwritable:
             return False
-        if isinstance(message, Wake) and not self.backlog:
-            self._frames.extend(_frames(message))  # there is no other wake to merge it with
+        if not self._blocked and not isinstance(message, Lanes):  # nothing is pending, and only lanes are split up
+            self._frames += _frames(message)
         elif not self._pending.add(message):
             return False
         if not self._blocked:
@@ -216,12 +216,14 @@ class Channel:
         return messages, False
 
     def _assemble(self, packet: bytes) -> Message | None:
-        self._partial.append(packet[1:])
-        self._partial_size += len(packet)
-        if packet[:1] == b"+" and self._partial_size <= MAX_MESSAGE_BYTES:
-            return None
-        data = b"".join(self._partial)
-        self._partial, self._partial_size = [], 0
+        data = packet[1:]
+        if self._partial or packet[:1] == b"+":
+            self._partial.append(data)
+            self._partial_size += len(packet)
+            if packet[:1] == b"+" and self._partial_size <= MAX_MESSAGE_BYTES:
+                return None
+            data = b"".join(self._partial)
+            self._partial, self._partial_size = [], 0
         try:
             return decode(data)
         except Unreadable as error:
@@ -230,12 +232,12 @@ class Channel:
             return None
 
 
-def _frames(message: Message) -> Iterator[bytes]:
-    data = encode(message)
+def _frames(message: Message) -> list[bytes]:
+    data, frames = encode(message), []
     while len(data) > FRAME_BYTES:
-        yield b"+" + data[:FRAME_BYTES]
+        frames.append(b"+" + data[:FRAME_BYTES])
         data = data[FRAME_BYTES:]
-    yield b"." + data
+    return [*frames, b"." + data]
 
 
 def send_blocking(sock: socket.socket, message: Message, timeout: float) -> bool:

@@ -4,8 +4,8 @@
                                          |  one round trip at a time; it acknowledges results and claims jobs
     wake, free slots --> should claim ---+--> work() --> executor.take
 
-Results that arrive during a round trip form the next batch. While the backlog has jobs, successes are also batched for
-25 ms, because acknowledging a short job individually would cost more than running it.
+Results that arrive during a round trip form the next batch. While the backlog has jobs, successes and suspended
+workflows are also batched for 25 ms, because storing them individually would cost more than running a short job.
 
 Always true: if the reply to a claim is lost, the worker moves to a new session before it claims again. It claims
 nothing while `max_unacked` results are pending. The scoreboard shows how long the worker has been waiting for the
@@ -33,7 +33,7 @@ from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claim_order import LaneMarks
-from supervisor.worker.result_writer import ResultWriter
+from supervisor.worker.result_writer import ResultWriter, acks_of
 from supervisor.worker.run import Run, RunKey
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
@@ -41,7 +41,7 @@ from supervisor.worker.session import Session
 _FLOOD: Final = 10  # a batch with at least this many jobs of unknown kinds can count as a flood
 _FLOOD_ROWS: Final = 5000  # rows that one `put_back` statement examines during a flood
 _DUE_FOR_S: Final = 0.5  # `put_back` skips jobs due for less than this, so that another worker can claim them
-_COLLECT_S: Final = 0.025  # minimum interval between round trips that only acknowledge successes
+_COLLECT_S: Final = 0.025  # minimum interval between round trips that have nothing pressing to store
 _PAUSE_S: Final = (0.05, 2.0)  # the shortest and the longest pause after a failure
 
 log = get_logger("worker")
@@ -116,13 +116,14 @@ class ClaimLoop:
         self._sent_at = 0.0
         self._named: int | None = None  # a job to claim by id; any other reason to claim sets `_should_claim`
         self._collecting = False
+        self._sending = False  # after a round trip, the loop looks for more to send without being woken
 
     # ---- calls from other parts of the worker
 
-    def returned(self, run: Run) -> None:
-        """Store the outcome of *run*, unless the run is already settled or has lost its lease."""
-        self._results.add(run)
-        if not self._collecting or self._collect_for() <= 0:
+    def returned(self, *runs: Run) -> None:
+        """Store the outcomes of *runs*, except those that are already settled or have lost their leases."""
+        self._results.add(*runs)
+        if not self._sending and (not self._collecting or self._collect_for() <= 0):
             self._event.set()
 
     def room_made(self) -> None:
@@ -132,7 +133,7 @@ class ClaimLoop:
 
     def wake(self, job: int | None = None) -> None:
         """Request a claim, by id if *job* is given. If the lease may have expired, also check the session."""
-        if job is not None and self._named is None and self._idle(self._limit()):
+        if job is not None and self._named is None and self._claiming and self._has_idle_slot():
             self._named = job
         else:
             self._should_claim = True
@@ -155,7 +156,7 @@ class ClaimLoop:
 
     def stop_claiming(self) -> None:
         """Claim no more jobs."""
-        self._claiming = False
+        self._claiming, self._named = False, None
         self._answer_suspect_request(False)
         self._event.set()
 
@@ -213,11 +214,11 @@ class ClaimLoop:
                 return
 
     def _collect_for(self) -> float:
-        """Seconds left to batch successes before sending them. Zero if anything else has to be sent."""
+        """Seconds left to batch outcomes before sending them. Zero if anything else has to be sent."""
         rest = self._sent_at + _COLLECT_S - time.monotonic()
         if rest <= 0 or self._limited or not self._claiming or self.executor is None or not self.executor.waiting:
             return 0.0
-        return 0.0 if self._urgent() or self._results.has_other or self._wants_jobs() else rest
+        return 0.0 if self._urgent() or self._results.has_pressing or self._wants_jobs() else rest
 
     async def _collect(self, rest_s: float) -> None:
         self._collecting = True
@@ -232,6 +233,7 @@ class ClaimLoop:
     async def _attempt(self) -> None:
         self._sent_at = time.monotonic()
         self._board.note_request()
+        self._sending = True
         try:
             await self._round()
             self._failures = 0
@@ -243,6 +245,8 @@ class ClaimLoop:
             await self._pause(log.debug, "database.unreachable", error.reason)
         except DatabaseError as error:
             await self._pause(log.warning, "database.refused", f"{error.sqlstate}: {first_line(error)}")
+        finally:
+            self._sending = False
 
     def _interrupted(self) -> None:
         """Recover after a handler has cancelled every task, including this one.
@@ -258,10 +262,10 @@ class ClaimLoop:
         self._event.set()
 
     def _pending(self) -> bool:
-        return bool(self.unstored or self._urgent() or self._wants_jobs())
+        return self._results.has_any or self._wants_jobs() or self._urgent()
 
     def _wants_jobs(self) -> bool:
-        return (self._should_claim or self._named is not None) and self._limit() > 0
+        return self._named is not None or (self._should_claim and self._limit() > 0)
 
     def _urgent(self) -> bool:
         # A claim whose reply was lost may have leased jobs to this worker. Only changing the session frees them.
@@ -270,7 +274,7 @@ class ClaimLoop:
         )
 
     def _limit(self) -> int:
-        if not self._claiming or self.executor is None or self.unstored >= self._max_unacked:
+        if not self._claiming or self.executor is None or self._results.waiting >= self._max_unacked:
             return 0
         return self.executor.room()
 
@@ -297,7 +301,7 @@ class ClaimLoop:
         check, self._check_session = self._check_session, False
         named, self._named = self._named, None
         if named is not None:
-            alone = self._idle(limit) and not (done or check or suspect or self._should_claim)
+            alone = limit > 0 and not (done or check or suspect or self._should_claim) and self._has_idle_slot()
             if alone and await self._claim_one(named):
                 return
             self._should_claim = True
@@ -329,7 +333,7 @@ class ClaimLoop:
                     conn,
                     self._schema,
                     session=self._session.id,
-                    acks=[run.ack() for run in done],
+                    acks=acks_of(done),
                     keep=self._keep,
                     lanes=lanes,
                     marks=marks,
@@ -365,11 +369,11 @@ class ClaimLoop:
             if answer.short and answer.jobs:
                 await asyncio.sleep(0)  # start the jobs before updating the marks, to reduce latency
             self._claimed(lanes, answer, lookback_s)
-        elif any(run.job.queue in self._limited for run in done):
+        elif self._limited and any(run.job.queue in self._limited for run in done):
             self._on_full()  # a permit is free, but this worker has no slot for the job
 
-    def _idle(self, limit: int) -> bool:
-        return limit > 0 and self.executor is not None and self.executor.free_slots() > 0 and not self._limited
+    def _has_idle_slot(self) -> bool:
+        return self.executor is not None and self.executor.free_slots() > 0 and not self._limited
 
     async def _claim_one(self, job_id: int) -> bool:
         """Claim the job from a wake-up by its id, without scanning its lane. Return False if that is not possible."""

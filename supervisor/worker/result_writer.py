@@ -32,7 +32,7 @@ from supervisor.db.queries import sessions as sessions_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
 from supervisor.model.backoff import Backoff, evaluate
-from supervisor.model.claims import SettledJob, Settlement, WorkAnswer
+from supervisor.model.claims import AckRow, SettledJob, Settlement, WorkAnswer
 from supervisor.model.outcome import MAX_ERROR_BYTES, Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import LogThrottle, get_logger
@@ -84,6 +84,7 @@ class ResultWriter:
         self._done: list[Run] = []
         self._with_result: list[Run] = []
         self._other: list[Run] = []
+        self._pressing = False  # whether `_other` has more than suspended workflows
         self._aside: list[Run] = []
         self._again_at = 0.0
         self._doubtful: list[Run] = []
@@ -98,6 +99,11 @@ class ResultWriter:
     def waiting(self) -> int:
         """The number of pending results, excluding those set aside."""
         return len(self._spent) + len(self._done) + len(self._with_result) + len(self._other)
+
+    @property
+    def has_any(self) -> bool:
+        """Whether there is a reason for a round trip."""
+        return bool(self._done or self._other or self._with_result or self._spent or self._doubtful)
 
     @property
     def has_doubtful(self) -> bool:
@@ -115,56 +121,62 @@ class ResultWriter:
         return bool(self._other)
 
     @property
-    def has_other(self) -> bool:
-        """Whether anything is pending, apart from successes without a result."""
-        return bool(self._other or self._with_result or self._spent)
+    def has_pressing(self) -> bool:
+        """Whether anything is pending, apart from successes without a result and suspended workflows."""
+        return bool((self._other and self._pressing) or self._with_result or self._spent)
 
     def all(self) -> list[Run]:
         """All runs with a pending result, including those set aside."""
         return [*self._spent, *self._done, *self._with_result, *self._other, *self._aside]
 
-    def add(self, run: Run) -> None:
-        """Queue the outcome of *run* for storing, unless the run is already settled or has lost its lease."""
-        outcome = run.outcome
-        if outcome is None:
+    def add(self, *runs: Run) -> None:
+        """Queue the outcomes of *runs* for storing, except those that are already settled or have lost their leases."""
+        for run in runs:
+            outcome = run.outcome
+            if outcome is None:
+                continue
+            if run.started:
+                self.jobs_done += 1
+            if run.lost or run.finished:
+                self._add_ended(run, outcome)
+            elif run.spent is not None:
+                self._spent.append(run)
+            elif outcome is _SUCCESS and run.result is None:  # fast path for an ordinary success
+                self._done.append(run)
+            else:
+                self._line_up(run, outcome)
+
+    def _add_ended(self, run: Run, outcome: Outcome) -> None:
+        """Handle a run that has lost its lease, or has finished its job in its own transaction."""
+        if run.refused_step is not None:
+            self._with_result.append(run)
             return
-        if run.started:
-            self.jobs_done += 1
-        if run.lost or run.finished:
-            if run.refused_step is not None:
-                self._with_result.append(run)
-                return
-            if run.finished and outcome.event != JobEvent.DONE:
-                log.warning("job.raised_after_commit", job_id=run.job.id, kind=run.job.kind, error=outcome.error)
-            if run.still_owes:
-                self._with_result.append(run)
-                return
-            if run.too_late:
-                self._repeats.tell(
-                    log.warning,
-                    "result.too_late",
-                    job_id=run.job.id,
-                    kind=run.job.kind,
-                    reason="job.transaction() finished the job before the handler returned its result",
-                    remedy="call job.set_result(value) before the transaction ends",
-                )
-            if run.finished:
-                self._count_done([run])
-                self._job_log.done(run)
-            self._board.free(run.entry)
-            self._counts.settled()
-        elif run.spent is not None:
-            self._spent.append(run)
-        elif outcome is _SUCCESS and run.result is None:  # fast path for an ordinary success
-            self._done.append(run)
-        else:
-            self._line_up(run, outcome)
+        if run.finished and outcome.event != JobEvent.DONE:
+            log.warning("job.raised_after_commit", job_id=run.job.id, kind=run.job.kind, error=outcome.error)
+        if run.still_owes:
+            self._with_result.append(run)
+            return
+        if run.too_late:
+            self._repeats.tell(
+                log.warning,
+                "result.too_late",
+                job_id=run.job.id,
+                kind=run.job.kind,
+                reason="job.transaction() finished the job before the handler returned its result",
+                remedy="call job.set_result(value) before the transaction ends",
+            )
+        if run.finished:
+            self._count_done([run])
+            self._job_log.done(run)
+        self._board.free(run.entry)
+        self._counts.settled()
 
     def _line_up(self, run: Run, outcome: Outcome) -> None:
         if outcome.event == JobEvent.DONE:
             is_plain = run.result is None and self._keep(run) == self._keep_level
             (self._done if is_plain else self._with_result).append(run)
         else:
+            self._pressing = outcome.event != JobEvent.WAITING or (self._pressing and bool(self._other))
             self._other.append(run)
 
     def _keep(self, run: Run) -> int:
@@ -340,7 +352,7 @@ class ResultWriter:
         text = f"the database could not store the handler's result ({error.sqlstate})"
         run.outcome, run.result = Outcome(JobEvent.DEAD, text, reason="result"), None
         self._with_result.remove(run)
-        self._other.append(run)
+        self._line_up(run, run.outcome)
 
     # ---- all other outcomes
 
@@ -355,7 +367,7 @@ class ResultWriter:
     async def _settle(self, batch: list[Run]) -> None:
         try:
             settled = await self._link.call(
-                lambda conn: run_ends_sql.settle(
+                lambda conn: run_ends_sql.settle_prepared(
                     conn,
                     self._schema,
                     session=self._session.id,
@@ -497,6 +509,13 @@ def _answered(runs: list[Run], ids: Container[int]) -> tuple[list[Run], list[Run
         return named, []
     found = set(map(id, named))
     return named, [run for run in runs if id(run) not in found]
+
+
+def acks_of(runs: list[Run]) -> list[AckRow]:
+    """What `Run.ack` returns for each of *runs*, whose handlers have returned, without a call for each."""
+    return [
+        (run.job.id, run.job.token, run.ended - run.started, run.job.tid if run.calls is None else "") for run in runs
+    ]
 
 
 def settlement_of(run: Run, default: Backoff) -> Settlement:

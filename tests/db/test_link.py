@@ -1,6 +1,7 @@
 """The service's transactions release their locks in time, whatever happens to their process."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
@@ -114,3 +115,46 @@ async def test_a_rider_gives_a_shared_connection_up_after_its_own_patience(db: D
     await rider.call(lambda conn: sleep(conn, 0))
     await rider.close()
     await few.close()
+
+
+async def test_callers_take_turns_in_their_order_even_if_some_are_cancelled(db: Database) -> None:
+    one = link.Link(db.conninfo, name="turns", statement_timeout_s=15, connect_timeout_s=5)
+    served: list[int] = []
+
+    async def work(number: int, conn: worker_sql.Connection) -> None:
+        served.append(number)
+        await conn.execute("select")
+        served.append(number)
+
+    async def first() -> None:
+        await one.call(partial(work, 0))
+        calls[2].cancel()  # its turn has just come
+
+    calls = [asyncio.create_task(first()), *(asyncio.create_task(one.call(partial(work, n))) for n in range(1, 5))]
+    await asyncio.sleep(0)
+    calls[1].cancel()
+    await asyncio.wait([*calls, asyncio.create_task(one.close())], timeout=30)
+    assert served == [0, 0, 3, 3, 4, 4]
+    assert [call.cancelled() for call in calls] == [False, True, True, False, False]
+    assert not one.busy
+    assert not one.open
+
+
+@pytest.mark.parametrize("cancelled", [False, True])
+async def test_a_missed_deadline_is_an_outage_unless_the_caller_was_cancelled_too(
+    db: Database, cancelled: bool
+) -> None:
+    one = link.Link(db.conninfo, name="late", statement_timeout_s=15, connect_timeout_s=5)
+
+    async def work(conn: worker_sql.Connection) -> None:
+        try:
+            await asyncio.Event().wait()
+        finally:
+            if cancelled:
+                calling.cancel()
+
+    calling = asyncio.create_task(one.call(work, patience_s=0.01))
+    with pytest.raises(asyncio.CancelledError if cancelled else DatabaseUnavailable):
+        await calling
+    assert calling.cancelling() == cancelled
+    assert not one.open

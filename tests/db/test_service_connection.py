@@ -10,6 +10,7 @@ import psycopg
 import pytest
 
 from supervisor.adapters.psycopg import async_transaction
+from supervisor.db.arrays import quoted
 from supervisor.db.connections.refusals import of_the_moment
 from supervisor.db.connections.server_choice import AsyncServerConnection
 from supervisor.db.connections.service_connection import Prepared, ServiceConnection, prepared
@@ -156,3 +157,17 @@ def test_parameters_are_numbered_by_their_first_place() -> None:
     assert made.parameters[0] == "session"
     assert b"%(" not in made.text
     assert len(made.parameters) == len(set(made.parameters)) == made.text.count(b"$")
+
+
+async def test_a_statement_and_an_answer_may_exceed_the_buffers_of_the_socket(db: Database) -> None:
+    async with await connect(db) as conn:
+        text = "x" * 8_000_000
+        assert (await conn.fetch(ECHO, {"number": 1, "text": text, "at": "epoch"}))[0][1] == text
+
+
+async def test_the_server_reads_an_array_of_any_texts_as_it_was_given(db: Database) -> None:
+    odd = [None, "", "null", "NULL", ' a "b", {c} ', "\\", "\\n", '\\"', "é\u2028😀/", *map(chr, range(1, 160))]
+    echo = Prepared("texts", b"select $1::text[]", ("texts",))
+    async with await connect(db) as conn:
+        for texts in ([], odd, *([one, None, '"'] for one in odd)):
+            assert await conn.fetch(echo, {"texts": quoted(texts)}) == [(texts,)]

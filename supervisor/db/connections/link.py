@@ -25,6 +25,7 @@ waiting for notifications (listener.py).
 import asyncio
 import re
 import time
+from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
@@ -129,12 +130,27 @@ async def answered(conn: AsyncConnection, work: Awaitable[T], patience_s: float)
     Raises:
         TimeoutError: There was no answer in time.
     """
+    # asyncio.timeout does the same with five times as many calls, and this is part of every round trip.
+    task = asyncio.current_task()
+    assert task is not None
+    cancelled_before, expired = task.cancelling(), False
+
+    def expire() -> None:
+        nonlocal expired
+        expired = task.cancel()
+
+    timer = task.get_loop().call_later(patience_s, expire)
     try:
-        async with asyncio.timeout(patience_s):
-            return await work
-    except (TimeoutError, asyncio.CancelledError):
+        return await work
+    except asyncio.CancelledError as error:
         hang_up(conn)
+        if expired and task.cancelling() <= cancelled_before + 1:
+            raise TimeoutError from error
         raise
+    finally:
+        timer.cancel()
+        if expired:
+            task.uncancel()
 
 
 async def connect(conninfo: str, *, statement_timeout_s: float, connect_timeout_s: float) -> ServiceConnection:
@@ -286,7 +302,8 @@ class Link:
         self._patience_s = statement_timeout_s + min(2.0, statement_timeout_s)
         self._connect_timeout_s = connect_timeout_s
         self._conn: ServiceConnection | None = None
-        self._lock = asyncio.Lock()
+        self._in_use = False
+        self._turns: deque[asyncio.Future[None]] = deque()  # of the callers that wait, in their order
         self.callers = 0
         """The number of calls that use the link or wait for it."""
         self.used_at = time.monotonic()
@@ -318,11 +335,34 @@ class Link:
         """
         self.callers += 1
         try:
-            async with self._lock:
-                return await self._call(work, min(patience_s, self._patience_s))
+            if self._in_use:
+                await self._wait_for_turn()
+            self._in_use = True
+            try:
+                return await self._call(work, patience_s if patience_s < self._patience_s else self._patience_s)
+            finally:
+                self._pass_turn()
         finally:
             self.callers -= 1
             self.used_at = time.monotonic()
+
+    async def _wait_for_turn(self) -> None:
+        """Wait for the earlier callers. Unlike a lock, this costs nothing if there are none, which is usual."""
+        turn = asyncio.get_running_loop().create_future()
+        self._turns.append(turn)
+        try:
+            await turn
+        except asyncio.CancelledError:
+            if turn.done() and not turn.cancelled():  # the turn came together with the cancellation
+                self._pass_turn()
+            raise
+
+    def _pass_turn(self) -> None:
+        while self._turns:
+            if not (turn := self._turns.popleft()).cancelled():
+                turn.set_result(None)
+                return
+        self._in_use = False
 
     async def _call(self, work: Callable[[ServiceConnection], Awaitable[T]], patience_s: float) -> T:
         conn = self._conn
@@ -371,10 +411,15 @@ class Link:
 
     async def close(self) -> None:
         """Close the connection, if there is one."""
-        async with self._lock:
+        if self._in_use:
+            await self._wait_for_turn()
+        self._in_use = True
+        try:
             conn, self._conn = self._conn, None
             if conn is not None:
                 await conn.close()
+        finally:
+            self._pass_turn()
 
 
 async def in_transaction(conn: ServiceConnection, work: Callable[[ServiceConnection], Awaitable[T]]) -> T:

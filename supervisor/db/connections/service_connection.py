@@ -25,7 +25,7 @@ from psycopg import AsyncConnection, Connection, pq, waiting
 from psycopg.abc import Buffer, PQGen
 from psycopg.adapt import Loader, Transformer
 from psycopg.errors import error_from_result
-from psycopg.generators import execute
+from psycopg.generators import execute, fetch_many
 from psycopg.rows import AsyncRowFactory, tuple_row
 
 from supervisor.db.connections.cancellation import DRIVER_LOSES_CANCELLATIONS, cancellable
@@ -110,27 +110,27 @@ class ServiceConnection(AsyncServerConnection):
         """Run *statement* outside of a transaction and return its rows.
 
         Parameters are sent as text. The statement casts them, or the server infers their types. None is sent as null.
+        The caller must have the connection to itself, as within `Link.call`.
 
         Raises:
             psycopg.Error: The same errors as from `execute`.
         """
         values = [None if (value := parameters[name]) is None else str(value).encode() for name in statement.parameters]
-        async with self.lock:
-            try:
-                if self.prepare_threshold is None:  # behind a pooler, each transaction may run in another session
-                    self.pgconn.send_query_params(statement.text, values, result_format=pq.Format.BINARY)
-                else:
-                    name = self._names.get(statement.name) or await self._prepare(statement)
-                    self.pgconn.send_query_prepared(name, values, result_format=pq.Format.BINARY)
-                result = await self._result()
-            except psycopg.errors.CharacterNotInRepertoire:
-                if self.pgconn.parameter_status(b"server_encoding") != b"SQL_ASCII":
-                    raise
-                result = await self._any_bytes(statement, values)
-            except psycopg.Error as error:
-                if error.sqlstate in _TO_PREPARE_ANEW:
-                    self._names.pop(statement.name, None)
+        try:
+            if self.prepare_threshold is None:  # behind a pooler, each transaction may run in another session
+                self.pgconn.send_query_params(statement.text, values, result_format=pq.Format.BINARY)
+            else:
+                name = self._names.get(statement.name) or await self._prepare(statement)
+                self.pgconn.send_query_prepared(name, values, result_format=pq.Format.BINARY)
+            result = await self._result()
+        except psycopg.errors.CharacterNotInRepertoire:
+            if self.pgconn.parameter_status(b"server_encoding") != b"SQL_ASCII":
                 raise
+            result = await self._any_bytes(statement, values)
+        except psycopg.Error as error:
+            if error.sqlstate in _TO_PREPARE_ANEW:
+                self._names.pop(statement.name, None)
+            raise
         self._transformer.set_pgresult(result, format=pq.Format.BINARY)
         return self._transformer.load_rows(0, result.ntuples, tuple)
 
@@ -163,10 +163,43 @@ class ServiceConnection(AsyncServerConnection):
         return name
 
     async def _result(self) -> pq.abc.PGresult:
-        results: list[pq.abc.PGresult] = await self.wait(execute(self.pgconn))
+        """Wait for the result of the statement that was sent."""
+        results: list[pq.abc.PGresult]
+        if self.pgconn.flush():  # the statement is larger than the socket's buffer
+            results = await self.wait(execute(self.pgconn))
+        else:
+            results = await self._read(fetch_many(self.pgconn))
         for result in results:
             if result.status == pq.ExecStatus.FATAL_ERROR:
                 raise error_from_result(result)
         if not results:
             raise psycopg.InternalError("the server's answer has no result")
         return results[-1]
+
+    async def _read(self, gen: PQGen[T]) -> T:
+        """Do what `wait` does, for a generator that only reads. This needs neither a timer nor a writer."""
+        loop, descriptor = asyncio.get_running_loop(), self.pgconn.socket
+        try:
+            next(gen)
+            while True:
+                readable = loop.create_future()
+                loop.add_reader(descriptor, _wake, readable)
+                try:
+                    await readable
+                finally:
+                    loop.remove_reader(descriptor)
+                gen.send(waiting.Ready.R)
+        except StopIteration as end:
+            found: T = end.value
+            return found
+        except OSError as error:
+            raise psycopg.OperationalError("connection socket closed") from error
+        except (asyncio.CancelledError, KeyboardInterrupt):
+            hang_up(self)
+            self.pgconn.finish()
+            raise
+
+
+def _wake(waiter: asyncio.Future[None]) -> None:
+    if not waiter.done():
+        waiter.set_result(None)

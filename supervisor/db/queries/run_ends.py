@@ -8,9 +8,9 @@ from psycopg import AsyncConnection
 from psycopg import Connection as SyncConnection
 
 from supervisor.db.arrays import numbers, quoted, texts
+from supervisor.db.connections.service_connection import ServiceConnection, prepared
 from supervisor.db.fetch import execute, rows, rows_sync
 from supervisor.db.queries.last_statement import LastStatement
-from supervisor.db.sending import array
 from supervisor.model.claims import (
     Ack,
     ClaimedJob,
@@ -29,23 +29,39 @@ async def settle(
     unknown_limit_s: float,
 ) -> list[SettledJob]:
     """Store unsuccessful outcomes, or release jobs. A job that is missing from the result has lost its lease."""
-    found = await rows(
-        conn,
-        schema,
-        "settle",
-        session=session,
-        ids=numbers(item.id for item in settlements),
-        claims=numbers(item.token for item in settlements),
-        events=quoted(item.outcome.event for item in settlements),
-        errors=array(item.outcome.error for item in settlements),
-        reasons=array(item.outcome.need or item.outcome.reason for item in settlements),
-        delays_s=numbers(item.outcome.delay for item in settlements),
-        bases_s=numbers(item.base_s for item in settlements),
-        caps_s=numbers(item.cap_s for item in settlements),
-        keep=keep,
-        limit_s=unknown_limit_s,
-    )
+    found = await rows(conn, schema, "settle", **_settling(session, settlements, keep, unknown_limit_s))
     return [SettledJob(*row) for row in found]
+
+
+async def settle_prepared(
+    conn: ServiceConnection,
+    schema: str,
+    *,
+    session: int,
+    settlements: Sequence[Settlement],
+    keep: int,
+    unknown_limit_s: float,
+) -> list[SettledJob]:
+    """Do what `settle` does, outside of a transaction and without a cursor."""
+    found = await conn.fetch(prepared("settle", schema), _settling(session, settlements, keep, unknown_limit_s))
+    return [SettledJob(*row) for row in found]
+
+
+def _settling(session: int, settlements: Sequence[Settlement], keep: int, unknown_limit_s: float) -> dict[str, object]:
+    outcomes = [item.outcome for item in settlements]
+    return {
+        "session": session,
+        "ids": numbers([item.id for item in settlements]),
+        "claims": numbers([item.token for item in settlements]),
+        "events": quoted([outcome.event for outcome in outcomes]),
+        "errors": quoted([outcome.error for outcome in outcomes]),
+        "reasons": quoted([outcome.need or outcome.reason for outcome in outcomes]),
+        "delays_s": numbers([outcome.delay for outcome in outcomes]),
+        "bases_s": numbers([item.base_s for item in settlements]),
+        "caps_s": numbers([item.cap_s for item in settlements]),
+        "keep": keep,
+        "limit_s": unknown_limit_s,
+    }
 
 
 End: TypeAlias = tuple[Ack, str | None, float]
@@ -53,7 +69,7 @@ End: TypeAlias = tuple[Ack, str | None, float]
 
 
 async def finish_with_results(
-    conn: AsyncConnection, schema: str, *, session: int, kept: Sequence[End], keep: int
+    conn: ServiceConnection, schema: str, *, session: int, kept: Sequence[End], keep: int
 ) -> set[int]:
     """Acknowledge runs and store their results.
 
@@ -64,7 +80,7 @@ async def finish_with_results(
         psycopg.Error QS001: The session is closed. Nothing was acknowledged.
     """
     kept = list({one[0].id: one for one in sorted(kept, key=lambda one: one[0])}.values())
-    found = await rows(conn, schema, "finish_with_results", **with_results(session, kept, keep))
+    found = await conn.fetch(prepared("finish_with_results", schema), with_results(session, kept, keep))
     return {row[0] for row in found}
 
 
@@ -83,7 +99,7 @@ def with_results(session: int, kept: Sequence[End], keep: int) -> dict[str, obje
         "claims": numbers([ack.token for ack, _, _ in kept]),
         "took": numbers([ack.took_s for ack, _, _ in kept]),
         "keep": keep,
-        "results": array([value for _, value, _ in kept]),
+        "results": quoted([value for _, value, _ in kept]),
         "for_s": numbers([None if value is None else kept_s for _, value, kept_s in kept]),
     }
 

@@ -7,7 +7,9 @@ Elsewhere: its session (sessions.py); the outcomes of its runs (run_ends.py). Th
 """
 
 from collections.abc import Iterable, Sequence
-from typing import TypeAlias
+from itertools import groupby
+from operator import itemgetter
+from typing import Final, TypeAlias
 
 from psycopg import AsyncConnection
 from pydantic_core import from_json
@@ -17,7 +19,7 @@ from supervisor.db.connections.service_connection import ServiceConnection, prep
 from supervisor.db.fetch import rows
 from supervisor.model.claims import (
     SUSPECTS,
-    Ack,
+    AckRow,
     ClaimedJob,
     Guard,
     Lane,
@@ -29,13 +31,15 @@ from supervisor.model.claims import (
 Connection: TypeAlias = AsyncConnection
 """The type of a connection, for layers that pass it on without importing the driver."""
 
+_LANE: Final = itemgetter(0)
+
 
 async def work(
     conn: ServiceConnection,
     schema: str,
     *,
     session: int,
-    acks: Sequence[Ack] = (),
+    acks: Sequence[AckRow] = (),
     keep: int,
     lanes: Sequence[Lane] = (),
     marks: Sequence[Mark] = (),
@@ -68,7 +72,9 @@ async def work(
     """
     ids, tokens, took, tids = zip(*sorted(acks), strict=True) if acks else ((), (), (), ())
     if len(set(ids)) < len(ids):
-        ids, tokens, took, tids = zip(*{ack.id: ack for ack in sorted(acks)}.values(), strict=True)
+        ids, tokens, took, tids = zip(*{ack[0]: ack for ack in sorted(acks)}.values(), strict=True)
+    queues, priorities = zip(*lanes, strict=True) if lanes else ((), ())
+    mark_at, mark_id = zip(*marks, strict=True) if marks else ((), ())
     found = await conn.fetch(
         prepared("work" if guard is None else "work_guarded", schema),
         {
@@ -77,10 +83,10 @@ async def work(
             "claims": numbers(tokens),
             "took": numbers(took),
             "keep": keep,
-            "queues": quoted(lane.queue for lane in lanes),
-            "priorities": numbers(lane.priority for lane in lanes),
-            "mark_at": quoted(mark.at for mark in marks),
-            "mark_id": numbers(mark.id for mark in marks),
+            "queues": quoted(queues),
+            "priorities": numbers(priorities),
+            "mark_at": quoted(mark_at),
+            "mark_id": numbers(mark_id),
             "limit": limit,
             "lookback_s": lookback_s,
             "hands": limit if hands is None else hands,
@@ -95,18 +101,17 @@ async def work(
     )
     control = from_json(found.pop()[4])
     claimed: list[ClaimedJob] = []
-    position, queue, priority = 0, "", 0
-    for row in found:
-        if row[0] != position:
-            position = row[0]
-            lane = lanes[position - 1]
-            queue, priority = lane.queue, lane.priority - SUSPECTS * lane.suspects
-        claimed.append(
+    for position, of_lane in groupby(found, _LANE):
+        lane = lanes[position - 1]
+        queue, priority = lane.queue, lane.priority - SUSPECTS * lane.suspects
+        claimed += [
             ClaimedJob(
-                row[1], row[2], row[3], queue, priority, row[4], row[5], row[6], row[7], row[8], row[9], row[10],
-                row[11], row[12], row[13],
+                id_, token, kind, queue, priority, payload, headers, attempt, most, crashes, suspect, timeout, created,
+                due, tid,
             )
-        )  # fmt: skip
+            for _, id_, token, kind, payload, headers, attempt, most, crashes, suspect, timeout, created, due, tid
+            in of_lane
+        ]  # fmt: skip
     unloaded: tuple[ClaimedJob, ...] = ()
     if control["bytes"] or guard is not None:
         unloaded = tuple(job for job in claimed if not job.payload)
@@ -124,7 +129,7 @@ async def work(
         control["short"],
         control["next"],
         control["now"],
-        frozenset(position - 1 for position in control["unread"]),
+        frozenset([position - 1 for position in control["unread"]]),
         frozenset(control["limited"] or ()),
         control["blocked"],
         control["left"],

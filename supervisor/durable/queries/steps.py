@@ -16,7 +16,7 @@ from supervisor.adapters.operation import Operation
 from supervisor.db.arrays import numbers, quoted
 from supervisor.db.connections.service_connection import ServiceConnection, prepared
 from supervisor.db.fetch import FetchedRow, rows_sync
-from supervisor.db.sending import array, ask
+from supervisor.db.sending import ask
 from supervisor.runtime.encryption import keyring, open_, seal
 
 PAST: Final = "past"
@@ -167,7 +167,7 @@ def noted(session: int, notes: Sequence[StepNote]) -> dict[str, object]:
         "places": numbers(places),
         "kinds": f"{{{','.join(kinds)}}}",
         "states": f"{{{','.join(states)}}}",
-        "vals": array(values if keyring() is None else [value and seal(value) for value in values]),
+        "vals": quoted(values if keyring() is None else [value and seal(value) for value in values]),
         "failures": numbers(failures),
         "errors": _rare(errors),
         "ran_s": numbers(ran_s),
@@ -186,7 +186,7 @@ def _identified(steps: Sequence[StoredStep | Wait]) -> dict[str, str]:
         both = [_sealed(one.origin, one.identity) for one in steps]
     origins, identities = zip(*both, strict=True) if both else ((), ())
     items = [None if one.identity is None else one.identity.get("item_path") for one in steps]
-    return {"origins": array(origins), "identities": array(identities), "items": _rare(items)}
+    return {"origins": quoted(origins), "identities": quoted(identities), "items": _rare(items)}
 
 
 def _sealed(origin: str | None, identity: Identity | None) -> tuple[str | None, str | None]:
@@ -212,7 +212,7 @@ def read_step(row: Sequence[Any]) -> StoredStep:
 
 def _rare(values: Sequence[str | None]) -> str:
     """Encode a mostly empty text array. "{}" suffices if all are missing, since out-of-range elements read as null."""
-    return array(values) if any(values) else "{}"
+    return quoted(values) if any(values) else "{}"
 
 
 T = TypeVar("T", StoredStep, WaitAnswer, EndOfJob)
@@ -262,16 +262,16 @@ def _awaited(session: int, runs: Mapping[tuple[int, int], Sequence[Wait]]) -> di
     waits = [wait for of_run in runs.values() for wait in of_run]
     return {
         "session": session,
-        "ids": numbers(job_id for job_id, _ in runs),
-        "claims": numbers(token for _, token in runs),
-        "jobs": numbers(job_id for (job_id, _), of_run in runs.items() for _ in of_run),
-        "names": quoted(wait.name for wait in waits),
-        "numbers": numbers(wait.number for wait in waits),
-        "places": numbers(wait.place for wait in waits),
-        "kinds": quoted(wait.kind for wait in waits),
-        "signals": array(wait.signal for wait in waits),
-        "untils": array(None if wait.until is None else wait.until.isoformat() for wait in waits),
-        "fors_s": numbers(wait.for_s for wait in waits),
+        "ids": numbers([job_id for job_id, _ in runs]),
+        "claims": numbers([token for _, token in runs]),
+        "jobs": numbers([job_id for (job_id, _), of_run in runs.items() for _ in of_run]),
+        "names": quoted([wait.name for wait in waits]),
+        "numbers": numbers([wait.number for wait in waits]),
+        "places": numbers([wait.place for wait in waits]),
+        "kinds": quoted([wait.kind for wait in waits]),
+        "signals": quoted([wait.signal for wait in waits]),
+        "untils": quoted([None if wait.until is None else wait.until.isoformat() for wait in waits]),
+        "fors_s": numbers([wait.for_s for wait in waits]),
         **_identified(waits),
     }
 

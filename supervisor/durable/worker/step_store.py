@@ -187,7 +187,8 @@ class StepStore:
             if first.setdefault(one.run.job.id, one) is one and one.sort == sort and chars <= _MOST_CHARS:
                 batch.append(one)
                 if sort == "store":
-                    chars += sum(len(note.step.value or "") for note in one.parts)
+                    for note in one.parts:
+                        chars += len(note.step.value or "")
             else:
                 left.append(one)
         self._waiting[:_MOST] = left
