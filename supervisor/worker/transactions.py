@@ -269,14 +269,16 @@ class FinishingTransaction(HandlerTransaction):
     def _last(self) -> LastStatement:
         if (steps := self._steps) is not None:
             steps.check_end()
-        if ended := next((run for run in self._runs if run.finished), None):
-            raise RuntimeError(
-                f"job {ended.job.id} was already finished by an earlier transaction of its handler, so the writes of "
-                "this one are rolled back. Put all writes into one job.transaction(), or use job.step_transaction "
-                "for each part"
-            )
-        if any(run.lost for run in self._runs):
-            raise LeaseLost(self._run.job.id)
+        for run in self._runs:
+            if run.finished:
+                raise RuntimeError(
+                    f"job {run.job.id} was already finished by an earlier transaction of its handler, so the writes of "
+                    "this one are rolled back. Put all writes into one job.transaction(), or use job.step_transaction "
+                    "for each part"
+                )
+        for run in self._runs:
+            if run.lost:
+                raise LeaseLost(self._run.job.id)
         of, ends = self._transactions, [(run.ack(), *run.kept()) for run in self._runs]
         return finishing(of.session(), ends, of.keep)
 

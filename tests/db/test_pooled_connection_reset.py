@@ -1,7 +1,8 @@
 """A borrowed connection comes back as it was opened, whatever SQL has changed it."""
 
+import asyncio
 import math
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from types import SimpleNamespace
 
 import psycopg
@@ -10,7 +11,7 @@ from psycopg.rows import dict_row
 from psycopg.types.string import TextLoader
 
 from supervisor.db.connections.handler_pools import HandlerPools
-from supervisor.db.queries.last_statement import send_last
+from supervisor.db.queries.last_statement import send_last, send_last_sync
 from supervisor.worker.run import Run
 from tests.db.test_pooled_connections import claimed, ending, of_one
 from tests.support.pgbouncer import PgBouncer
@@ -159,3 +160,83 @@ async def test_a_prepared_statement_of_a_handler_ends_with_its_loan(db, fails):
                 if fails:
                     raise psycopg.Rollback
         assert len(sessions) == 1
+
+
+LEFT = """
+select pg_backend_pid(), session_user, array(select name from pg_cursors where name <> ''),
+       array(select name from pg_prepared_statements where from_sql),
+       array(select name || setting from pg_settings order by name)
+"""
+
+
+@pytest.mark.parametrize("result", [None, "7"])
+@pytest.mark.parametrize("waits", [False, True])
+async def test_the_reset_after_a_commit_leaves_the_same_session_as_the_one_before_a_loan(db, result, waits):
+    db.execute(DISTURB)
+    db.execute(f"alter database {db.name} set lock_timeout = '3s'")
+    holder, jobs = claimed(db, 2)
+    seen, turn = [], asyncio.Lock()
+
+    async def run(pools, job):
+        async with nullcontext() if waits else turn, pools.connection() as conn:
+            seen.append([await (await conn.execute(text)).fetchone() for text in (STATE, LEFT)])
+            await conn.execute("select public.disturb(); set shop.desk = 3; set default_transaction_read_only = on")
+            await conn.execute('prepare "Twice" as select 2; declare held cursor with hold for select * from stage')
+            await conn.execute("select set_config('role', session_user, false); set lock_timeout = 5000")
+            if job is not None:
+                assert await send_last(conn, db.schema, ending(holder, job, result))
+                assert conn.begun_ahead is waits
+
+    async with of_one(db) as pools:
+        await asyncio.gather(*(run(pools, job) for job in (None, *jobs, None)))
+    assert seen == [seen[0]] * 4
+
+
+async def test_a_rollback_does_not_undo_the_reset_after_the_previous_commit(db):
+    holder, [job] = claimed(db, 1)
+    async with of_one(db) as pools:
+        with borrow(pools) as conn:
+            opened = conn.execute(STATE).fetchone()
+            conn.execute("set work_mem = '7MB'")
+            assert send_last_sync(conn, db.schema, ending(holder, job))
+        with borrow(pools) as conn:
+            conn.pgconn.exec_(b"rollback and chain")
+            assert conn.execute(STATE).fetchone() == opened
+
+
+async def test_a_deferred_trigger_sees_the_handlers_settings_and_leaves_none(db):
+    db.execute(DISTURB)
+    holder, [job] = claimed(db, 1)
+    db.execute("""
+        create table desks (name text);
+        create function late() returns trigger language plpgsql as $$ begin
+            insert into desks values (current_setting('shop.desk')); perform public.disturb(); return null;
+        end $$;
+        create constraint trigger late after insert on written initially deferred for each row execute function late()
+    """)
+    async with of_one(db) as pools:
+        with borrow(pools) as conn:
+            opened = conn.execute(STATE).fetchone()
+            conn.execute("set shop.desk = 3; insert into written values (1)")
+            assert send_last_sync(conn, db.schema, ending(holder, job))
+        with borrow(pools) as conn:
+            assert conn.execute(STATE).fetchone() == opened
+    assert db.rows("select name from desks") == [("3",)]
+
+
+@pytest.mark.parametrize("result", [None, "7"])
+async def test_a_reset_that_fails_costs_the_connection_but_not_the_commit(db, result):
+    """The role that is left after the commit may not use the schema."""
+    holder, jobs = claimed(db, 2)
+    seen = []
+
+    async def run(pools, job):
+        async with pools.connection() as conn:
+            seen.append((conn.info.backend_pid, await (await conn.execute(STATE)).fetchone()))
+            await conn.execute("set role pg_database_owner; set local role none")
+            assert await send_last(conn, db.schema, ending(holder, job, result))
+
+    async with of_one(db) as pools:
+        await asyncio.gather(*(run(pools, job) for job in jobs))
+    [(first, opened), (second, found)] = seen
+    assert (first != second, found, db.statuses()) == (True, opened, {"done": 2})

@@ -55,7 +55,7 @@ class AsyncPool:
         Raises:
             PoolTimeout: None was available by *until* (monotonic time). This may be raised up to a second late.
         """
-        taker: _Taker = asyncio.get_running_loop().create_future()
+        taker: _Taker = asyncio.Future()
         _call_in(self._loop, self._line_up, taker, until)
         try:
             return await taker
@@ -108,7 +108,7 @@ class AsyncPool:
         return len(self._ends_at) < self._size and not self._closed and self._has_takers()
 
     def _grow(self) -> None:
-        if (self._opening is None or self._opening.done()) and self._is_short():
+        if self._is_short() and (self._opening is None or self._opening.done()):
             # The task outlives the requesting job, so it must not be a branch of it or inherit its context variables.
             self._opening = asyncio.Task(self._open(), context=contextvars.Context())
 
@@ -121,7 +121,7 @@ class AsyncPool:
                 await asyncio.sleep(AGAIN_S)
             else:
                 self._ends_at[conn] = time.monotonic() + _MAX_AGE_S * jitter.uniform(0.95, 1.0)
-                conn.is_wanted = lambda: bool(self._takers)
+                conn.waiters = self._takers
                 self._pass_on(conn)
 
     def _drop(self, conn: AsyncLentConnection) -> None:

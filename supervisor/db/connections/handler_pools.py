@@ -21,9 +21,8 @@ import logging
 import math
 import threading
 import time
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import AbstractAsyncContextManager, contextmanager
-from functools import partial
 from typing import Final
 
 import psycopg
@@ -39,8 +38,6 @@ from supervisor.patches import connection_twin, sql_text, statement_hook
 from supervisor.runtime.log_throttle import LogThrottle
 
 _NEXT_S: Final = 0.02
-
-_Taken = tuple[AsyncLentConnection, AsyncLentConnection]  # the pool's object, and the handler's
 
 
 class _OnceASecond(logging.Filter):
@@ -69,15 +66,27 @@ class _SyncPool(ConnectionPool[LentConnection]):
 class _Loan:
     """The context manager for an async handler's loan."""
 
-    __slots__ = ("_conn", "_pool", "_take")
+    __slots__ = ("_conn", "_patience_s", "_pool", "_run", "_timeout_s")
 
-    def __init__(self, take: Callable[[], Awaitable[_Taken]], pool: AsyncPool) -> None:
-        self._take = take
+    def __init__(self, pool: AsyncPool, run: Borrower | None, timeout_s: float, patience_s: float) -> None:
         self._pool = pool
+        self._run = run
+        self._timeout_s = timeout_s
+        self._patience_s = patience_s
 
     async def __aenter__(self) -> AsyncLentConnection:
-        self._conn, lent = await self._take()
-        return lent
+        """Lend the first connection that works. After an outage all older connections are broken."""
+        until = time.monotonic() + self._timeout_s
+        while True:
+            conn = self._conn = await self._pool.take(until)
+            try:
+                return await conn.begin_loan(self._patience_s, self._run)
+            except BaseException as error:
+                conn.pgconn.finish()
+                self._pool.give_back(conn)
+                if not isinstance(error, psycopg.Error | DatabaseUnavailable):
+                    raise
+            await asyncio.sleep(min(_NEXT_S, _left(until)))
 
     async def __aexit__(self, kind: object, error: BaseException | None, trace: object) -> bool:
         try:
@@ -110,21 +119,7 @@ class HandlerPools:
 
     def connection(self, run: Borrower | None = None) -> AbstractAsyncContextManager[AsyncLentConnection]:
         """Lend a connection to the async handler of *run*."""
-        return _Loan(partial(self._take, run), self._async)
-
-    async def _take(self, run: Borrower | None) -> _Taken:
-        """Return the first connection that works. After an outage all older connections are broken."""
-        until = time.monotonic() + self._timeout_s
-        while True:
-            conn = await self._async.take(until)
-            try:
-                return conn, await conn.begin_loan(self._patience_s, run)
-            except BaseException as error:
-                conn.pgconn.finish()
-                self._async.give_back(conn)
-                if not isinstance(error, psycopg.Error | DatabaseUnavailable):
-                    raise
-            await asyncio.sleep(min(_NEXT_S, _left(until)))
+        return _Loan(self._async, run, self._timeout_s, self._patience_s)
 
     async def _connect(self) -> AsyncLentConnection:
         conn = await AsyncLentConnection.connect(self._conninfo)

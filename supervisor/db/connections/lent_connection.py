@@ -1,9 +1,11 @@
 """The connections that the pools lend to handlers. They add at most two round trips to a handler's transaction:
 
-    begin_loan      reset what the last handler has set, begin, and check that the server accepts writes
-    commit_after    the worker's final statement, and the commit. If the statement fails, nothing is committed
+    begin_loan      begin, and check that the server accepts writes
+    commit_after    the worker's final statement, the commit, and the reset of the session. If the statement fails,
+                    nothing is committed
 
-If another handler is waiting for the connection, the start of its loan may be sent together with the commit.
+If another handler is waiting for the connection, the start of its loan may be sent together with the commit. If a loan
+ends without `commit_after`, it releases only what would block others, and the next `begin_loan` resets the rest.
 
 Always true: a loan begins with the connection as it was opened: the same settings, role, adapters, and row and cursor
 factories, and no temporary tables, cursors, advisory locks, LISTEN or PREPARE. During the loan, `commit()`,
@@ -15,7 +17,7 @@ different for programs of release 0.2.0 (lasting.py).
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence, Sized
 from functools import partial
 from typing import Any, Final, Self
 
@@ -35,10 +37,13 @@ from supervisor.errors import DatabaseUnavailable
 from supervisor.patches import connection_twin, statement_hook
 from supervisor.patches.sql_text import custom_settings, ends_transaction, text_of
 
-_BEGIN: Final = "begin isolation level read committed; show transaction_read_only"
+_BEGINNING: Final = ("begin isolation level read committed", "show transaction_read_only")
+_BEGIN: Final = "; ".join(_BEGINNING)
 _FACTORIES: Final = ("row_factory", "cursor_factory", "server_cursor_factory")
 _HAS_PIPELINE: Final = psycopg.capabilities.has_pipeline()
 _IDLE: Final = pq.TransactionStatus.IDLE
+_IN_TRANSACTION: Final = pq.TransactionStatus.INTRANS
+_FAILED: Final = pq.ExecStatus.FATAL_ERROR
 
 _HOW_IT_ENDS: Final = (
     "the transaction commits when its block ends, and rolls back on an exception or psycopg.Rollback()"
@@ -55,24 +60,31 @@ class _Loans:
     pgconn: pq.abc.PGconn
     info: Any
     prepare_threshold: Any
+    row_factory: Any
+    cursor_factory: Any
+    server_cursor_factory: Any
     watchers: list[statement_hook.Watcher]
     _on_loan = False
     _own = 0  # the id of the pool's object, from the first loan on
     _borrower = 0  # the id of the handler's object, while it may send statements
     _holds = False  # whether the session may still have state from a handler
+    _is_reset = False  # whether the session has been reset since the last loan
     _last_for: Borrower | None = None
-    is_wanted: Callable[[], bool] = bool
-    """Says whether another handler waits for this connection."""
+    waiters: Sized = ()
+    """The handlers that wait for a connection of this one's pool."""
     begun_ahead = False
     """Whether the next loan's transaction is already open. If so, the connection must be lent at once, or closed."""
 
     def _noting(self) -> PQGen[None]:
         """Record the initial state of the connection, which each loan restores."""
         self._is_pooled = self.prepare_threshold is None
-        self._opened = {name: getattr(self, name) for name in (*_FACTORIES, "prepare_threshold")}
+        self._factories = [getattr(self, name) for name in _FACTORIES]
+        self._threshold = self.prepare_threshold
         self._twins = connection_twin.Twins(self) if connection_twin.patch.on else None
         self._left: dict[Borrower, LeftByRun] = {}
         self._reads = statement_hook.patch.on
+        self._lasts = lasting.lasts_for_run()
+        self._resets: dict[str, str] = {}  # by schema
         [sources] = yield from self._asking(session_state.setters(always=self._is_pooled))
         self._custom = {name for source in self._column(sources, 0) for name in custom_settings(source)}
         if not self._is_pooled:
@@ -87,18 +99,20 @@ class _Loans:
     def _lend(self, run: Borrower | None) -> Self:
         """Return the object for the handler of *run*."""
         if self._last_for in self._left:
-            changed = {name: now for name in _FACTORIES if (now := getattr(self, name)) is not self._opened[name]}
+            opened = zip(_FACTORIES, self._factories, strict=True)
+            changed = {name: now for name, first in opened if (now := getattr(self, name)) is not first}
             self._left[self._last_for].attributes = changed | (self._twins.changes(self) if self._twins else {})
         lent: Self = self if self._twins is None else self._twins.of(self)
-        attributes = self._opened
-        if run is not None and lasting.lasts_for_run() and self._left.setdefault(run, LeftByRun()).attributes:
-            attributes = attributes | self._left[run].attributes
+        self.row_factory, self.cursor_factory, self.server_cursor_factory = self._factories
+        self.prepare_threshold = self._threshold
+        if run is not None and self._lasts and self._left.setdefault(run, LeftByRun()).attributes:
+            for name, value in self._left[run].attributes.items():
+                setattr(self, name, value)
             lasting.has_lasted(run)
-        for name, value in attributes.items():
-            setattr(self, name, value)
         self._last_for = run
         self.watchers = [self._check]
-        self._on_loan, self._holds, self.begun_ahead = True, True, False
+        self._on_loan = self._holds = True
+        self._is_reset = self.begun_ahead = False
         self._own, self._borrower = id(self), id(lent)
         return lent
 
@@ -122,7 +136,7 @@ class _Loans:
     @property
     def _is_returned(self) -> bool:
         """Whether this is the object of a handler whose loan is over."""
-        return self._own not in (0, id(self)) and self._borrower != id(self)
+        return self._own != 0 and id(self) not in (self._own, self._borrower)
 
     def wait(self, gen: Any, *args: Any, **kwargs: Any) -> Any:
         """Guard psycopg's `wait`, through which everything is sent, against use outside the loan's transaction."""
@@ -161,8 +175,10 @@ class _Loans:
             # Use a separate transaction, because the handler may need SET TRANSACTION as its first statement.
             results = yield from self._asking("begin", session_state.settings(self._custom), "commit", _BEGIN)
             self._found = self._settings(results[1])
+        elif self._left:
+            results = yield from self._resuming(run)
         else:
-            results = yield from self._resuming(run) if self._left else self._asking(self._opening)
+            results = yield from self._asking(_BEGIN if self._is_reset else self._opening)
         if not _accepts_writes(results):
             raise DatabaseUnavailable("the server no longer accepts writes", unsure=False)
 
@@ -191,52 +207,65 @@ class _Loans:
     def _closed_by(self, results: _Results) -> None:
         """Check the results of the `_closing` statements. If one failed, close the connection to clean up instead."""
         self._holds = False
-        if not results or any(one.status == pq.ExecStatus.FATAL_ERROR for one in results):
+        if not results or _FAILED in [one.status for one in results]:
             self.pgconn.finish()
         elif results[0].get_value(0, 0) == b"t":  # prepared plans may not fit a later temporary table
-            self._opened["prepare_threshold"] = None
+            self._threshold = None
 
-    def _committing(self, last: Prepared, parameters: Mapping[str, object]) -> PQGen[None]:
-        if self.pgconn.pipeline_status or connection_twin.open_blocks(self):
+    def _committing(self, last: Prepared, parameters: Mapping[str, object], schema: str) -> PQGen[None]:
+        session = self.pgconn
+        if session.pipeline_status or connection_twin.open_blocks(self):
             raise psycopg.ProgrammingError("the transaction cannot end: a savepoint or a pipeline in it is still open")
         self._borrower = 0  # a handler's task that is waiting for the lock must not send in the next loan
-        yield from self._with_parameters(last, parameters) if last.parameters else self._in_one_text(last.text.decode())
-
-    def _in_one_text(self, last: str) -> PQGen[None]:
-        closing = self._closing()
-        # Behind a pooler, other clients must get the session between two transactions.
-        ahead = not self._is_pooled and not self._left and self.is_wanted()
-        results = yield from self._sending(last, "commit", *closing, self._opening if ahead else "")
+        self._left = self._left and lasting.going_on(self._left)
+        resets = not self._is_pooled and not self._left and session.transaction_status == _IN_TRANSACTION
+        ahead = resets and bool(self.waiters)
+        if resets:
+            if schema not in self._resets:
+                self._resets[schema] = session_state.reset_by_function(self._found, self._custom, schema)
+            # The reset follows the commit, at which deferred triggers may still read and change the session.
+            then = ("commit and chain", self._resets[schema], "commit", *(_BEGINNING if ahead else ()))
+        else:
+            then = ("commit", *self._closing())
+        if last.parameters:
+            results = yield from self._with_parameters(last, parameters, then)
+        else:
+            session.send_query(b"%s; %s" % (last.text, "; ".join(then).encode()))
+            results = yield from execute(session)
         raise_first(self, results[:2])
         self._closed_by(results[2:])
+        self._is_reset = resets
         if ahead and _accepts_writes(results):
             self.begun_ahead = True
         elif ahead:
-            self.pgconn.finish()
+            session.finish()
 
-    def _with_parameters(self, last: Prepared, parameters: Mapping[str, object]) -> PQGen[None]:
+    def _with_parameters(
+        self, last: Prepared, parameters: Mapping[str, object], then: Sequence[str]
+    ) -> PQGen[_Results]:
+        """Send *last* and, unless it fails, the statements *then*. Return one result for each statement."""
         session, encoding = self.pgconn, self.info.encoding
         values = [None if (one := parameters[name]) is None else str(one).encode(encoding) for name in last.parameters]
-        if not _HAS_PIPELINE or session.transaction_status != pq.TransactionStatus.INTRANS:
+        results: _Results = []
+        if not _HAS_PIPELINE or session.transaction_status != _IN_TRANSACTION:
             session.send_query_params(last.text, values)
-            raise_first(self, (yield from execute(session)))
-            yield from self._ending("commit")
-            return
+            results += yield from execute(session)
+            raise_first(self, results)
+            return results + (yield from self._sending(*then))
         # Do not prepare the statement: psycopg deallocates all prepared statements after a rollback.
         session.enter_pipeline_mode()
         session.send_query_params(last.text, values)
-        for text in (others := ("commit", *self._closing())):
+        for text in then:
             session.send_query_params(text.encode(), None)
         session.pipeline_sync()
         yield from send(session)
-        results: _Results = []
         try:
-            for _ in ("statement", *others, "sync"):
+            for _ in ("statement", *then, "sync"):
                 results += yield from fetch_many(session)
             session.exit_pipeline_mode()
         finally:
             raise_first(self, results[:2])  # it says why the server has closed the connection
-        self._closed_by(results[2:])
+        return results[:-1]
 
     def _ending(self, how: str) -> PQGen[None]:
         results = yield from self._sending(how, *self._closing())
@@ -303,10 +332,10 @@ class AsyncLentConnection(_Loans, AsyncServerConnection):
                 limit.cancel()
         return self._lend(run)
 
-    async def commit_after(self, last: Prepared, parameters: Mapping[str, object]) -> None:
+    async def commit_after(self, last: Prepared, parameters: Mapping[str, object], schema: str) -> None:
         """Run *last*, and commit unless it fails. Parameters are sent as in `ServiceConnection.fetch`."""
         async with self.lock:
-            await self.wait(self._committing(last, parameters))
+            await self.wait(self._committing(last, parameters, schema))
 
     async def end_loan(self, *, commit: bool) -> None:
         """End the transaction, unless `commit_after` has."""
@@ -352,9 +381,9 @@ class LentConnection(_Loans, ServerConnection):
         self._run(self._beginning(run))
         return self._lend(run)
 
-    def commit_after(self, last: Prepared, parameters: Mapping[str, object]) -> None:
+    def commit_after(self, last: Prepared, parameters: Mapping[str, object], schema: str) -> None:
         """Run *last*, and commit unless it fails."""
-        self._run(self._committing(last, parameters))
+        self._run(self._committing(last, parameters, schema))
 
     def end_loan(self, *, commit: bool) -> None:
         """End the transaction, unless `commit_after` has."""

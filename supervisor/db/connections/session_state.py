@@ -7,13 +7,16 @@
 Advisory locks and LISTEN always end with the loan, because they would block others. So does PREPARE, which survives a
 rollback and would make the next job fail.
 
-Elsewhere: when these statements are sent (lent_connection.py, db/queries/commits.py); programs of 0.2.0 (lasting.py).
+Elsewhere: when these statements are sent (lent_connection.py, db/queries/commits.py); programs of 0.2.0 (lasting.py);
+the SQL function that resets a session of our own after a commit (db/schema/functions/057_reset_session.sql).
 """
 
 from collections.abc import Iterable, Mapping
 from typing import Final
 
 from psycopg.sql import quote
+
+from supervisor.db.statements import render
 
 HAD_TABLES: Final = "select pg_my_temp_schema() <> 0"
 """A query for whether the session has had temporary tables."""
@@ -75,9 +78,22 @@ def settings(custom: Iterable[str]) -> str:
 
 def reset(opened: Mapping[str, str], custom: Iterable[str]) -> list[str]:
     """Return the statements that reset one of our own sessions to the settings *opened*."""
-    unset = {_USER, *(name for name in custom if opened.get(name) == "")}
-    calls = [f"set_config({quote(name)}, {quote(value)}, false)" for name, value in opened.items() if name not in unset]
+    calls = [f"set_config({quote(name)}, {quote(value)}, false)" for name, value in _to_set(opened, custom)]
     return ["reset session authorization", "reset role", "reset all", f"select {', '.join(calls)}"]
+
+
+def reset_by_function(opened: Mapping[str, str], custom: Iterable[str], schema: str) -> str:
+    """Return one statement that does the work of LET_GO, `reset` and DISCARD. It answers as HAD_TABLES does.
+
+    The current role must have the worker's privileges on *schema*.
+    """
+    words = [word for setting in _to_set(opened, custom) for word in setting]
+    return f"select {render('{schema}.reset_session', schema)}({quote(words)})"
+
+
+def _to_set(opened: Mapping[str, str], custom: Iterable[str]) -> list[tuple[str, str]]:
+    unset = {_USER, *(name for name in custom if opened.get(name) == "")}
+    return [(name, value) for name, value in opened.items() if name not in unset]
 
 
 def restore(found: Mapping[str, str], *, local: bool = False) -> list[str]:

@@ -43,7 +43,7 @@ async def send_last(conn: AsyncConnection[Any], schema: str, last: LastStatement
     try:
         if not isinstance(conn, AsyncLentConnection):
             return last.expected in (len(await rows(conn, schema, last.name, **last.parameters)), None)
-        await conn.commit_after(*_failing(last, schema))
+        await conn.commit_after(*_failing(last, schema), schema)
     except psycopg.Error as error:
         if error.sqlstate in _NOT_HELD:
             return False
@@ -56,7 +56,7 @@ def send_last_sync(conn: Connection[Any], schema: str, last: LastStatement) -> b
     try:
         if not isinstance(conn, LentConnection):
             return last.expected in (len(rows_sync(conn, schema, last.name, **last.parameters)), None)
-        conn.commit_after(*_failing(last, schema))
+        conn.commit_after(*_failing(last, schema), schema)
     except psycopg.Error as error:
         if error.sqlstate in _NOT_HELD:
             return False
