@@ -44,7 +44,8 @@ The manual
   make docs           regenerate the reference pages from the source
   make site           build the site into build/site; fails on a dead link
   make pictures       regenerate docs/pictures from the running product (needs Chromium)
-  make bench          run all benchmarks (two hours), and write docs/benchmarks.md and the README's figures
+  make bench          measure the README's figures (about 15 minutes); ARGS='--only pinned' runs other benchmarks
+  make bench-all      run all benchmarks (two hours); both targets update docs/benchmarks.md
   make words          count the words of each written page
   make chat           serve the chat example on http://127.0.0.1:8000
 
@@ -167,6 +168,11 @@ mixer:
 	@.venv/bin/python -m tests.mixer --seconds 1800 $(ARGS)
 
 bench:
+	@sh scripts/venv.sh dev
+	@.venv/bin/python -m bench all --headlines --readme README.md $(ARGS)
+
+.PHONY: bench-all
+bench-all:
 	@sh scripts/venv.sh dev
 	@.venv/bin/python -m bench all --readme README.md $(ARGS)
 

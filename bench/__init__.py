@@ -2,7 +2,7 @@
 
     python -m bench                               list the benches
     python -m bench drain --against pg-boss       run one; --json prints all figures, --chart FILE draws them
-    python -m bench all                           run the suite and write docs/benchmarks.md (make bench)
+    python -m bench all                           run the suite and write docs/benchmarks.md (make bench-all)
 
 drain      a backlog of no-op jobs          lanes     many queues, priorities
 latency    commit to handler start          blocked   jobs in front that may not run
@@ -15,6 +15,7 @@ paused     a backlog added under a pause    sync      plain handlers
 options    transactions, keys, steps, logs  features  keys and tasks, beside other queues
 upkeep     bursts of signals, old rows     startup   to the first enqueue and the first job
 arrivals   jobs that come steadily          workflows orders, fan-outs, conversations
+costs      calls and round trips per job
 crash, shutdown, outbox, sustained, check   suite.py  all of them; suite.toml, benchmarks.md.in: its texts
 
 versus.py  this tree against a commit       peers/    bare loops and other queues

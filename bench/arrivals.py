@@ -143,7 +143,4 @@ def _report(
     say(table.markdown())
     line = f"from commit to handler start, {', '.join(said.values())}"
     facts = {**ground.facts(), "rows": figures}
-    headline = f"when jobs arrive one by one, the time from commit to handler start is {', '.join(said.values())}." + (
-        " The figures in parentheses are those of the fastest other queue." if shown else ""
-    )
-    return Report(f"arrivals: {line} ({ground.where()})", facts, [table], shown=shown, headline=headline)
+    return Report(f"arrivals: {line} ({ground.where()})", facts, [table], shown=shown)

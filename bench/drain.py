@@ -24,9 +24,9 @@ from bench.peers.crew import Crew, run_command
 from bench.peers.env import Installed, PeerMissing, install
 from bench.peers.registry import OTHERS, PEERS
 from bench.tools import parts, pgbench
-from bench.tools.ground import Ground, in_turns, opened, row, server_options, until, until_empty
+from bench.tools.ground import Ground, in_turns, opened, processes_option, row, server_options, until, until_empty
 from bench.tools.jobs import call, noop
-from bench.tools.report import Chart, Report, Say, Shown, Table
+from bench.tools.report import Chart, Comparison, Report, Say, Shown, Table
 from bench.tools.server import BenchServer
 from bench.tools.service import BenchService
 from bench.tools.stats import Summary, readable
@@ -72,7 +72,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
     parser.add_argument("--jobs", type=int, metavar="N", help="jobs per round (default: 50000, or 100000 if --full)")
     parser.add_argument("--rounds", type=int, default=5, metavar="N", help="rounds per case (default: %(default)s)")
-    parser.add_argument("--processes", type=int, default=4, metavar="N", help="workers (default: %(default)s)")
+    processes_option(parser)
     parser.add_argument(
         "--concurrency", type=int, default=10, metavar="N", help="jobs a worker runs at once (default: %(default)s)"
     )
@@ -304,14 +304,11 @@ def _report(
         "rounds": {name: [asdict(one) for one in found] for name, found in rounds.items()},
         "parts_us": {"worker": made_of.worker, "server": made_of.server},
     }
-    best = max(others.keys() - {"bare"} or {"bare"}, key=lambda name: rates[name].median)
-    conditions = {BARE: "if it deletes finished jobs", KEEPING: "if it keeps finished jobs (the default)"}
-    each = [f"{ratios[name][best].median:.0%} of that rate {conditions[name]}" for name in ours]
-    headline = (
-        f"the fastest other queue that we measured, {best}, works off a backlog of empty jobs at "
-        f"{readable(rates[best].median)} a second. pg-supervisor reaches {', and '.join(each)}."
-    )
-    return Report(line, figures, [table, profile], chart, _shown(ratios, cpu, wal), headline)
+    queues = {name: [one.rate for one in rounds[name]] for name in others if name != "bare"}
+    comparisons = []
+    if queues and KEEPING in rounds:
+        comparisons.append(Comparison.of_rates("Backlog of empty jobs", [one.rate for one in rounds[KEEPING]], queues))
+    return Report(line, figures, [table, profile], chart, _shown(ratios, cpu, wal), comparisons=comparisons)
 
 
 def _parts(found: parts.Found) -> Table:
@@ -343,7 +340,7 @@ def _shown(
     shown = []
     wanted = {
         BARE: {"graphile-worker": 1.2, "bare": 0.85},
-        KEEPING: {"graphile-worker": 1.1, "pg-boss": 1.3, "pgqueuer": 1.5, "oban": 5.0, "procrastinate": 35.0},
+        KEEPING: {"graphile-worker": 1.2, "pg-boss": 1.3, "pgqueuer": 1.5, "oban": 5.0, "procrastinate": 35.0},
     }
     for name, least in wanted.items():
         figure = "drain with history kept" if name == KEEPING else "drain without history"

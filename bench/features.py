@@ -21,9 +21,9 @@ from bench.drain import against, peers
 from bench.peers.crew import Crew, run_command
 from bench.peers.env import Installed
 from bench.peers.registry import PEERS
-from bench.tools.ground import Ground, in_turns, opened, row, server_options, until_empty
+from bench.tools.ground import Ground, in_turns, opened, processes_option, row, server_options, until_empty
 from bench.tools.option_rows import ROWS
-from bench.tools.report import Report, Say, Shown, Table
+from bench.tools.report import Comparison, Report, Say, Shown, Table
 from bench.tools.service import BenchService
 from bench.tools.stage import staged
 from bench.tools.stats import Summary, readable
@@ -47,37 +47,38 @@ class Use:
 class Case:
     """One comparison. Its name is that of a row of `bench options`, or `django`."""
 
+    what: str
     feature: str
     jobs: int
     uses: dict[str, Use]
 
 
 CASES: Final = {
-    "order": Case("order", 10_000, {
+    "order": Case("Jobs in order within each of 1,000 keys", "order", 10_000, {
         "graphile-worker": Use("named queues", 4, 24),
         "pg-boss": Use("`key_strict_fifo`", 2, 500),
         "procrastinate": Use("`lock`", 4, 10),
     }),
-    "order-one": Case("order", 1_000, {
+    "order-one": Case("Jobs in order within one key", "order", 1_000, {
         "graphile-worker": Use("a named queue", 1, 1),
         "pg-boss": Use("`key_strict_fifo`", 1, 1),
         "procrastinate": Use("`lock`", 1, 1),
     }),
-    "concurrency": Case("limit", 10_000, {
+    "concurrency": Case("Concurrency limit for each of 100 keys", "limit", 10_000, {
         "pg-boss": Use("`groupConcurrency`", 2, 250),
         "pgqueuer": Use("`concurrency_limit` of 100 entrypoints", 2, 250),
     }),
-    "concurrency-one": Case("limit", 5_000, {
+    "concurrency-one": Case("Concurrency limit for one key", "limit", 5_000, {
         "pg-boss": Use("`groupConcurrency`", 1, 40),
         "pgqueuer": Use("`concurrency_limit`", 2, 20),
     }),
-    "bulk-unique": Case("unique", 10_000, {
+    "bulk-unique": Case("Bulk enqueue with unique keys", "unique", 10_000, {
         "graphile-worker": Use("`jobKey`"),
         "pg-boss": Use("`singletonKey`, `exclusive`"),
         "pgqueuer": Use("`dedupe_key`"),
         "procrastinate": Use("`queueing_lock`"),
     }),
-    "django": Case("", 2_000, {"django-tasks-db": Use("`db_worker`")}),
+    "django": Case("Django tasks", "", 2_000, {"django-tasks-db": Use("`db_worker`")}),
 }  # fmt: skip
 
 
@@ -86,7 +87,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--rows", default="", metavar="ROW,...", help=f"of {', '.join(CASES)} (default: all)")
     parser.add_argument("--jobs", type=int, metavar="N", help="jobs per round (default: each row's own number)")
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds per case (default: %(default)s)")
-    parser.add_argument("--processes", type=int, default=4, metavar="N", help="workers (default: %(default)s)")
+    processes_option(parser)
     parser.add_argument(
         "--seconds", type=float, default=3, metavar="S", help="how long a peer runs at most (default: %(default)s)"
     )
@@ -205,4 +206,9 @@ def _report(
         [table],
         None,
         shown,
+        comparisons=[
+            Comparison.of_rates(CASES[name].what, found[SERVICE], queues)
+            for name, found in rates.items()
+            if (queues := {who: each for who, each in found.items() if who != SERVICE})
+        ],
     )

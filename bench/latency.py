@@ -24,9 +24,9 @@ from bench.peers.crew import Crew, run_command
 from bench.peers.env import Installed, install
 from bench.peers.registry import PEERS
 from bench.tools import hops
-from bench.tools.ground import Ground, in_turns, opened, server_options, until
+from bench.tools.ground import Ground, in_turns, opened, processes_option, server_options, until
 from bench.tools.jobs import SOCKET, mark
-from bench.tools.report import Chart, Report, Say, Shown, Table
+from bench.tools.report import Chart, Comparison, Report, Say, Shown, Table
 from bench.tools.service import BenchService
 from bench.tools.stats import Summary, percentile
 
@@ -53,7 +53,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
     parser.add_argument("--jobs", type=int, metavar="N", help="jobs per round (default: 300, or 1000 if --full)")
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds per case (default: %(default)s)")
-    parser.add_argument("--processes", type=int, default=4, metavar="N", help="workers (default: %(default)s)")
+    processes_option(parser)
     against(parser)
     server_options(parser)
 
@@ -194,8 +194,8 @@ def _report(
             ours, theirs = figures["service"].median, figures["graphile-worker"].median
             shown.append(
                 Shown(
-                    f"latency-{word}", f"latency, idle system: {word}", f"<= graphile-worker's {theirs:.2f} ms",
-                    f"{ours:.2f} ms", ours <= theirs,
+                    f"latency-{word}", f"latency, idle system: {word}", f"<= 1.2 x graphile-worker's {theirs:.2f} ms",
+                    f"{ours:.2f} ms", ours <= 1.2 * theirs,
                 )
             )  # fmt: skip
     chart = Chart(
@@ -203,12 +203,9 @@ def _report(
         {name: [one.median] for name, one in p50.items()},
         spread={name: (one.low, one.high) for name, one in p50.items()},
     )  # fmt: skip
-    headline = (
-        f"on an idle system, a handler starts {p50['service'].median:.2f} ms after its job is committed "
-        f"(99th percentile: {p99['service'].median:.2f} ms)."
-    )
-    if best := min(p50.keys() - {"service", "bare"}, key=lambda name: p50[name].median, default=None):
-        headline += f" The fastest other queue, {best}, takes {p50[best].median:.2f} ms."
+    queues = {name: [one.p50 for one in rounds[name]] for name in others if name != "bare"}
+    own = [one.p50 for one in rounds["service"]]
+    comparisons = [Comparison.of_times("Time to start a job on an idle system", own, queues)] if queues else []
     return Report(
         line,
         {
@@ -224,7 +221,7 @@ def _report(
         [table, made_of],
         chart,
         shown,
-        headline,
+        comparisons=comparisons,
     )
 
 

@@ -15,9 +15,9 @@ from dataclasses import asdict
 from typing import Final
 
 from bench.tools.distance import Distance, delay_option
-from bench.tools.ground import Ground, opened, server_options
+from bench.tools.ground import Ground, opened, processes_option, server_options
 from bench.tools.option_rows import ROWS
-from bench.tools.report import Report, Say, Shown, Table
+from bench.tools.report import Comparison, Report, Say, Shown, Table
 from bench.tools.stage import Measured, staged
 from bench.tools.stats import Summary, readable
 
@@ -30,11 +30,9 @@ _HEADLINES: Final = {
     "order": "ordered jobs of 1,000 keys",
     "order-one": "ordered jobs of one key",
 }
-_IN_README: Final = {
-    "empty": "jobs that do nothing",
-    "transaction": "jobs that each insert a row in their own transaction",
-    "order": "jobs that must run in order within each of 1,000 keys",
-    "order-one": "jobs that must all run one after another",
+_COMPARED: Final = {
+    "transaction": ("Job with a transaction and one insert", "psycopg without a queue"),
+    "step": ("Job with one recorded step", "pg-supervisor's empty jobs"),
 }
 
 Rounds = dict[str, list[Measured]]
@@ -48,7 +46,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
         help=f"jobs per round, {_EMPTY_TIMES} x as many empty ones (default: each row's own number)",
     )  # fmt: skip
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds per row (default: %(default)s)")
-    parser.add_argument("--processes", type=int, default=4, metavar="N", help="workers (default: %(default)s)")
+    processes_option(parser)
     delay_option(parser)
     parser.add_argument("--no-trips", action="store_true", help="leave out the round that only counts round trips")
     server_options(parser)
@@ -145,7 +143,10 @@ def _report(ground: Ground, runs: dict[float, Rounds], options: argparse.Namespa
         },
     }
     line = f"options: {', '.join(rates)} a second ({options.processes} workers{away}; {ground.where()})"
-    explained = [f"{readable(_median(rounds[name], 'rate'))} {_IN_README.get(name, name)}" for name in named]
-    either = ", or ".join(filter(None, [", ".join(explained[:-1]), explained[-1]]))
-    headline = f"in one second, {options.processes} workers complete {either}{away}."
-    return Report(line, figures, tables, None, shown, headline)
+    near = {name: [one.rate for one in found] for name, found in runs.get(0, {}).items()}
+    comparisons = [
+        Comparison.of_rates(what, near[name], {other: near[str(ROWS[name].base)]})
+        for name, (what, other) in _COMPARED.items()
+        if name in near
+    ]
+    return Report(line, figures, tables, None, shown, comparisons=comparisons)

@@ -4,7 +4,8 @@ The benches run one after another, with the arguments in suite.toml. Each return
 the template benchmarks.md.in. suite.toml supplies each section's introduction, its legend, and what bounds its figures.
 Everything else on the page is generated. Targets are printed, and stay off the page.
 
-Each section names its own commit and machine. So `--only` replaces some sections and keeps the others.
+Each section names its own commit and machine. So `--only` replaces some sections, and their rows in the overview, and
+keeps the others. `--headlines` does that for the benches that the overview and the README show.
 
 Always true: a bench that fails is named on the page with its error, and the exit code says so. The page is written
 after each bench, so a run that is interrupted keeps what it has measured.
@@ -16,19 +17,24 @@ import re
 import textwrap
 import time
 import tomllib
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from bench.peers.registry import PEERS
 from bench.tools.chart import draw
-from bench.tools.report import Bench, Report, Say, as_dict, targets
+from bench.tools.report import Bench, Comparison, Report, Say, as_dict, targets
 
-HELP: Final = "run all benches (about two hours) and write docs/benchmarks.md"
+HELP: Final = "run the benches (all of them take two hours) and write docs/benchmarks.md"
 BEGIN: Final = "<!-- bench: begin -->"
 END: Final = "<!-- bench: end -->"
 _SECTION: Final = re.compile(r"^## ([a-z]+)$.*?(?=^## |\Z)", re.MULTILINE | re.DOTALL)
 _HEADLINE: Final = re.compile(r"^\* \[[^]]+\]\([^#]*#([a-z]+)\).*?(?=^\* |\Z)", re.MULTILINE | re.DOTALL)
+_ROW: Final = re.compile(r"^\| \[[^]]+\]\(#([a-z]+)\) \|.*$", re.MULTILINE)
+_OVERVIEW: Final = (
+    "| Benchmark | pg-supervisor | Compared with | Its result | Relative speed |",
+    "|---|---:|---|---:|---:|",
+)
 _HERE: Final = Path(__file__).resolve().parent
 
 
@@ -43,6 +49,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("--figures", type=Path, metavar="FILE", help="write all figures as JSON")
     parser.add_argument("--only", default="", metavar="NAME,...", help="these benches only; the page keeps the others")
+    parser.add_argument("--headlines", action="store_true", help="without --only: just those that the README shows")
     parser.add_argument("--peers", default="all", metavar="PEER,...", help="other queues to compare with, or none")
     parser.add_argument("--rounds", type=int, metavar="N", help="rounds of the benches that have several")
     parser.add_argument("--small", action="store_true", help="use tiny sizes, only to test the suite itself")
@@ -52,7 +59,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace, benches: Mapping[str, Bench], say: Say) -> int:
     """Run the benches and write the page. Return 0 if all succeeded."""
     plan = tomllib.loads((_HERE / "suite.toml").read_text())
-    names = list(filter(None, options.only.split(","))) or list(plan["run"])
+    names = list(filter(None, options.only.split(","))) or list(plan["headlines"] if options.headlines else plan["run"])
     if unknown := [name for name in names if name not in benches]:
         raise SystemExit(f"unknown benches: {', '.join(unknown)}; there are {', '.join(benches)}")
     if unknown := [peer for peer in options.peers.split(",") if peer not in ("all", "none", *PEERS)]:
@@ -96,7 +103,8 @@ def _write(
 ) -> None:
     charts = options.charts or options.out.parent / options.out.stem
     charts.mkdir(parents=True, exist_ok=True)
-    sections = _parts(_SECTION, options.out.read_text() if options.out.exists() else "")
+    old = options.out.read_text() if options.out.exists() else ""
+    sections = _parts(_SECTION, old)
     for name, report in reports.items():
         text = [f"## {name}", "", _wrapped(plan["about"].get(name, "")), "", _wrapped(report.line), ""]
         for table in report.tables:
@@ -114,9 +122,11 @@ def _write(
         sections[name] = f"## {name}\n\nThe bench failed: `{error}`"
     sections = {name: sections[name] for name in (*plan["run"], *sections) if name in sections}
     template = (_HERE / "benchmarks.md.in").read_text()
-    options.out.write_text(template.replace("{{sections}}", "\n\n".join(sections.values())))
+    overview = _overview(old, plan["headlines"], reports, failed)
+    page = template.replace("{{overview}}", overview).replace("{{sections}}", "\n\n".join(sections.values()))
+    options.out.write_text(page)
     if options.readme:
-        options.readme.write_text(_with_headlines(options.readme.read_text(), plan["readme"], reports))
+        options.readme.write_text(_with_headlines(options.readme.read_text(), overview, plan["readme"], reports))
     if options.figures:
         everything = {name: as_dict(name, report) for name, report in reports.items()}
         options.figures.write_text(json.dumps({"figures": everything, "failed": failed}, indent=2, default=str) + "\n")
@@ -127,8 +137,25 @@ def _parts(pattern: re.Pattern[str], text: str) -> dict[str, str]:
     return {found[1]: found[0].rstrip() for found in pattern.finditer(text)}
 
 
-def _with_headlines(readme: str, titles: Mapping[str, str], reports: dict[str, Report]) -> str:
-    """*readme* with the headline of each bench in *titles* between its marks. Those not measured again stay."""
+def _overview(page: str, order: Sequence[str], reports: dict[str, Report], failed: Collection[str]) -> str:
+    """The table of all comparisons. A bench that has not run keeps its rows from *page*."""
+    rows = []
+    for name in order:
+        if name in reports:
+            rows += [_row(name, one) for one in reports[name].comparisons]
+        elif name not in failed:
+            rows += [found[0] for found in _ROW.finditer(page) if found[1] == name]
+    return "\n".join([*_OVERVIEW, *rows]) if rows else ""
+
+
+def _row(name: str, one: Comparison) -> str:
+    digits = 2 if one.speed.median < 2 else 1
+    speed = f"**{one.speed.median:.{digits}f} x** ({one.speed.low:.{digits}f} to {one.speed.high:.{digits}f})"
+    return f"| [{one.what}](#{name}) | {one.ours} | {one.other} | {one.theirs} | {speed} |"
+
+
+def _with_headlines(readme: str, overview: str, titles: Mapping[str, str], reports: dict[str, Report]) -> str:
+    """*readme* with the overview and the headlines of *titles* between its marks. Those not measured again stay."""
     before, began, rest = readme.partition(BEGIN)
     old, ended, after = rest.partition(END)
     if not (began and ended):
@@ -136,7 +163,8 @@ def _with_headlines(readme: str, titles: Mapping[str, str], reports: dict[str, R
     lines = _parts(_HEADLINE, old)
     for name in titles.keys() & reports.keys():
         lines[name] = _wrapped(f"* [{titles[name]}](docs/benchmarks.md#{name}): {reports[name].headline}", "  ")
-    return "\n".join([before + BEGIN, *(lines[name] for name in titles if name in lines), END + after])
+    table = ["", overview.replace("](#", "](docs/benchmarks.md#"), ""] if overview else []
+    return "\n".join([before + BEGIN, *table, *(lines[name] for name in titles if name in lines), END + after])
 
 
 def _wrapped(text: str, indent: str = "") -> str:

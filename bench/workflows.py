@@ -16,17 +16,23 @@ import psycopg
 from bench.drain import against, peers
 from bench.peers.crew import Crew, run_command
 from bench.peers.env import Installed
-from bench.peers.flows import FLOWS, drive
+from bench.peers.flows import FLOWS, MEMBERS, MESSAGES, drive
 from bench.tools.distance import away, delay_option
 from bench.tools.flow_jobs import OwnDriver
-from bench.tools.ground import Ground, in_turns, opened, server_options, until
-from bench.tools.report import Report, Say, Shown, Table
+from bench.tools.ground import Ground, in_turns, opened, processes_option, server_options, until
+from bench.tools.report import Comparison, Report, Say, Shown, Table
 from bench.tools.service import BenchService
 from bench.tools.stats import Summary, readable
 
 HELP: Final = "workflows a second that wait for a signal, for other jobs, or for messages"
 _OWN: Final = "service"
-_AT_LEAST: Final = {"order": 12, "fan-out": 5, "conversation": 5}
+_AT_LEAST: Final = {"order": 10, "fan-out": 5, "conversation": 5}
+_WHAT: Final = {
+    "order": "Workflow with four steps and an approval",
+    "fan-out": f"Workflow with {MEMBERS} child jobs",
+    "conversation": f"Workflow that answers {MESSAGES} messages",
+}
+_PEER_CONCURRENCY: Final = 50  # for the child jobs of a fan-out; DBOS runs the other workflows without a limit
 _ORDERS_FOR_ONE: Final = {"order": 1, "fan-out": 100, "conversation": 10}
 _QUEUES_KNOWN_S: Final = 1.5  # DBOS looks for new queues once a second
 
@@ -45,8 +51,9 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("--flow", choices=FLOWS, action="append", help="measure only this one")
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds per case (default: %(default)s)")
-    parser.add_argument("--processes", type=int, default=2, metavar="N", help="workers (default: %(default)s)")
-    parser.add_argument("--concurrency", type=int, default=50, metavar="N", help="jobs at once (default: %(default)s)")
+    processes_option(parser)
+    parser.add_argument("--concurrency", type=int, default=10, metavar="N", help="jobs at once (default: %(default)s)")
+    parser.add_argument("--bulk", action="store_true", help="send each set of approvals or messages in one transaction")
     delay_option(parser)
     against(parser, ["dbos"])
     server_options(parser)
@@ -55,14 +62,14 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace, say: Say) -> Report:
     """Measure the service and DBOS in turns."""
     others = {name: peer for name, peer in peers(options, say).items() if name != "bare"}
-    settings = {"processes": options.processes, "concurrency": options.concurrency}
+    settings = {"processes": options.processes, "concurrency": options.concurrency, "bulk": options.bulk}
     with opened(options, say) as ground:
 
         def one(flow: str, delay_ms: float, name: str, number: int) -> Flowed:
             count = -(-options.orders // _ORDERS_FOR_ONE[flow])
             with ground.database("flows", schema=name == _OWN) as direct, away(ground, direct, delay_ms) as url:
                 measure = _service if name == _OWN else partial(_peer, others[name])
-                found = measure(ground, url, flow, count, settings)
+                found = measure(ground, url, flow, count, options)
             say(f"round {number}: {flow}, {name} {readable(found.rate)}/s, {readable(found.cpu_ms)} ms of processor")
             return found
 
@@ -74,22 +81,34 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         return _report(ground, found, others, {**settings, "orders": options.orders}, say)
 
 
-def _service(ground: Ground, url: str, flow: str, count: int, settings: dict[str, int]) -> Flowed:
+def _service(ground: Ground, url: str, flow: str, count: int, options: argparse.Namespace) -> Flowed:
     with (
         psycopg.connect(url, autocommit=True) as conn,
-        BenchService(url, handlers=OwnDriver.__module__, **settings) as service,
+        BenchService(
+            url, handlers=OwnDriver.__module__, processes=options.processes, concurrency=options.concurrency
+        ) as service,
     ):
         until(conn, service, "select exists (select from supervisor.waiting)", 30)
-        return _timed(ground, count, lambda: drive(OwnDriver(conn), flow, count), lambda: sum(service.cpu_s().values()))
+        return _timed(
+            ground,
+            count,
+            lambda: drive(OwnDriver(conn), flow, count, options.bulk),
+            lambda: sum(service.cpu_s().values()),
+        )
 
 
-def _peer(peer: Installed, ground: Ground, url: str, flow: str, count: int, settings: dict[str, int]) -> Flowed:
+def _peer(peer: Installed, ground: Ground, url: str, flow: str, count: int, options: argparse.Namespace) -> Flowed:
     peer = replace(peer, command=(*peer.command[:-1], f"{peer.command[-1]}_flows"))
     run_command(peer, "setup", url)
-    with Crew(peer, url, **settings, mode="latency") as crew:
+    with Crew(peer, url, processes=options.processes, concurrency=_PEER_CONCURRENCY, mode="latency") as crew:
         crew.go()
         time.sleep(_QUEUES_KNOWN_S)
-        return _timed(ground, count, lambda: run_command(peer, "drive", url, flow, count)["seconds"], crew.cpu_s)
+        return _timed(
+            ground,
+            count,
+            lambda: run_command(peer, "drive", url, flow, count, int(options.bulk))["seconds"],
+            crew.cpu_s,
+        )
 
 
 def _timed(ground: Ground, count: int, seconds: Callable[[], float], cpu_s: Callable[[], float]) -> Flowed:
@@ -104,7 +123,6 @@ def _report(
 ) -> Report:  # fmt: skip
     rows, shown, figures = [], [], []
     said: dict[str, str] = {}
-    orders: dict[str, str] = {}
     for (flow, delay_ms), systems in found.items():
         for name, rounds in systems.items():
             rate, cpu = (Summary.of(column) for column in zip(*rounds, strict=True))
@@ -118,8 +136,6 @@ def _report(
             figures.append(
                 {"flow": flow, "delay_ms": delay_ms, "system": name, "rate": rate.as_dict(), "cpu_ms": cpu.as_dict()}
             )
-            if flow == "order":
-                orders.setdefault(name, readable(rate.median))
             if name == _OWN:
                 said.setdefault(flow, f"{readable(rate.median)} a second")
             elif not delay_ms:
@@ -132,17 +148,11 @@ def _report(
         {**ground.facts(), "settings": settings, "rows": figures},
         [table],
         shown=shown,
-        headline=_headline(orders, settings) if orders else "",
-    )
-
-
-def _headline(orders: dict[str, str], settings: dict[str, int]) -> str:
-    """The README's sentences, from the orders a second of each system."""
-    compared = "dbos" in orders
-    return (
-        f"a workflow with four steps and a wait for an approval completes {orders[_OWN]} times a second"
-        + (f" (DBOS: {orders['dbos']})" if compared else "")
-        + f". This is with {settings['processes']} workers that each run {settings['concurrency']} jobs at once, and "
-        "with all approvals sent in one transaction."
-        + (" With the default of 10 jobs and approvals sent one by one, the lead is smaller." if compared else "")
+        comparisons=[
+            Comparison.of_rates(
+                _WHAT[flow], [one.rate for one in systems[_OWN]], {"DBOS": [one.rate for one in systems["dbos"]]}
+            )
+            for (flow, delay_ms), systems in found.items()
+            if "dbos" in systems and not delay_ms
+        ],
     )

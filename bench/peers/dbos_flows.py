@@ -1,4 +1,4 @@
-"""DBOS: the workflows of flows.py. `drive URL FLOW COUNT` runs them, and prints the seconds.
+"""DBOS: the workflows of flows.py. `drive URL FLOW COUNT BULK` runs them, and prints the seconds.
 
 Workflows that wait keep a place of their queue, so that one has no limit.
 """
@@ -74,7 +74,10 @@ class _Driver:
         with self._engine.begin() as conn:
             self._ids = [self._client.enqueue_in_transaction(conn, options, n).workflow_id for n in range(count)]
 
-    def tell(self, flow: str) -> None:
+    def tell(self, flow: str, number: int) -> None:
+        self._client.send(self._ids[number], 1, flow)
+
+    def tell_all(self, flow: str) -> None:
         self._client.send_bulk([SendMessage(one, 1, flow) for one in self._ids])
 
     def steps(self) -> int:
@@ -93,6 +96,6 @@ class _Driver:
 
 if __name__ == "__main__":
     if sys.argv[1] == "drive":
-        report({"seconds": drive(_Driver(sys.argv[2]), sys.argv[3], int(sys.argv[4]))})
+        report({"seconds": drive(_Driver(sys.argv[2]), sys.argv[3], int(sys.argv[4]), sys.argv[5] == "1")})
     else:
         main(_Workers())

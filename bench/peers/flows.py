@@ -4,7 +4,8 @@
     fan-out        starts MEMBERS jobs, and waits for what they return
     conversation   MESSAGES times: waits for a message, and answers it in a step
 
-Nothing is sent before all workflows have come to their wait. Each round of approvals or messages is one transaction.
+Nothing is sent before all workflows have come to their wait. Each approval or message is its own transaction,
+unless *bulk* is set.
 
 It runs in the peers' own environments, so it imports nothing but the standard library.
 """
@@ -25,8 +26,11 @@ class Driver(Protocol):
     def start(self, flow: str, count: int) -> None:
         """Add *count* workflows in one transaction."""
 
-    def tell(self, flow: str) -> None:
-        """Send each of them its approval, or its next message."""
+    def tell(self, flow: str, number: int) -> None:
+        """Send one of them its approval, or its next message."""
+
+    def tell_all(self, flow: str) -> None:
+        """Do that for all of them in one transaction."""
 
     def steps(self) -> int:
         """How many of their steps are stored. It is asked only while none of them has ended."""
@@ -38,13 +42,17 @@ class Driver(Protocol):
         """How many workflows and members have ended well."""
 
 
-def drive(driver: Driver, flow: str, count: int) -> float:
+def drive(driver: Driver, flow: str, count: int, bulk: bool) -> float:
     """Take *count* workflows to their ends. Return the seconds from the commit that has added them."""
     driver.start(flow, count)
     began = time.monotonic()
     for steps in {"order": [2], "conversation": range(MESSAGES)}.get(flow, ()):
         _until(driver.steps, steps * count)
-        driver.tell(flow)
+        if bulk:
+            driver.tell_all(flow)
+        else:
+            for number in range(count):
+                driver.tell(flow, number)
     _until(driver.are_over, True)
     took = time.monotonic() - began
     if (found := driver.succeeded()) != (expected := count * (1 + MEMBERS if flow == "fan-out" else 1)):

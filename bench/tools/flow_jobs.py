@@ -2,7 +2,7 @@
 
 from bench.peers.flows import MEMBERS, MESSAGES
 from bench.tools.ground import Conn, row
-from supervisor import Job, handler, signal_many
+from supervisor import Job, handler, send, signal, signal_many, workflow
 
 
 async def work(n: int) -> int:
@@ -10,7 +10,7 @@ async def work(n: int) -> int:
     return n
 
 
-@handler("bench.order")
+@workflow("bench.order")
 async def order(job: Job, n: int) -> None:
     """Two steps, an approval, two steps."""
     await job.step("reserve", work, n)
@@ -26,14 +26,14 @@ async def member(n: int) -> int:
     return n
 
 
-@handler("bench.fan-out")
+@workflow("bench.fan-out")
 async def fan_out(job: Job, n: int) -> None:
     """Start jobs, and wait for what they return."""
     if await job.gather("all", [member.new_job(number) for number in range(MEMBERS)]) != list(range(MEMBERS)):
         raise RuntimeError("the members have returned other values")
 
 
-@handler("bench.conversation")
+@workflow("bench.conversation")
 async def conversation(job: Job, n: int) -> None:
     """Answer each message in a step."""
     for _ in range(MESSAGES):
@@ -52,7 +52,14 @@ class OwnDriver:
         [chosen] = [one for one in (order, fan_out, conversation) if one.kind == f"bench.{flow}"]
         self._ids = [job.id for job in chosen.enqueue_many(self._conn, [{"n": n} for n in range(count)])]
 
-    def tell(self, flow: str) -> None:
+    def tell(self, flow: str, number: int) -> None:
+        """Send one signal or message."""
+        if flow == "order":
+            signal(self._conn, f"approval:{number}", 1)
+        else:
+            send(self._conn, self._ids[number], flow, 1)
+
+    def tell_all(self, flow: str) -> None:
         """Send a signal or a message for each."""
         if flow == "order":
             signal_many(self._conn, {f"approval:{n}": 1 for n in range(len(self._ids))})

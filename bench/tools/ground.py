@@ -20,6 +20,7 @@ from bench.tools import machine
 from bench.tools.report import Say
 from bench.tools.server import BenchServer
 from bench.tools.service import BenchService
+from supervisor.runtime.platform.cgroup import usable_cpus
 
 T = TypeVar("T")
 Conn = psycopg.Connection[Any]
@@ -58,6 +59,13 @@ def server_options(parser: argparse.ArgumentParser) -> None:
     """Add the options that every bench with a server has."""
     parser.add_argument("--dir", type=Path, metavar="DIR", help="where the server's files go (default: temporary)")
     parser.add_argument("--full", action="store_true", help="use the sizes of the targets; needs more time and disk")
+
+
+def processes_option(parser: argparse.ArgumentParser) -> None:
+    """Add the option for the number of workers. Its default is the product's."""
+    parser.add_argument(
+        "--processes", type=int, default=usable_cpus(), metavar="N", help="workers (default: one per CPU)"
+    )
 
 
 @contextmanager

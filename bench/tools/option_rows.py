@@ -75,7 +75,7 @@ ROWS: Final = {
     ),
     "step": Row(
         "one step", 8_000, (_DONE, _each("supervisor.history where id >= %(first)s and steps::text like '%%done%%'")),
-        "empty", 0.2, jobs.one_step,
+        "empty", 0.15, jobs.one_step,
     ),
     "exception": Row(
         "an exception (dead at once)", 8_000,

@@ -4,11 +4,12 @@ Elsewhere: drawing charts (chart.py); the page with all reports (suite.py).
 """
 
 import argparse
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass
+from statistics import median
 from typing import Any, Literal, Protocol, Self
 
-from bench.tools.stats import Summary
+from bench.tools.stats import Summary, readable
 
 Say = Callable[[str], None]
 
@@ -84,6 +85,36 @@ class Shown:
 
 
 @dataclass(frozen=True, slots=True)
+class Comparison:
+    """A row of the overview: pg-supervisor against the fastest alternative that was measured in the same run.
+
+    Attributes:
+        ours, theirs: The two results as text, with their unit.
+        speed: How many times as fast pg-supervisor is, by round.
+    """
+
+    what: str
+    ours: str
+    other: str
+    theirs: str
+    speed: Summary
+
+    @classmethod
+    def of_rates(cls, what: str, ours: Sequence[float], others: Mapping[str, Sequence[float]]) -> Self:
+        """Compare rates per second. Each sequence has one value per round."""
+        best = max(others, key=lambda name: median(others[name]))
+        speed = Summary.of([own / other for own, other in zip(ours, others[best], strict=True)])
+        return cls(what, f"{readable(median(ours))}/s", best, f"{readable(median(others[best]))}/s", speed)
+
+    @classmethod
+    def of_times(cls, what: str, ours: Sequence[float], others: Mapping[str, Sequence[float]]) -> Self:
+        """Compare times in milliseconds. Each sequence has one value per round."""
+        best = min(others, key=lambda name: median(others[name]))
+        speed = Summary.of([other / max(own, 1e-3) for own, other in zip(ours, others[best], strict=True)])
+        return cls(what, f"{median(ours):.2f} ms", best, f"{median(others[best]):.2f} ms", speed)
+
+
+@dataclass(frozen=True, slots=True)
 class Report:
     """The result of a bench.
 
@@ -93,6 +124,7 @@ class Report:
         tables, chart: The same values for readers.
         shown: The targets of this bench.
         headline: The result in plain sentences, if suite.toml puts this bench into the README.
+        comparisons: Its rows in the overview, which opens the page and is repeated in the README.
     """
 
     line: str
@@ -101,6 +133,7 @@ class Report:
     chart: Chart | None = None
     shown: Sequence[Shown] = ()
     headline: str = ""
+    comparisons: Sequence[Comparison] = ()
 
 
 def targets(report: Report) -> str:

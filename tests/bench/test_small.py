@@ -185,7 +185,7 @@ def test_the_suite_makes_the_page_of_what_it_measured(
         "bench.tools.ground.BenchServer", lambda directory: BenchServer(directory) if next(own) else shared
     )
     page, readme = place / "page.md", place / "README.md"
-    kept, idle = "* [Steady arrivals](docs/benchmarks.md#arrivals): kept\n", "* [Idle](docs/benchmarks.md#idle): "
+    kept, idle = "* [Crash](docs/benchmarks.md#crash): kept\n", "* [Idle](docs/benchmarks.md#idle): "
     readme.write_text(f"before\n{BEGIN}\n{kept}{idle}old\n  old figures\n{END}\nafter\n")
     page.write_text("# Benchmarks\n\n## drain\n\n| kept |\n\nkept\n\n## lab\n\nold figures\n")
     files = ("--out", page, "--readme", readme, "--figures", place / "figures.json")

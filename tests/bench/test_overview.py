@@ -1,0 +1,52 @@
+"""The overview compares with the fastest alternative, also where that one wins, and survives a partial run."""
+
+import argparse
+from types import SimpleNamespace
+
+from bench import suite
+from bench.tools.report import Comparison, Report
+
+BACKLOG = Comparison.of_rates("Backlog", [100, 90, 120], {"slow": [10, 10, 10], "fast": [200, 100, 200]})
+PICKUP = Comparison.of_times("Pickup", [1, 1, 1], {"slow": [9, 9, 9], "fast": [3, 2, 4]})
+BACKLOG_ROW = "| [Backlog](#drain) | 100/s | fast | 200/s | **0.60 x** (0.50 to 0.90) |"
+PICKUP_ROW = "| [Pickup](#latency) | 1.00 ms | fast | 3.00 ms | **3.0 x** (2.0 to 4.0) |"
+
+
+def bench(result):
+    def arguments(parser):
+        parser.set_defaults(known_peers=())
+        parser.add_argument("--rounds")
+
+    def run(options, say):
+        if isinstance(result, Exception):
+            raise result
+        return Report("measured", {}, comparisons=[result])
+
+    return SimpleNamespace(arguments=arguments, run=run)
+
+
+def rows_after(place, **results):
+    """Run the suite on benches with these results. Return the rows of the overview on the page and in the README."""
+    page, readme = place / "page.md", place / "README.md"
+    readme.write_text(f"{suite.BEGIN}\n{suite.END}\n")
+    parser = argparse.ArgumentParser()
+    suite.arguments(parser)
+    words = ["--only", ",".join(results), "--peers", "none", "--out", str(page), "--readme", str(readme)]
+    suite.run(parser.parse_args(words), {name: bench(result) for name, result in results.items()}, print)
+    return [[line for line in file.read_text().splitlines() if line.startswith("| [")] for file in (page, readme)]
+
+
+def test_the_page_and_the_readme_show_the_same_rows(tmp_path):
+    on_page, in_readme = rows_after(tmp_path, latency=PICKUP, drain=BACKLOG)
+    assert on_page == [BACKLOG_ROW, PICKUP_ROW]
+    assert in_readme == [row.replace("](#", "](docs/benchmarks.md#") for row in on_page]
+
+
+def test_a_bench_that_did_not_run_keeps_its_rows(tmp_path):
+    rows_after(tmp_path, drain=BACKLOG)
+    assert rows_after(tmp_path, latency=PICKUP)[0] == [BACKLOG_ROW, PICKUP_ROW]
+
+
+def test_a_bench_that_failed_loses_its_rows(tmp_path):
+    rows_after(tmp_path, drain=BACKLOG, latency=PICKUP)
+    assert rows_after(tmp_path, drain=RuntimeError("no figure"))[0] == [PICKUP_ROW]
