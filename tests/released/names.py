@@ -8,6 +8,7 @@ ROOT = Path(__file__).parents[2]
 PUBLIC = {"supervisor", *(f"supervisor.{file.stem}" for file in (ROOT / "pg_supervisor").glob("*.py"))}
 MOVED: dict[str, str | None] = {
     "supervisor.db.migrate:migrate": "supervisor.db.schema.migrate:migrate",
+    "supervisor.db:migrate": "supervisor.db.schema:migrate",
     "supervisor.db.roles:names": "supervisor.db.schema.roles:names",
     "supervisor.db:queues": "supervisor.features.queue_limits:queries",
     "supervisor.worker.durable.patience:Patience": "supervisor.durable.inferred.busy_branches:InferredRest",
