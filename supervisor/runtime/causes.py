@@ -64,4 +64,6 @@ def with_causes(
 
 def leaves(error: BaseException) -> list[BaseException]:
     """The errors in the group *error* and in its groups, or *error* itself if it is no group."""
+    if not isinstance(error, BaseExceptionGroup):
+        return [error]
     return [one for one in with_causes(error, depth=1, members=True) if not isinstance(one, BaseExceptionGroup)]

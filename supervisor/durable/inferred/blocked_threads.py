@@ -42,15 +42,18 @@ class InferredUnwinding(Unwinding):
         return bool(self._threads())
 
     def _threads(self) -> list[Branch]:
+        if not (self._tree.others or self._freed) or not patch.on:
+            return []
         root = self._tree.root
         alive = [one for one in (root, *list(self._tree.others)) if one.thread and not one.task and not one.ended]
         # The handler may wait for any of its threads, in a `finally`.
-        had_others = bool(self._tree.others or self._freed)
-        return [one for one in alive if one.belongs or (one.own and not root.ended)] if had_others and patch.on else []
+        return [one for one in alive if one.belongs or (one.own and not root.ended)]
 
     def free_threads(self) -> None:
         """Terminate threads that wait for other threads without a timeout, because those are being terminated."""
-        states, threads, now = BranchStates(self._tree), self._threads(), time.monotonic()
+        if not (threads := self._threads()):
+            return
+        states, now = BranchStates(self._tree), time.monotonic()
         for branch in threads:
             if (found := states.condition_of(branch)) is None:
                 continue

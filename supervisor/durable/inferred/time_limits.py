@@ -47,9 +47,9 @@ patch = Patch(__name__)
 
 def watch_time_limits(loop: asyncio.AbstractEventLoop) -> None:
     """Install the timeout patches on *loop*."""
-    name = "call_at" if isinstance(loop, asyncio.BaseEventLoop) else "call_later"  # the other one calls this one
-    if isinstance(getattr(loop, name), _Timers) or not patch.on:
+    if _Timers in (type(loop.call_at), type(loop.call_later)) or not patch.on:
         return
+    name = "call_at" if isinstance(loop, asyncio.BaseEventLoop) else "call_later"  # the other one calls this one
     setattr(loop, name, _Timers(getattr(loop, name), loop.time if name == "call_at" else float))
     if patch.apply():
         _watch_passed_limits()

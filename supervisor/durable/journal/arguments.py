@@ -21,7 +21,8 @@ _DEEPEST: Final = 8
 
 def digest_of_data(salt: int, args: tuple[Any, ...], key: str | None) -> str:
     """The digest of the scalars, collections, pydantic models and frozen dataclasses among *args*."""
-    return f"{part_of(salt, repr(_data(args, 0)) if args else '', key)}.."
+    data = args if _PLAIN.issuperset(map(type, args)) else _data(args, 0)
+    return f"{part_of(salt, repr(data) if args else '', key)}.."
 
 
 def _data(value: Any, depth: int) -> Any:

@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterable
+from functools import lru_cache
 from typing import Final
 
 from supervisor.durable.journal.origin import FORGOTTEN, Origin
@@ -15,6 +16,7 @@ def code_of_version(version: int, *, strict: bool) -> str:
     return f"{'s' if strict else 'v'}{version}."
 
 
+@lru_cache(1024)
 def is_version(code: str) -> bool:
     """Return whether *code* came from `code_of_version`."""
     return _VERSION.match(code) is not None
@@ -22,5 +24,9 @@ def is_version(code: str) -> bool:
 
 def version_of(steps: Iterable[StoredStep]) -> int | None:
     """Return the oldest version that recorded one of *steps*, or None if there are only forgotten steps."""
-    codes = {Origin.of(step).code for step in steps if step.origin != FORGOTTEN}
-    return min((int(found[1]) if (found := _VERSION.match(code)) else 1 for code in codes), default=None)
+    return min({_version_in(Origin.of(step).code) for step in steps if step.origin != FORGOTTEN}, default=None)
+
+
+@lru_cache(1024)
+def _version_in(code: str) -> int:
+    return int(found[1]) if (found := _VERSION.match(code)) else 1

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from functools import lru_cache, partial
+from types import FunctionType
 from typing import Any, Final
 
 from supervisor.model.annotations import inspected
@@ -35,6 +36,18 @@ def form_of(function: Callable[..., Any]) -> Returned:
         return Returned(function)
 
 
+def _takes_session(function: Callable[..., Any]) -> bool:
+    return "Session" in str([*inspected(function).parameters.values()][:1])
+
+
+_cached_takes_session: Final = lru_cache(1024)(_takes_session)
+
+
+def _is_lasting(function: Callable[..., Any]) -> bool:
+    """Whether *function* is defined outside any function. Others may be new in each job, and refer to its data."""
+    return type(function) is FunctionType and "<locals>" not in function.__code__.co_qualname
+
+
 def misuse_of(function: Callable[..., Any], name: str, kind: str) -> str | None:
     """Return why *function* cannot be a workflow step and what to write instead, or None if it can be."""
     if getattr(function, "__name__", None) == "<lambda>":
@@ -42,7 +55,7 @@ def misuse_of(function: Callable[..., Any], name: str, kind: str) -> str | None:
             "a lambda has no return type, so its result could not be restored in a replay. Pass the function itself. "
             f"For keyword arguments, write job.step({name!r}, functools.partial(function, key=value))"
         )
-    if kind == "transaction" and "Session" in str([*inspected(function).parameters.values()][:1]):
+    if kind == "transaction" and (_cached_takes_session if _is_lasting(function) else _takes_session)(function):
         return (
             f"step_transaction passes a psycopg connection, not a session. Write job.step({name!r}, function, job), "
             "and open job_session(job) in the function"

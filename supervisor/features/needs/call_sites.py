@@ -12,6 +12,7 @@ import re
 import time
 from collections.abc import Callable, Iterator
 from functools import lru_cache, partial
+from types import FunctionType
 from typing import Any, Final
 
 from supervisor.features.needs.model import says_away
@@ -82,6 +83,8 @@ def _telling(error: BaseException) -> tuple[bool, bool]:
 
 
 def _name_of(function: Callable[..., Any] | None) -> str:
+    if type(function) is FunctionType:
+        return function.__qualname__
     while isinstance(function, partial):
         function = function.func
     return "transaction" if function is None else getattr(function, "__qualname__", type(function).__qualname__)
