@@ -155,6 +155,11 @@ class Host(Protocol):
         """The schema of the queue."""
         ...
 
+    @property
+    def is_traced(self) -> bool:
+        """Whether `span` records anything."""
+        ...
+
     def transaction(self, run: HostedRun, note: Callable[[], StepNote], lend: Lend | None) -> Commit:
         """Return a transaction whose last statement stores `note()`, on a pooled connection or one from *lend*."""
         ...

@@ -66,10 +66,9 @@ class Root:
     @property
     def steps(self) -> WorkerSteps:
         """The run's step API, created on first use. This is thread-safe."""
-        if not self.is_durable:
+        if self._steps is None:
             with _making:
                 self._steps = self._steps or self._make_steps()
-        assert self._steps is not None
         return self._steps
 
     @property

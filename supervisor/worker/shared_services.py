@@ -57,6 +57,11 @@ class SharedServices:
         """The schema of the queue."""
         return self.transactions.schema
 
+    @property
+    def is_traced(self) -> bool:
+        """Whether steps get spans."""
+        return type(self.traces) is not Traces
+
     def transaction(self, run: HostedRun, note: Callable[[], StepNote], lend: Lend | None) -> StepCommit:
         """A transaction that commits together with a step."""
         assert isinstance(run, Run)

@@ -4,7 +4,7 @@
           --otherwise, once the replay has caught up--> running or waiting --> ended --stored--> delivered
 
 A single task does this one event at a time, and lets the branches settle after each delivery. The branches therefore
-see the same events in the same order in every run. An unbranched handler needs that task only for waits.
+see the same events in the same order in every run. A handler without branches takes shortcuts (sequential.py).
 
 Always true:
 * Nothing starts until the run has replayed everything that earlier runs saw, and everything that it saw is stored.
@@ -25,7 +25,7 @@ from collections.abc import Awaitable, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from supervisor.durable.branches import kept_work
+from supervisor.durable.branches import kept_work, sequential
 from supervisor.durable.branches.cancellation import Unwinding
 from supervisor.durable.branches.pending import Pending
 from supervisor.durable.branches.progress import Closed, NewWork
@@ -35,7 +35,7 @@ from supervisor.durable.branches.waits import Waits
 from supervisor.durable.host import Store, finish_on
 from supervisor.durable.journal.call import CANCELLED, Call, Hold, OrderedEvent, Timer, Unsure
 from supervisor.durable.journal.journal import Journal
-from supervisor.durable.journal.keys import Keys, Use
+from supervisor.durable.journal.keys import Keys
 from supervisor.durable.journal.notes import Notes
 from supervisor.durable.journal.versions import code_of_version, version_of
 from supervisor.durable.queries.steps import PAST
@@ -66,7 +66,7 @@ log = get_logger("worker")
 
 
 class Conductor:
-    """Schedules the calls of one run. Use it on the event loop. Only `at_once` and `finish` also work in threads."""
+    """Schedules the calls of one run. Use it on the event loop. Only `finish` also works in threads."""
 
     journal: Journal
     loaded = False
@@ -79,6 +79,8 @@ class Conductor:
     cut = False
     """Whether halting the run also cancels running steps."""
     task: asyncio.Task[None] | None = None
+    was_poked = False
+    """Whether `poke` was called again after it had started that task."""
     _poked: asyncio.Future[None] | None = None
     latest: StoredStep | None = None
     """The most recently delivered step, until `job.now()` has used its timestamp."""
@@ -102,20 +104,24 @@ class Conductor:
         self.unseen: list[Call] = []
         """The calls whose outcomes came too late for this run."""
         if run.job.token == 1:  # the first claim of a job: there is nothing to read
-            self._open([])
+            self.open([])
 
     async def load(self) -> None:
         """Load the recorded steps before the handler calls its first step."""
         try:
             if not self.loaded:
-                self._open(await self.store.load(self.run))
+                self.open(await self.store.load(self.run))
             if self.halted is None:
                 await kept_work.check(self.run, self.store, self.journal)
         except Exception as error:
             self.halt(error)
 
-    def _open(self, rows: Sequence[StoredStep]) -> None:
-        steps, past = [one for one in rows if one.kind != PAST], [one for one in rows if one.kind == PAST]
+    def open(self, rows: Sequence[StoredStep]) -> None:
+        """Create the journal from the *rows* that the store has loaded."""
+        steps: list[StoredStep] = []
+        past: list[StoredStep] = []
+        for one in rows:
+            (past if one.kind == PAST else steps).append(one)
         journal = self.journal = self._journal_of(steps)
         journal.kind, journal.begun_by_0_2 = self.run.job.kind, self.keys.by_number
         if past and past[-1].state == "0.2":
@@ -182,7 +188,8 @@ class Conductor:
     def quiet(self) -> bool:
         """Whether nothing is in progress except the handler itself."""
         tree = self.tree
-        return self.task is None and self.loaded and self.halted is None and not tree.timers and tree.alone
+        is_idle = self.task is None and self.loaded and self.halted is None
+        return is_idle and not tree.timers and (not tree.others or tree.alone)
 
     def let_go(self) -> bool:
         """Break the reference cycles through this object, unless something is still in progress."""
@@ -190,32 +197,9 @@ class Conductor:
             return False
         if self.halted is not None:
             self.halted.__traceback__ = self.halted.__context__ = None
-        for part in ("progress", "replay"):
-            vars(self).pop(part, None)
-        return True
-
-    def at_once(self, call: Call) -> bool:
-        """Fast path: deliver or start *call* if that needs no ordering or query. If this returns False, use `ask`."""
-        if not self.quiet or call.receiver is not self.tree.root or self.must_stop() or self.running:
-            return False
-        journal = self.journal
-        try:
-            if journal.claim(call) or (journal.wanted is not None and journal.match_any([call])):
-                step = call.stored
-                if step.state == "done" and (step.seen or (step.seen is None and step.origin is None)):
-                    self.deliver(call)
-                return call.delivered
-            if call.waits or self.announces(call) or journal.wanted is not None:
-                return False
-            if self.store.draining() or not self.store.holds() or not self.notes.empty:
-                return False
-            self.number(call)
-        except (Unsure, InvalidStep) as error:
-            self.halt(error)
-            return False
-        call.taken_up = True
-        self.running.add(call)
-        self.tree.root.call = call
+        parts = vars(self)
+        for part in parts.keys() & {"progress", "replay"}:
+            del parts[part]
         return True
 
     def announces(self, call: Call) -> bool:
@@ -229,7 +213,7 @@ class Conductor:
     async def ask(self, *calls: Call) -> Call:
         """Return one of *calls* when it is delivered, or when its function may run."""
         self.pending.asked += calls
-        return await self._turn(*calls)
+        return await self.turn(*calls)
 
     def post(self, event: OrderedEvent) -> None:
         """Queue *event* to be applied in sequence."""
@@ -239,7 +223,7 @@ class Conductor:
     async def end(self, call: Call) -> None:
         """Report that the function of *call* has finished. Return once its outcome is stored and delivered."""
         if self.quiet and len(self.running) == 1:
-            if call.stored.seen is None:
+            if call.step is not None and call.step.seen is None:
                 self.journal.see(call)
                 self.notes.add(call)
             try:
@@ -256,13 +240,13 @@ class Conductor:
         else:
             self.pending.ended.append(call)
         self.running.discard(call)
-        await self._turn(call)
+        await self.turn(call)
 
     async def pause(self, call: Call, seconds: float) -> None:
         """Back off after a failed attempt of *call*. Return when it may be retried, after at least *seconds*."""
         self.running.discard(call)
         self.waits.pause(call, seconds)
-        await self._turn(call)
+        await self.turn(call)
 
     async def stop_at(self, call: Call, why: BaseException, *, note: bool = False) -> None:
         """Halt the run because of *call* and, if *note* is set, store the call's state. This never returns."""
@@ -271,9 +255,10 @@ class Conductor:
         if note:
             self.notes.add(call)
         call.cancelled_at = self._clock  # nothing more is stored about it
-        await self._turn(call)
+        await self.turn(call)
 
-    async def _turn(self, *calls: Call) -> Call:
+    async def turn(self, *calls: Call) -> Call:
+        """Wait until the conductor's task lets one of *calls* continue."""
         future: asyncio.Future[Call] = asyncio.get_running_loop().create_future()
         for call in calls:
             call.future = future
@@ -340,6 +325,7 @@ class Conductor:
 
     def poke(self) -> None:
         """Wake the conductor's task, starting it if necessary."""
+        self.was_poked = self.task is not None
         if self.task is None:
             self.task = asyncio.Task(self._conduct())  # bypass the task factory: this is not a branch
         elif self._poked is not None and not self._poked.done():
@@ -349,21 +335,26 @@ class Conductor:
 
     async def _conduct(self) -> None:
         try:
+            if await self._guarded(sequential.conduct(self), on_error=False):
+                return
             while self.has_work():
                 await self.rest.settle(replays=self.loaded and self.journal.wanted is not None)
-                try:
-                    acted = await self._act()
-                except (asyncio.CancelledError, GeneratorExit):
-                    raise
-                except BaseException as error:
-                    self.halt(error)
-                    acted = True
-                if acted:
+                if await self._guarded(self._act(), on_error=True):
                     self.rest.moved()
                 elif self.has_work():
                     await self._idle()
         finally:
             self.task = None
+
+    async def _guarded(self, action: Awaitable[bool], *, on_error: bool) -> bool:
+        """Return the result of *action*. If it raises, halt the run and return *on_error*."""
+        try:
+            return await action
+        except (asyncio.CancelledError, GeneratorExit):
+            raise
+        except BaseException as error:
+            self.halt(error)
+            return on_error
 
     def has_work(self) -> bool:
         """Whether the task is needed."""
@@ -394,7 +385,7 @@ class Conductor:
         if self.halted is not None:
             return await self._wind_down(self.halted)
         if not self.loaded:
-            self._open(await self.store.load(self.run))
+            self.open(await self.store.load(self.run))
             return True
         if self._look_up() or await self._release():
             return True
@@ -483,9 +474,10 @@ class Conductor:
             self._clock = step.seen or self._clock
             if step.state == "failed":
                 self.failed.append(call)
+                self.tree.upsets += 1
             elif not call.taken_up and step.identity and "result" in step.identity:
                 self.run.result = step.identity["result"]
-        if isinstance(call, OrderedEvent):
+        if not call.is_action and isinstance(call, OrderedEvent):
             call.fire()
             return
         assert call.receiver is not None
@@ -551,10 +543,11 @@ class Conductor:
             if not call.waits:
                 identity["key"] = self.keys.of(call.replaces, call.name)
         elif not call.waits:
-            step = call.stored
+            step = call.step
+            assert step is not None
             number = step.number if call.item is None else call.use
-            use = Use(step.name, number, call.item, call.lineage.name, call.turn, call.digest, step.place)
-            identity["key"] = key = self.keys.take(use)
+            key = self.keys.take(step.name, number, call.item, call.lineage.name, call.turn, call.digest, step.place)
+            identity["key"] = key
             if call.kind == "transaction" and key in self.keys.superseded:
                 remedy = "compensate this step too, or make it write job.step_key() to a unique column"
                 log.warning(

@@ -95,6 +95,8 @@ async def _until_still(conductor: Conductor) -> None:
     tree, since = conductor.tree, time.monotonic()
     if conductor.task is not None or tree.others or conductor.has_work():
         conductor.poke()
+    elif not (conductor.running or conductor.outliving or tree.has_cut_threads):
+        return
     while True:
         if not conductor.unwinding.begun:
             since = time.monotonic()

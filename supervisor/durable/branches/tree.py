@@ -13,7 +13,8 @@ from __future__ import annotations
 import asyncio
 import re
 import threading
-from collections.abc import Callable, Coroutine, Generator, Iterator
+from collections import defaultdict
+from collections.abc import Callable, Coroutine, Generator, Iterator, Sequence
 from concurrent.futures import Executor, Future
 from hashlib import blake2b
 from types import coroutine
@@ -63,12 +64,12 @@ class Lineage:
 
     def __init__(self, name: str) -> None:
         self.name = name
-        self.uses: dict[str, int] = {}
+        self.uses: defaultdict[str, int] = defaultdict(int)
         self.calls = 0
 
     def use(self, name: str) -> int:
         """Count a use of *name*, and return its number."""
-        turn = self.uses[name] = self.uses.get(name, 0) + 1
+        turn = self.uses[name] = self.uses[name] + 1
         return turn
 
 
@@ -172,8 +173,10 @@ class Tree:
     """Whether any branch may have awaited something unknown to the journal."""
     has_branched = False
     """Whether the application has started a branch. Unlike `alone`, this does not depend on how fast that is."""
-    cancels = 0
-    """How many of its tasks were cancelled."""
+    upsets = 0
+    """How many of its tasks were cancelled, plus how many errors of calls were delivered."""
+    alarms: Sequence[object] = ()
+    """The application's own timers, which may keep the job on its worker. A strict run tracks none."""
     over = False
     """Whether the handler has ended."""
 

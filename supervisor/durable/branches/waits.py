@@ -119,6 +119,8 @@ class Waits:
                 found, self._look_at = [], 0.0  # another wait may have been first, and messages need a query
             if self._look_at <= now and not found:
                 found = await self._look([*self.open, *(call for call in self.timers if call in self._told)])
+        if not (found or expired):
+            return []
         found += [(timer, WaitAnswer("failed", None, now - timer.due, None)) for timer in expired]
         over: list[Call] = []
         by_arrival, least = any(_rank(*one) for one in found), math.inf

@@ -12,12 +12,15 @@ import asyncio
 import inspect
 import re
 import threading
+from collections import defaultdict
 from collections.abc import Callable, Coroutine, Sequence
-from functools import partial
+from functools import lru_cache, partial
+from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
 
 from supervisor import compatibility
 from supervisor.adapters.operation import drive, drive_async
+from supervisor.durable.branches import sequential
 from supervisor.durable.branches.conductor import Conductor
 from supervisor.durable.branches.tree import Branch, here, running, upwards
 from supervisor.durable.calls.missing_await import Unawaited
@@ -46,6 +49,7 @@ T = TypeVar("T")
 _BREATH: Final = 200
 """A replay yields the event loop to other jobs after this many calls."""
 
+_check_known_key: Final = lru_cache(1024)(check_key)  # most jobs use the same few names
 
 log = get_logger("worker")
 
@@ -76,6 +80,7 @@ class StepCaller:
         self.host = host
         self.run = conductor.run
         self.in_workflow = self.run.handler is not None and self.run.handler.is_workflow
+        self.is_traced = host.is_traced
         self.calls = conductor.calls
         self._tree = conductor.tree
         self.unawaited = Unawaited(self.conductor)
@@ -87,7 +92,7 @@ class StepCaller:
         """Errors that every retry would raise again, each with advice for the operator."""
         self._names: set[str] = set()  # the names that have been validated
         self._keys = conductor.keys
-        self._uses: dict[tuple[object, str | None], int] = {}
+        self._uses: defaultdict[tuple[object, str | None], int] = defaultdict(int)
         self._first_users: dict[str, str] = {}  # for each name of a renamed step, the first step that declared it
 
     # ---- names and keys
@@ -149,17 +154,17 @@ class StepCaller:
 
     def _count(self, name: object, item: int | str | None) -> int:
         """Count a use of *name* for *item* across all branches, and return its number."""
-        counted = name, item_text(item)
+        counted = name, None if item is None else item_text(item)
         with _COUNTING:
-            use = self._uses[counted] = self._uses.get(counted, 0) + 1
+            use = self._uses[counted] = self._uses[counted] + 1
         return use
 
     # ---- outcomes
 
     def ask(self, call: Call) -> Procedure:
         """Return when *call* is delivered, or when its function may run."""
-        if not self.conductor.at_once(call):
-            yield self.conductor.ask(call)
+        if (turn := sequential.at_once(self.conductor, call)) is not None:
+            yield turn
         elif call.delivered and call.lineage.calls % _BREATH == 0 and self.is_on_loop():
             yield asyncio.sleep(0)
 
@@ -189,7 +194,8 @@ class StepCaller:
     ) -> Call:
         """Validate, create and number a call in the current branch."""
         if type(name) is not str or name not in self._names:
-            self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
+            check = _check_known_key if type(name) is str else check_key
+            self._checked(str(name)[:100], check, "its name", name, MAX_STEP_NAME_BYTES)
             if name in (TIMER, BRANCH_END):
                 self.refuse(name, "this name is reserved for internal use. Choose a different name")
             if self._tree.renames and name in self._tree.renames:
@@ -198,12 +204,14 @@ class StepCaller:
         self._check_place(name)
         if self.unawaited.thrown_away is not None and (missing := self.unawaited.error()) is not None:
             self.refuse(missing.step, missing.reason)
-        return self._call_of(self._branch(name), name, kind, args, function, self._item(name, item))
+        branch = self._branch(name)
+        return self._call_of(branch, name, kind, args, function, None if item is None else self._item(name, item))
 
     def _call_of(
         self, branch: Branch, name: str, kind: str, args: tuple[Any, ...], function: Any, item: int | str | None
     ) -> Call:
-        branch.becomes_durable()
+        if branch.background or not branch.durable:
+            branch.becomes_durable()
         key = branch.keys.pop(f"{name}\0{item}", None) or branch.keys.pop(name, None) if branch.keys else None
         if key is None and function is not None and self._keys.were_taken:
             self._check_keys_above(branch, name, item)
@@ -234,7 +242,7 @@ class StepCaller:
 
     def _check_place(self, name: str) -> None:
         outer = inside_step.get()
-        if isinstance(outer, Call) and outer.branch.tree is self._tree:
+        if outer is not None and isinstance(outer, Call) and outer.branch.tree is self._tree:
             self.reject(
                 name,
                 f"it was called inside step {outer.name!r}, but steps cannot be nested. Call it from the handler "
@@ -259,6 +267,8 @@ class StepCaller:
         """Return the branch that is calling the step *name*."""
         tree = self._tree
         key = (threading.get_ident() == tree.loop_thread and asyncio.current_task(tree.loop)) or here()
+        if key is tree.root.task:
+            return tree.root
         branch = running.get(key) or running.get(threading.get_ident())
         if branch is not None and branch.tree is tree:
             return branch
@@ -367,7 +377,8 @@ class StepCaller:
         """Execute *procedure* on behalf of the branch that awaits *call*."""
         self.unawaited.begun(call)
         receiver = call.receiver = self._branch(call.name)
-        receiver.becomes_durable()
+        if receiver.background or not receiver.durable:
+            receiver.becomes_durable()
         if receiver.is_spawned:
             receiver.latest = call
         self._receives(call)
@@ -392,4 +403,4 @@ class StepCaller:
 
 
 def _awaitable(what: Any) -> Any:
-    return what.on_loop() if isinstance(what, UserCall) else what
+    return what if type(what) is CoroutineType or not isinstance(what, UserCall) else what.on_loop()

@@ -26,38 +26,33 @@ class Unawaited:
     """Tracks the coroutines of a run's calls until they start."""
 
     def __init__(self, conductor: Conductor) -> None:
-        self._of = conductor
+        self._run = conductor.run
+        self._tree = conductor.tree
         self._open = conductor.tree.unawaited
         self.thrown_away: Call | None = None
 
     def add(self, call: Call, coroutine: Coroutine[Any, Any, Any]) -> None:
         """Track *coroutine*, which is being returned to the handler for *call*."""
         call.coroutine_id = key = id(coroutine)
-        self._open[key] = (call, self._upsets, weakref.ref(coroutine, partial(self._gone, key)))
+        self._open[key] = (call, self._tree.upsets, weakref.ref(coroutine, partial(self._gone, key)))
 
     def begun(self, call: Call) -> None:
         """Stop tracking the coroutine of *call*, which has started."""
         self._open.pop(call.coroutine_id, None)
 
-    @property
-    def _upsets(self) -> int:
-        return len(self._of.failed) + self._of.tree.cancels
-
     def _gone(self, key: int, _: object) -> None:
         call, upsets, _ = self._open.pop(key, (None, 0, None))
-        if call is not None and upsets == self._upsets and running.get(here()) is call.branch:
+        if call is not None and upsets == self._tree.upsets and running.get(here()) is call.branch:
             self.thrown_away = self.thrown_away or call
 
     def error(self, *, at_the_end: bool = False) -> InvalidStep | None:
         """Return the error for a missing `await`, if any. With *at_the_end*, undiscarded coroutines count too."""
         call = self.thrown_away
         if call is None and at_the_end and self._open:
-            call = next((one for one, upsets, _ in list(self._open.values()) if upsets == self._upsets), None)
+            call = next((one for one, upsets, _ in list(self._open.values()) if upsets == self._tree.upsets), None)
         if call is None:
             return None
-        return InvalidStep(
-            self._of.run.job.kind, call.name, "it never ran: in an async handler, write `await` before it"
-        )
+        return InvalidStep(self._run.job.kind, call.name, "it never ran: in an async handler, write `await` before it")
 
     def close(self) -> None:
         """Close the coroutines that never started, so that Python does not warn about them."""

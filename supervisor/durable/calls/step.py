@@ -33,7 +33,7 @@ from supervisor.durable.calls.stream import trying
 from supervisor.durable.journal.call import UNSTORABLE, Call, Procedure, Unsure
 from supervisor.durable.values import stored_errors
 from supervisor.durable.values.forms import ANYTHING, misuse_of
-from supervisor.durable.values.losses import PLAIN_DATA, first_loss, first_type_change
+from supervisor.durable.values.losses import PLAIN_DATA, first_loss, first_type_change, is_same_plain_data
 from supervisor.errors import InvalidStep, StepTimeout
 from supervisor.model.annotations import inspected
 from supervisor.model.backoff import Backoff, BackoffFunction, evaluate
@@ -70,19 +70,21 @@ class StepFunction:
         """Return the step's value, or raise its error."""
         call, conductor = self.call, self.steps.conductor
         yield from self.steps.ask(call)
-        value = None
+        value, is_replayed = None, call.delivered
         while not call.delivered:
             value = yield from self._try()
-        if call.stored.state == "failed":
+        step = call.step
+        assert step is not None
+        if step.state == "failed":
             raise self.steps.error_of(call)
         if call.compensation is not None and self.steps.host.steps.in_test:
             self._check_compensation(call.compensation)
-        if self.form is ANYTHING and (call.stored.value or "null")[0] in '{["':
+        if self.form is ANYTHING and (step.value or "null")[0] in '{["':
             self.steps.untyped = (call.label, getattr(self.function, "__name__", "its function"))
-        if value is not None:
+        if not is_replayed:
             return value
         try:
-            return self.form.decode(call.stored.value or "null")
+            return self.form.decode(step.value or "null")
         except Unstorable as error:
             again = preview_retry(self.steps.run.job.id, call.label)
             unfit = call.unanswered(self.steps.run.job, f"{error}. Change the type back, or preview a retry: {again}")
@@ -198,6 +200,8 @@ class StepFunction:
             except Unstorable as error:
                 refusal = Unstorable(f"{error}. {PLAIN_DATA}") if isinstance(error, Unfit) else error
                 continue
+            if is_same_plain_data(value, read):
+                return text, read
             if self.steps.in_workflow and (change := first_type_change(value, read)) is not None:
                 refusal = Unstorable(change)
                 continue
@@ -266,9 +270,12 @@ class Invocation(UserCall):
 
     async def on_loop(self) -> Any:
         """Call the function in the task of its branch. A synchronous function runs in a thread."""
-        call, function = self.of.call, self.function
+        of, call, function = self.of, self.of.call, self.function
+        is_bare = of.timeout_s is None and of.steps.run.ends_on is None and not (of.steps.is_traced or call.in_series)
         outer = inside_step.set(call)
         try:
+            if is_bare and call.kind == "step" and _is_async_def(function):  # none of the blocks below applies
+                return await self.one.awaited(function(*of.args))
             with self.of.steps.host.span(self.what, call.name, call.stored.number):
                 async with self._guard(()):
                     if call.in_series and not call.only_asks and _is_async(function):
@@ -394,8 +401,12 @@ def is_out_of_time() -> bool:
     return isinstance(step, Call) and step.is_overdue()
 
 
+def _is_async_def(function: Callable[..., Any]) -> bool:
+    return type(function) is FunctionType and bool(function.__code__.co_flags & inspect.CO_COROUTINE)
+
+
 def _is_async(function: Callable[..., Any]) -> bool:
-    if type(function) is FunctionType and function.__code__.co_flags & inspect.CO_COROUTINE:
+    if _is_async_def(function):
         return True  # the usual case, at a third of the cost
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
 

@@ -194,7 +194,7 @@ def _note_sets(ending: WatchedBranch) -> None:
 
 def _task_ended(branch: WatchedBranch, coro: Coroutine[Any, Any, Any], task: asyncio.Task[Any]) -> None:
     tree = branch.tree
-    tree.cancels += task.cancelled()
+    tree.upsets += task.cancelled()
     tree.unawaited.pop(id(coro), None)
     coro.close()  # a task that is cancelled at once has not begun it
     tree.ended(branch)

@@ -6,9 +6,9 @@ Elsewhere: the base class (branches/conductor.py).
 from __future__ import annotations
 
 import threading
-from collections.abc import Awaitable, Sequence
-from functools import cached_property
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable, Sequence
+from functools import cached_property, lru_cache
+from typing import TYPE_CHECKING, Any
 
 from supervisor.durable.branches.conductor import Conductor, T
 from supervisor.durable.branches.interruptions import Interruption
@@ -31,6 +31,11 @@ if TYPE_CHECKING:
     from supervisor.model.outcome import Outcome
 
 
+@lru_cache(1024)
+def _unversioned_code(function: Callable[..., Any]) -> str:
+    return code_digest.code_of(function) if code_digest.patch.on else code_of_version(1, strict=False)
+
+
 class InferredConductor(Conductor):
     """Schedules the calls of a run that is not strict."""
 
@@ -41,12 +46,13 @@ class InferredConductor(Conductor):
 
     def _journal_of(self, steps: Sequence[StoredStep]) -> InferredJournal:
         assert self.run.handler is not None
-        version = self.run.handler.version or (None if code_digest.patch.on else 1)
-        code = code_digest.code_of(self.run.handler.fn) if version is None else code_of_version(version, strict=False)
+        version = self.run.handler.version
+        code = code_of_version(version, strict=False) if version else _unversioned_code(self.run.handler.fn)
         return InferredJournal(self.tree, steps, code, self.tree.blind)
 
-    def _open(self, rows: Sequence[StoredStep]) -> None:
-        super()._open(rows)
+    def open(self, rows: Sequence[StoredStep]) -> None:
+        """Create the journal. In a job without steps, it starts with the events that the run has had so far."""
+        super().open(rows)
         for moment in () if self.calls.replayed or self.tree.early is None else self.tree.early.moments:
             calls = [*map(BranchEnd, moment.ends), *moment.timers]  # a timeout that fired first would hide an end
             followers = [*map(BranchEnd, moment.followers)]
@@ -82,7 +88,7 @@ class InferredConductor(Conductor):
     def number(self, call: Call) -> None:
         """Add *call* to the journal, unless a timeout may have made release 0.2.0 skip it."""
         super().number(call)
-        if self.journal.has_numbered_left and not self.journal.begun_by_0_2:
+        if self.journal.has_steps and self.journal.has_numbered_left and not self.journal.begun_by_0_2:
             refuse_under_time_limit(call, self.waits.timers)
 
     @cached_property

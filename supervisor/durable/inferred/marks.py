@@ -9,7 +9,8 @@ Elsewhere: the tasks (branch_tasks.py); steps of tasks that cannot be distinguis
 """
 
 from asyncio import iscoroutine
-from dataclasses import dataclass, field
+from collections.abc import Collection
+from functools import cached_property
 from types import MethodType
 from typing import Any, Final
 
@@ -40,7 +41,6 @@ def arguments_of(coro: Any) -> list[object]:
     return [] if frame is None else list(frame.f_locals.values())
 
 
-@dataclass
 class BlindSpots:
     """The ways in which the order of a run's tasks may differ from earlier runs.
 
@@ -48,20 +48,23 @@ class BlindSpots:
         marks: The marks shared by tasks with different arguments, because they came from a set or a generator.
         sets: Whether a set from `asyncio.wait` may hold several tasks of a third-party factory, whose hashes are not
             deterministic.
-        races: The callbacks of `asyncio.wait` for which the first of two such tasks has finished. Each set then holds
-            only one task.
     """
 
-    marks: set[str] = field(default_factory=set)
-    sets: bool = False
-    races: set[object] = field(default_factory=set)
+    marks: Collection[str] = ()
+    sets = False
+
+    @cached_property
+    def races(self) -> set[object]:
+        """The callbacks of `asyncio.wait` for which the first of two such tasks has finished. Each set then has one."""
+        return set()
 
 
 class TaskMarks:
     """Assigns marks to the tasks of one run."""
 
     def __init__(self, blind: BlindSpots) -> None:
-        self._blind = blind
+        self._shared: set[str] = set()
+        blind.marks = self._shared
         self._among: object = None
         self._by_id: dict[int, tuple[str, int]] = {}
         self._first: dict[str, list[int]] = {}
@@ -77,7 +80,7 @@ class TaskMarks:
         mark, ordinal = _next(parent, coro)
         objects = [id(one) for one in arguments_of(coro) if type(one) not in (str, int, float, bytes)]
         if self._first.setdefault(label_of(coro) + mark, objects) != objects:
-            self._blind.marks.add(mark)
+            self._shared.add(mark)
         return mark, ordinal
 
 

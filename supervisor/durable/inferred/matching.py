@@ -38,7 +38,7 @@ class InferredJournal(Journal):
     def __init__(self, tree: Tree, steps: Sequence[StoredStep], code: str, blind: BlindSpots) -> None:
         super().__init__(tree, steps, code)
         self._blind = blind
-        self._numbered = NumberedSteps(tree, steps) if any(step.origin is None for step in steps) else None
+        self._numbered = NumberedSteps(tree, steps) if steps and any(one.origin is None for one in steps) else None
         self.out_of_turn = False
         """Whether threads have acquired a `threading.Lock` in a different order than in earlier runs."""
         self._displaced: set[tuple[str, str]] = set()  # (name, digest) of steps matched despite other arguments
@@ -113,9 +113,8 @@ class InferredJournal(Journal):
         return self.has_numbered_left or any(name in lineages_of(one.origin.branch) for one in self.to_come())
 
     def _take(self, call: Call, entry: Entry) -> bool:
-        is_guess = (
-            call.is_action and entry.item is None and any(mark in entry.origin.branch for mark in self._blind.marks)
-        )
+        marks = self._blind.marks if call.is_action and entry.item is None else ()
+        is_guess = marks and any(mark in entry.origin.branch for mark in marks)
         if is_guess and is_partial(call.digest) and self._has_unequal_twin(entry):
             raise Unsure(
                 entry.step,

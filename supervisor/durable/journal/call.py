@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from supervisor.db.schema.constants import BRANCH_END_STEP, TIMER_STEP
 from supervisor.durable.journal.origin import NO_DIGEST
-from supervisor.durable.queries.steps import StoredStep, step_of
+from supervisor.durable.queries.steps import Identity, StoredStep
 from supervisor.errors import InvalidStep
 from supervisor.model.steps import MAX_STEP_BYTES, WAITS
 from supervisor.runtime.suggestions import quoted
@@ -38,6 +38,41 @@ TIMERS_PER_CALL: Final = 1000
 
 Procedure: TypeAlias = Generator[Any, Any, Any]
 """A generator that executes a call, on the event loop or in a thread. It yields coroutines and `Invocation`s."""
+
+
+def step_of(
+    name: str,
+    number: int,
+    place: int,
+    kind: str,
+    state: str,
+    value: str | None,
+    failures: int,
+    origin: str | None,
+    seen: int | None,
+    again: str | None,
+    identity: Identity | None,
+) -> StoredStep:
+    """Return a row without the fields that only the database sets. Faster than `StoredStep`; each step needs three."""
+    row = (
+        name,
+        number,
+        place,
+        kind,
+        state,
+        value,
+        failures,
+        origin,
+        seen,
+        again,
+        None,
+        None,
+        None,
+        None,
+        None,
+        identity,
+    )
+    return tuple.__new__(StoredStep, row)
 
 
 class Call:
@@ -117,7 +152,7 @@ class Call:
     def __init__(self, branch: Branch, name: str, kind: str, digest: str = NO_DIGEST) -> None:
         self.branch = branch
         self.name = name
-        self.family = branch.tree.family_of(name)
+        self.family = branch.tree.family_of(name) if branch.tree.renames else name
         self.kind = kind
         self.digest = digest
         self.waits = kind in WAITS
@@ -140,9 +175,10 @@ class Call:
 
     def ends(self, state: str, value: str | None, ran_s: float, error_text: str | None = None) -> None:
         """Set the outcome of the call, or of one attempt."""
-        step = self.stored
+        step = self.step
+        assert step is not None
         seen = None if self.cancelled_at is None else step.seen
-        self.step = step_of(*step[:4], state, value, step.failures, step.origin, seen, identity=step.identity)
+        self.step = step_of(*step[:4], state, value, step.failures, step.origin, seen, None, step.identity)
         self.ran_s, self.error_text = ran_s, error_text
 
     def take_up(self, read_at: float) -> float:
@@ -160,7 +196,7 @@ class Call:
             elif step.state == "begun":  # the process died during the step, or the step was cancelled
                 seconds = self.find_after or 0.0
         self.taken_up = True
-        self.step = step_of(*step[:4], "begun", None, step.failures, step.origin, identity=step.identity)
+        self.step = step_of(*step[:4], "begun", None, step.failures, step.origin, None, None, step.identity)
         self.pause_s = None
         return seconds
 

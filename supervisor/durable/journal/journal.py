@@ -16,12 +16,13 @@ from __future__ import annotations
 import heapq
 import re
 import time
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from itertools import product
 
 from supervisor import compatibility
 from supervisor.durable.branches.tree import Tree
-from supervisor.durable.journal.call import CANCELLED, TIMER, Call, Unsure, label_of
+from supervisor.durable.journal.call import CANCELLED, TIMER, Call, Unsure, label_of, step_of
 from supervisor.durable.journal.origin import (
     FORGOTTEN,
     OUT_OF_TURN,
@@ -33,7 +34,7 @@ from supervisor.durable.journal.origin import (
 )
 from supervisor.durable.journal.outdated import has_other_arguments, is_shared, may_depend_on
 from supervisor.durable.journal.versions import is_version
-from supervisor.durable.queries.steps import Identity, StoredStep, step_of
+from supervisor.durable.queries.steps import Identity, StoredStep
 from supervisor.durable.values.stored_errors import ONLY_TEXT
 from supervisor.model.items import wholes_of
 from supervisor.model.new_job import NewJob
@@ -102,10 +103,14 @@ class Journal:
         self._code = code
         self.read_at = time.monotonic()
         self.size = len(steps)
+        self.has_steps = bool(steps)
+        """Whether earlier runs recorded steps. Otherwise no call can match one."""
+        self.lacks_version = not steps and is_version(code)
+        """Whether the handler has a version that no step has recorded yet."""
         self.count = 0
         self.last_place = 0
         """The `place` of the latest step that the handler has called."""
-        self._numbers: dict[str, int] = {}
+        self._numbers: defaultdict[str, int] = defaultdict(int)
         self._entries: list[Entry] = []
         self._by_origin: dict[tuple[str, str, int], Entry] = {}
         self._with_other_arguments: dict[tuple[str, str | None, str], StoredStep] = {}
@@ -123,13 +128,15 @@ class Journal:
         """The recorded name of a step that was matched to a call with a different name."""
         self._renamed = 0  # how many of the tree's renames are applied
         self._first = 0  # the replay no longer waits for entries before this index
+        self.wanted = self._entries[0] if self._entries else None
+        """The first recorded step that this run has not called yet, or None once the replay has caught up."""
         self._due: list[tuple[float, int, int, Call]] = []
 
     def _learn(self, step: StoredStep) -> None:
         self.count = max(self.count, step.place, step.seen or 0)
         if step.kind != "branch" and step.name != TIMER:
             self.last_place = step.place
-        self._numbers[step.name] = max(step.number, self._numbers.get(step.name, 0))
+        self._numbers[step.name] = max(step.number, self._numbers[step.name])
         if step.origin not in self._without_entry:
             self._entries.append(entry := Entry(step))
             self._by_origin[entry.origin.branch, entry.name, entry.origin.turn] = entry
@@ -143,11 +150,6 @@ class Journal:
     def keeps(self, point: str) -> bool:
         """Return whether this job keeps the old behaviour for *point* (see compatibility.py)."""
         return self.begun_by_0_2 or compatibility.keeps(point, self.kind)
-
-    @property
-    def lacks_version(self) -> bool:
-        """Whether the handler has a version that no step has recorded yet."""
-        return not self.size and is_version(self._code)
 
     # ---- matching calls to recorded steps
 
@@ -188,7 +190,8 @@ class Journal:
                 return False
             if call.item is None and (one.name, one.origin.digest) == (call.family, call.digest):  # only reordered
                 return False
-        entry.open, call.replaces, call.announced = False, step, True
+        self._close(entry)
+        call.replaces, call.announced = step, True
         del self._by_origin[branch, entry.name, entry.origin.turn]
         self._item_uses.discard((entry.name, str(entry.item), entry.use))
         return True
@@ -291,7 +294,7 @@ class Journal:
     def _take(self, call: Call, entry: Entry) -> bool:
         if call.jobs is not None and entry.step.kind == "jobs" and entry.step.origin:
             self._order_jobs(call, call.jobs, entry)
-        entry.open = False
+        self._close(entry)
         late = entry.passed and call.kind == "branch"  # as after a retry of its last step; it gets a new place
         return self._give(call, entry.step._replace(seen=None) if late else entry.step)
 
@@ -327,10 +330,12 @@ class Journal:
         name, lineage = call.name, call.lineage
         while (lineage.name, call.family, call.turn) in self._by_origin:  # another branch has that step, and its key
             call.turn = lineage.use(call.family)
-        number = number or self._numbers.get(name, 0) + 1
-        self._numbers[name] = max(number, self._numbers.get(name, 0))
+        highest = self._numbers[name]
+        if (number := number or highest + 1) > highest:
+            self._numbers[name] = number
         self.size += 1
-        self.next_count()
+        self.count += 1
+        self.lacks_version = False
         if call.is_action:
             self.last_place = call.branch.last_place = self.count
         origin = f"{call.turn} {call.digest} {self._code} {lineage.name}"
@@ -347,23 +352,28 @@ class Journal:
             identity["bound"] = call.bound
         if call.job_digests:
             identity["jobs"] = list(call.job_digests)
-        call.step = step_of(name, number, self.count, call.kind, "begun", None, 0, origin, identity=identity)
+        call.step = step_of(name, number, self.count, call.kind, "begun", None, 0, origin, None, None, identity)
         return identity
 
     def now(self) -> float:
         """Return the Unix time. It never decreases, even if the job last ran on a machine with a different clock."""
-        self._time = max(self._time, round(time.time() * 1e6) / 1e6)
+        if (now := round(time.time() * 1e6) / 1e6) > self._time:
+            self._time = now
         return self._time
 
     # ---- the order of delivery
 
-    @property
-    def wanted(self) -> Entry | None:
-        """The first recorded step that this run has not called yet, or None once the replay has caught up."""
-        entries = self._entries
-        while self._first < len(entries) and not entries[self._first].open:
-            self._first += 1
-        return entries[self._first] if self._first < len(entries) else None
+    def _close(self, entry: Entry) -> None:
+        entry.open = False
+        if entry is self.wanted:
+            self._advance()
+
+    def _advance(self) -> None:
+        """Move `wanted` to the next open entry."""
+        entries, first, size = self._entries, self._first + 1, len(self._entries)
+        while first < size and not entries[first].open:
+            first += 1
+        self._first, self.wanted = first, entries[first] if first < size else None
 
     def to_come(self) -> Iterator[Entry]:
         """Yield `wanted` and the later recorded steps that this run has not called yet."""
@@ -383,7 +393,7 @@ class Journal:
     def pass_over(self) -> None:
         """Stop waiting for `wanted`. A later call can still match it."""
         self._entries[self._first].passed = True
-        self._first += 1
+        self._advance()
 
     def next_count(self) -> int:
         """Allocate the next sequence number."""
@@ -400,7 +410,7 @@ class Journal:
             if "due" in identity and (call.kind == "sleep" or step.state == "failed"):
                 self._time = max(self._time, identity["due"])
             identity = identity | {"at": self.now()}
-        call.step = step_of(*step[:8], self.next_count(), again, identity=identity)
+        call.step = step_of(*step[:8], self.next_count(), again, identity)
 
     def _happened(self, call: Call) -> StoredStep:
         """Create a step for the end of a branch, or for a timeout that has fired."""

@@ -65,7 +65,9 @@ class Keys:
 
     def __init__(self, job: ClaimedJob) -> None:
         self._of_job = f"{job.id} {job.created_at:.6f}"
-        self._round, self._undone = round_of(job.headers), undone_steps(job.headers)
+        self._round, self._undone = (
+            (0, {}) if job.headers == "{}" else (round_of(job.headers), undone_steps(job.headers))
+        )
         self.formers: dict[str, list[str]] = {}
         """The earlier names of renamed steps."""
         self.by_number = BEGUN_BY_HEADER in job.headers
@@ -88,9 +90,14 @@ class Keys:
         """Return the key of *step*, now named *name*. It is derived if an earlier release did not record it."""
         return (step.identity or {}).get("key") or self._by_turn(Use.of(step)._replace(name=name))
 
-    def take(self, use: Use) -> str:
-        """Choose the key of a new step."""
-        self._used.add(key := self._choose(use))
+    def take(
+        self, name: str, number: int, item: int | str | None, branch: str, turn: int, digest: str, place: int
+    ) -> str:
+        """Choose the key of a new step. The arguments are the fields of `Use`."""
+        is_by_turn = item is None and not (self._past or self._undone or self.by_number)
+        if not is_by_turn or (key := self._made(name, branch, turn)) in self._used:
+            key = self._choose(Use(name, number, item, branch, turn, digest, place))
+        self._used.add(key)
         return key
 
     def ahead(self, use: Use) -> str:
@@ -155,7 +162,7 @@ class Keys:
         return self._made(use.name, use.branch, use.turn)
 
     def _made(self, name: str, branch: str, turn: int, apart: str = "") -> str:
-        names = self.names_of(name)  # a lost call may have used the key of the oldest name
+        names = self.names_of(name) if self.formers else (name,)  # a lost call may have used the oldest name's key
         where = f"round {self._round}{branch} " if self._round or branch else ""
         if undone := self._undone:
             follow_ups = [str(by) for one in names if (by := undone_by(undone, one, branch, turn)) is not None]

@@ -67,7 +67,8 @@ class Notes:
 
     def of(self, call: Call) -> StepNote:
         """Build the update for *call*. A finished attempt is reported in only one update."""
-        job, step = self._run.job, call.stored
+        job, step = self._run.job, call.step
+        assert step is not None
         pause_s = call.pause_s if call.pause_s is not None or step.state != "failed" else step.left_s
         note = tuple.__new__(StepNote, (job.id, job.token, step, call.error_text, call.ran_s, pause_s))
         call.ran_s = call.error_text = None
@@ -79,7 +80,7 @@ class Notes:
         if not calls or self._run.finished:
             return
         if self.streams is None:
-            await self._store.store(self._run, [self.of(call) for call in calls])
+            await self._store.store(self._run, [*map(self.of, calls)])
         else:
             await self._store_behind(self.streams, calls)
 

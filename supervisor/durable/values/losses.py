@@ -23,6 +23,17 @@ PLAIN_DATA: Final = (
 )
 
 
+def is_same_plain_data(value: Any, read: Any) -> bool:
+    """Return whether both are scalars, lists and dicts of the same types. The checks below find nothing in those."""
+    kind = type(value)
+    if kind is not type(read) or kind not in (list, dict):
+        return kind is type(read) and kind in _SCALARS
+    if kind is dict:
+        value, read = [*value, *value.values()], [*read, *read.values()]
+    kinds = [*map(type, value)]
+    return kinds == [*map(type, read)] and (_SCALARS.issuperset(kinds) or all(map(is_same_plain_data, value, read)))
+
+
 def first_loss(value: object, read: object) -> str | None:
     """Describe the first loss between *value* and its round trip *read*, with a remedy. No data is quoted."""
     return next(_losses(value, read, "the value"), None)
