@@ -168,6 +168,7 @@ class ClaimLoop:
     def tick(self) -> None:
         """Log the counts of suppressed lines, and retry rejected results. Call it a few times a second."""
         self._results.log_suppressed()
+        self._results.count_committed()  # the loop may be waiting for the database
         if self._results.retry_set_aside():
             self._event.set()
 
@@ -279,6 +280,7 @@ class ClaimLoop:
         return self.executor.room()
 
     async def _round(self) -> None:
+        self._results.count_committed()
         if not self._session.id:
             await self._session.open()
         elif self._answer_lost or (time.monotonic() >= self._session.lease_until() and self._at_most_once()):

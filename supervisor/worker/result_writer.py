@@ -3,6 +3,7 @@
     add --> spent        --its cost is stored, then:
         --> done         --acknowledged together with the next claim--.
         --> with result  --acknowledged in a statement of their own---+--> counted, logged, off the scoreboard
+        --> committed    --stored by its handler's transaction--------+
         --> other        --settled------------------------------------'--> lease lost, or in doubt --> resolve_doubts
 
 Always true:
@@ -82,6 +83,7 @@ class ResultWriter:
         self._on_settled = on_settled
         self._spent: list[Run] = []
         self._done: list[Run] = []
+        self._committed: list[Run] = []
         self._with_result: list[Run] = []
         self._other: list[Run] = []
         self._pressing = False  # whether `_other` has more than suspended workflows
@@ -98,12 +100,12 @@ class ResultWriter:
     @property
     def waiting(self) -> int:
         """The number of pending results, excluding those set aside."""
-        return len(self._spent) + len(self._done) + len(self._with_result) + len(self._other)
+        return sum(map(len, (self._spent, self._done, self._committed, self._with_result, self._other)))
 
     @property
     def has_any(self) -> bool:
-        """Whether there is a reason for a round trip."""
-        return bool(self._done or self._other or self._with_result or self._spent or self._doubtful)
+        """Whether there is anything to store or to count."""
+        return bool(self._done or self._committed or self._other or self._with_result or self._spent or self._doubtful)
 
     @property
     def has_doubtful(self) -> bool:
@@ -166,10 +168,20 @@ class ResultWriter:
                 remedy="call job.set_result(value) before the transaction ends",
             )
         if run.finished:
-            self._count_done([run])
             self._job_log.done(run)
+            if outcome is _SUCCESS and run.result is None:  # if this worker dies, the scoreboard says the same
+                self._committed.append(run)
+                return
+            self._count_done([run])
         self._board.free(run.entry)
         self._counts.settled()
+
+    def count_committed(self) -> None:
+        """Count the runs that have finished their jobs in their own transactions, and take them off the scoreboard."""
+        if self._committed:
+            runs, self._committed = self._committed, []
+            self._count_done(runs)
+            self._forget(runs)
 
     def _line_up(self, run: Run, outcome: Outcome) -> None:
         if outcome.event == JobEvent.DONE:
