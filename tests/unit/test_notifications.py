@@ -34,6 +34,7 @@ class Heard:
         )
         self.notifications.is_paused = lambda queue: queue == "paused"
         self.notifications.on_gates.add(self._note("gates"))
+        self.notifications.on_waits.add(self._note("waits"))
         self.notifications.on_settings.add(self._note("settings"))
         self.notifications.on_look.add(self._note("look"))
 
@@ -65,6 +66,10 @@ def test_only_jobs_that_may_have_waited_for_each_other_count_as_a_flood(added_be
         heard.now += 0.003
         heard.of(queue="q", priorities=[0], at=heard.now - added_before_s)
     assert len(heard.counted) == counted
+
+
+def test_the_timers_of_waits_are_told_apart_from_others() -> None:
+    assert Heard().of(queue="", priorities=[], at=NOW, gate=True, wait=True) == [("waits", NOW)]
 
 
 def test_a_suspect_that_is_due_gets_its_turn() -> None:

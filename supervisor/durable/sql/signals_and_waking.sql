@@ -14,6 +14,19 @@ language sql stable as $fn$
     select min(coalesce(s.until, {schema}.parked_at())) from {schema}.step s where s.job_id = p_id and s.state || '' = 'waiting'
 $fn$;
 
+-- announce_wait_timer: as announce_timer, for a timer of a wait that is due now. Internal.
+--
+-- A transaction sends one notification however often it calls this. "wait" lets supervisors batch a stream of these
+-- timers (parent/maintenance/timers.py).
+create or replace function {schema}.announce_wait_timer() returns void
+language plpgsql as $fn$
+begin
+    perform pg_notify({channel}, json_build_object(
+                'queue', '', 'priorities', '[]'::json, 'at', extract(epoch from now()), 'gate', true, 'wait', true)::text)
+      where exists (select from {schema}.waiting) and current_setting('pg_supervisor.notify', true) is distinct from 'off';
+end
+$fn$;
+
 -- add_wait_timers: add a timer for each of these jobs that waits for a signal, a message or child jobs, because that
 -- may have arrived before the job was suspended. Internal; called by move_jobs.
 create or replace function {schema}.add_wait_timers(p_ids bigint[]) returns void
@@ -22,7 +35,7 @@ begin
     {core.add_timer({step_gate}, {job_prefix} || i.id)} from unnest(p_ids) as i (id)
      where exists (select from {schema}.step s where s.job_id = i.id and s.state || '' = 'waiting' and s.kind <> 'sleep' offset 0);
     if found then
-        perform {schema}.announce_timer(now());  -- one notification for all of a transaction
+        perform {schema}.announce_wait_timer();
     end if;
 end
 $fn$;
@@ -265,7 +278,7 @@ begin
         end if;
     end loop;
     {core.add_timer({step_gate}, {signal_prefix} || p_name)};
-    perform {schema}.announce_timer(now());  -- one notification for all of a transaction
+    perform {schema}.announce_wait_timer();
     return true;
 end
 $fn$;

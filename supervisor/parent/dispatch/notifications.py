@@ -73,6 +73,8 @@ class Notifications:
         """Tells whether a queue is paused. Its new jobs then wake no worker."""
         self.on_gates: Callbacks[[float]] = Callbacks()
         """Called with a timer's time (epoch seconds) when blocked jobs must be checked."""
+        self.on_waits: Callbacks[[float]] = Callbacks()
+        """Called instead of `on_gates` for a signal, or for a workflow that has begun to wait."""
         self.on_look: Callbacks[[float]] = Callbacks()
         """Called when someone is viewing the running jobs, with the number of seconds to keep reporting them."""
         self.on_settings: Callbacks[[str, dict[str, Any]]] = Callbacks()
@@ -114,7 +116,7 @@ class Notifications:
             run = int(message["cancel"]), int(message["session"]), int(message["claims"])
             self._cancellations.heard(*run, kill_s, "overdue" in message)
         elif "gate" in message:
-            self.on_gates(float(message["at"]))
+            (self.on_waits if "wait" in message else self.on_gates)(float(message["at"]))
         elif "settings" in message:
             self.on_settings(str(message["queue"]), dict(message["settings"]))
         else:

@@ -64,6 +64,7 @@ class Maintenance:
         self._index_days = partial(history_indexes.run, links, builder, settings, periodic)
         self._reindexer = Reindexer(links, settings, common.database_url, periodic=periodic, idle=idle)
         dispatch.notifications.on_gates.add(self.timers.heard)
+        dispatch.notifications.on_waits.add(self.timers.heard_of_wait)
         self.timers.on_admitted.add(dispatch.jobs_admitted)
         common.kinds.on_foreign.add(self._soon.set)
         workers.fleet.on_recovered.add(self._recovered)

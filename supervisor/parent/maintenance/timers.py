@@ -8,6 +8,9 @@
 A timer (a row of `gate_note`) requests a check of a gate. All supervisors check, but only one at a time, and the others
 retry later. A finishing run admits the next job itself if it can, so most jobs with keys do not wait for a timer.
 
+If a signal arrives during a check or just after it, more are likely to follow, so the next check waits 20 ms for them.
+Their workflows then resume together and share their round trips. A notification about any other timer ends that pause.
+
 Always true: a failed or interrupted check loses nothing, because one statement deletes a timer and applies its effect.
 Checks are the batches of a chore (db/chores.py), so neither a burst nor a failing timer stalls the others.
 
@@ -34,6 +37,7 @@ from supervisor.parent.periodic import Periodic
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.clock import DbClock
 from supervisor.runtime.log import get_logger
+from supervisor.runtime.pauses import wait_at_most
 from supervisor.settings import Settings
 
 _MOST: Final = 200
@@ -41,6 +45,7 @@ _EACH_S: Final = 1.0
 _EACH_AT_REST_S: Final = 30.0
 _FOUND_S: Final = 0.05
 _LEAST_S: Final = 0.002
+_COLLECT_S: Final = 0.02
 _LOOKBACK_S: Final = 2.0
 _CHEAP_MS: Final = 5.0
 _DUTY: Final = 50
@@ -65,6 +70,7 @@ class TimerRunner:
         self.on_admitted: Callbacks[[]] = Callbacks()
         """Called after a check that admitted jobs."""
         self._now = asyncio.Event()
+        self._pressing = asyncio.Event()  # like `_now`, but not set for the timers of waits
         self._since = 0.0
         self._next_full = 0.0
         self._wait_s = _EACH_S
@@ -72,6 +78,11 @@ class TimerRunner:
 
     def heard(self, at: float) -> None:
         """Handle a notification about a timer at *at* (database time), which may be well in the past."""
+        self._pressing.set()
+        self.heard_of_wait(at)
+
+    def heard_of_wait(self, at: float) -> None:
+        """Do what `heard` does, for a timer that may be batched with others."""
         self._since = min(self._since, at)
         self._now.set()
 
@@ -81,11 +92,15 @@ class TimerRunner:
             self._wait_s = _EACH_S * random.uniform(0.9, 1.1)
             self._at_rest_s = 0.0
             self._now.clear()
+            self._pressing.clear()
             await self._periodic.run(self._look, "gates")
             rest_s = self._chore.rest_s
             await asyncio.sleep(rest_s)
-            if not self._chore.goes_on:
-                await self._idle.wait(self._now, max(0.0, self._wait_s - rest_s), self._at_rest_s)
+            if self._chore.goes_on:
+                continue
+            if self._now.is_set():
+                await wait_at_most(self._pressing, _COLLECT_S)
+            await self._idle.wait(self._now, max(0.0, self._wait_s - rest_s), self._at_rest_s)
 
     async def _look(self) -> None:
         began, clock = time.monotonic(), self._clock.now()
