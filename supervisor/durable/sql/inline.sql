@@ -14,6 +14,45 @@ exists (select from {schema}.step s
            and s.origin is not null and s.seen is null offset 0)
 
 
+-- lock_runs(session, ids, claims, progress, held): lock the rows of running jobs, and flag them as having steps.
+--
+-- Params   as in the function lock_runs. progress: an expression over the array position r.place. held: the variable
+--          that receives that function's result.
+declare
+    v_changed bigint[];  -- jobs that had no steps until now, plus v_anew
+    v_anew    bigint[];  -- jobs whose attempts and crashes are reset
+begin
+    select array_agg(r.place), array_agg(r.id) filter (where j.gated is not true or j.anew), array_agg(r.id) filter (where j.anew)
+      into $held, v_changed, v_anew
+      from (select $ids[place] as id, place from generate_series(1, cardinality($ids)) as place order by 1) r
+     cross join lateral (
+           select x.gated, (x.attempts > 1 or x.crashes > 0) and $progress as anew from {schema}.job x
+            where x.id = r.id and x.lease = $session and x.claims = $claims[r.place]
+              for no key update) j
+     where exists (select from {schema}.session s where s.id = $session and s.closed_at is null);
+    if v_anew is not null then
+        update {schema}.job j
+           set gated = true,
+               attempts = case when j.id = any (v_anew) then least(j.attempts, 1) else j.attempts end,
+               crashes = case when j.id = any (v_anew) then 0 else j.crashes end
+         where j.id = any (v_changed);
+    elsif v_changed is not null then
+        update {schema}.job j set gated = true where j.id = any (v_changed);
+    end if;
+end;
+
+
+-- kept_step(values, fits): the columns of the step `s` in history.steps, with its value only if `values` and `fits`.
+--
+-- A NUL is stored as the six characters of its escape, because PostgreSQL cannot query JSON that has one.
+s.name, s.number, s.kind, s.state,
+case when not ($values and $fits) then null
+     when strpos(s.value::text, E'\\u0000') = 0 then s.value
+     else regexp_replace(s.value::text, E'(\\\\\\\\)|(\\\\)(u0000)', E'\\1\\2\\2\\3', 'g')::json end as value,
+s.failures, s.last_error, s.began_at, s.ended_at, s.jobs, s.seen, s.follow_up, s.undone_at,
+case when s.item is not null and $values then s.identity -> 'item' end as item
+
+
 -- add_gated_rows(ids, due): a job with steps but no keys gets its row in `gated` only when a run fails or waits.
 if $ids is not null then
     insert into {schema}.gated (job_id, gate, due_at)
@@ -26,15 +65,26 @@ end if;
 --
 -- Uses     the variables of pass_notes.
 if {step_gate} = any (v_gates) then
-    perform {schema}.cancel_unwanted(array(
-        select distinct substr(n.key, 3)::bigint from unnest(v_gates, v_timer_keys) as n (gate, key)
-         where n.gate = {step_gate} and starts_with(n.key, {cancel_prefix})));
-    v_in := v_in || {schema}.pass_steps(array(
-        select distinct n.key from unnest(v_gates, v_timer_keys) as n (gate, key) where n.gate = {step_gate} and not starts_with(n.key, {cancel_prefix})),
-        v_jobs, case when looked = p_most then v_first end, v_aside);  -- the rest of a burst keeps its age
-    perform set_config('pg_supervisor.unreceived', {schema}.pass_unreceived(array(
-        select distinct substr(n.key, 3)::bigint from unnest(v_gates, v_timer_keys) as n (gate, key)
-         where n.gate = {step_gate} and starts_with(n.key, {job_prefix})))::text, true);
+    declare
+        v_unwanted bigint[];
+        v_waits    text[];
+        v_ids      bigint[];
+    begin
+        select array_agg(substr(n.key, 3)::bigint) filter (where starts_with(n.key, {cancel_prefix})),
+               array_agg(n.key) filter (where not starts_with(n.key, {cancel_prefix})),
+               array_agg(substr(n.key, 3)::bigint) filter (where starts_with(n.key, {job_prefix}))
+          into v_unwanted, v_waits, v_ids
+          from (select distinct n.key from unnest(v_gates, v_timer_keys) as n (gate, key) where n.gate = {step_gate}) n;
+        if v_unwanted is not null then
+            perform {schema}.cancel_unwanted(v_unwanted);
+        end if;
+        if v_waits is not null then  -- the rest of a burst keeps its age
+            v_in := v_in || {schema}.pass_steps(v_waits, v_jobs, case when looked = p_most then v_first end, v_aside);
+        end if;
+        if v_ids is not null then
+            perform set_config('pg_supervisor.unreceived', {schema}.pass_unreceived(v_ids)::text, true);
+        end if;
+    end;
 end if;
 
 

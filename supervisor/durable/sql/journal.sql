@@ -6,8 +6,9 @@
 --   a run waits --await_steps--> waiting --settle, event 'waiting'--> queued (signals_and_waking.sql)
 --
 -- What must hold   Every write by a run checks its session and fencing token, as an acknowledgement does.
---                  A job with steps has job.gated set, so that finishing it finds them (steps_ended) and other jobs pay
---                  nothing. It gets a row in the table gated only when a run ends without success (move_jobs).
+--                  A job with steps has job.gated set, so that finishing it finds them (take_steps, steps_ended) and
+--                  other jobs pay nothing. It gets a row in the table gated only when a run ends without success
+--                  (move_jobs).
 -- Rights           those of the caller, unless a function says otherwise.
 
 -- store_steps: record the steps that running jobs have begun, finished or seen the outcome of.
@@ -27,13 +28,12 @@ create or replace function {schema}.store_steps(
 ) returns setof integer
 language plpgsql {pinned_joins} as $fn$
 declare
-    v_now      timestamptz := clock_timestamp();
-    v_progress boolean[];
-    v_kept     integer[];
+    v_now   timestamptz := clock_timestamp();
+    v_kept  integer[];
+    v_place integer;
 begin
-    v_progress := array(select n.state = 'done' and n.kind <> 'branch' and n.ran_s is not null
-                          from unnest(p_states, p_kinds, p_ran_s) as n (state, kind, ran_s));
-    v_kept := {schema}.lock_runs(p_session, p_ids, p_claims, v_progress);
+    {durable.lock_runs(p_session, p_ids, p_claims,
+                       p_states[r.place] = 'done' and p_kinds[r.place] <> 'branch' and p_ran_s[r.place] is not null, v_kept)}
     if v_kept is null then
         return;
     end if;
@@ -60,7 +60,9 @@ begin
            signal = case when excluded.state = 'woken' then s.signal end,
            -- A retry checks all child jobs again. A finished step keeps only a few ids, for display.
            jobs = case when excluded.state = 'done' then s.jobs[1:11] else s.jobs end;
-    return query select unnest(v_kept);
+    foreach v_place in array v_kept loop  -- cheaper than a query
+        return next v_place;
+    end loop;
 end
 $fn$;
 
@@ -247,8 +249,7 @@ $fn$;
 -- kept_steps: each job's steps as JSON for the history. Internal; called by steps_ended.
 --
 -- Values   are kept only if the history keeps payloads, and only the first 16 MiB per job, since a column is limited to
---          1 GB. A NUL is stored as the six characters of its escape, because PostgreSQL cannot query JSON that has
---          one.
+--          1 GB.
 -- Plans    It declares `rows 1`, so that a join looks up the other side by id.
 create or replace function {schema}.kept_steps(p_ids bigint[], p_values boolean) returns table (id bigint, steps json)
 language plpgsql stable rows 1 as $fn$
@@ -256,12 +257,7 @@ begin
     return query
     select i.id,
            (select array_to_json(array_agg(k))
-              from (select s.name, s.number, s.kind, s.state,
-                           case when not p_values or sum(octet_length(s.value::text)) filter (where p_values) over earlier > 16777216 then null
-                                when strpos(s.value::text, E'\\u0000') = 0 then s.value
-                                else regexp_replace(s.value::text, E'(\\\\\\\\)|(\\\\)(u0000)', E'\\1\\2\\2\\3', 'g')::json end as value,
-                           s.failures, s.last_error, s.began_at, s.ended_at, s.jobs, s.seen, s.follow_up, s.undone_at,
-                           case when s.item is not null and p_values then s.identity -> 'item' end as item
+              from (select {durable.kept_step(p_values, coalesce(sum(octet_length(s.value::text)) filter (where p_values) over earlier, 0) <= 16777216)}
                       from (select {step_columns}, null::bigint as follow_up, null::timestamptz as undone_at from {schema}.step
                              union all
                             select {step_columns}, follow_up, undone_at from {schema}.past_step where follow_up is not null) s
@@ -272,7 +268,48 @@ begin
 end
 $fn$;
 
--- steps_ended: move the steps of successful jobs into their history rows. Internal; called by free_keys.
+-- take_steps: delete the steps of successful jobs, and return them for the history rows that are being inserted. Internal.
+--
+-- This spares steps_ended an update of the history, which must be planned for each call. It takes only simple journals:
+-- at most 32 KiB of steps, and no past steps, messages, streams or child jobs. steps_ended moves the others.
+-- Params   p_ids: jobs that the caller has deleted. p_all: an array that includes them. p_values: as in kept_steps.
+-- Returns  the result of kept_steps for each job that was taken, at the job's position in p_all.
+create or replace function {schema}.take_steps(p_ids bigint[], p_all bigint[], p_values boolean) returns json[]
+language plpgsql {pinned_joins} as $fn$
+declare
+    v_simple bigint[];
+    v_id     bigint;
+    v_steps  json;
+    v_all    json[];
+begin
+    v_simple := array(
+        select i.id from unnest(p_ids) as i (id)
+         where case when (select sum(400 + octet_length(s.name) + coalesce(octet_length(s.last_error), 0)
+                                     + case when p_values then coalesce(octet_length(s.value::text), 0) else 0 end)
+                            from {schema}.step s where s.job_id = i.id) <= 32768
+                    then not exists (select from {schema}.past_step s where s.job_id = i.id
+                                      union all select from {schema}.message m where m.job_id = i.id
+                                      union all select from {schema}.stream_part p where p.job_id = i.id
+                                      union all select from {schema}.job_after l where l.child = i.id offset 0) end);
+    if v_simple = '{}' then
+        return null;
+    end if;
+    for v_id, v_steps in
+        with gone as (
+            delete from {schema}.step s where s.job_id = any (v_simple)
+            returning {step_columns}, null::bigint as follow_up, null::timestamptz as undone_at)
+        select s.job_id, array_to_json(array_agg(k order by s.place, s.name, s.number))
+          from gone s cross join lateral (select {durable.kept_step(p_values, true)}) k
+         where s.kind <> 'branch'
+         group by s.job_id
+    loop
+        v_all[array_position(p_all, v_id)] := v_steps;
+    end loop;
+    return v_all;
+end
+$fn$;
+
+-- steps_ended: move the steps that take_steps has left into their history rows. Internal; called by free_keys.
 --
 -- Rights   those of its owner: a worker may only add to the history.
 create or replace function {schema}.steps_ended(p_ids bigint[]) returns void
@@ -293,7 +330,7 @@ begin
     execute 'update {schema}.history h
                 set steps = case when h.payload is null then k.steps else (select v.steps from {schema}.kept_steps(array[h.id], true) v) end
                from {schema}.kept_steps($1, false) k
-              where h.id = k.id and h.finished_at between $2 and $3'
+              where k.steps is not null and h.id = k.id and h.finished_at between $2 and $3'
       using p_ids, least(now(), v_now - interval '1 minute'), greatest(now(), v_now) + interval '1 hour';
     perform {schema}.delete_steps(p_ids);
 end

@@ -201,8 +201,9 @@ begin
                  where j.id = any (v_rest) and j.lease = p_session and j.claims = p_claims[width_bucket(j.id, p_ids)]
                 returning {job_as_history}, j.gated, j.started_at, p_took[width_bucket(j.id, p_ids)] as took),
             kept as (
-                insert into {schema}.history (finished_at, started_at, {history_columns})
-                select v_now, v_now - make_interval(secs => g.took), {g.history_columns}
+                insert into {schema}.history (finished_at, started_at, steps, {history_columns})
+                select v_now, v_now - make_interval(secs => g.took), {seam.steps_for_history(gone, g, p_ids, p_keep)},
+                       {g.history_columns}
                   from gone g where p_keep > 0)
             select v_acked || coalesce(array_agg(g.id), '{}'), v_gated || array_agg(g.id) filter (where g.gated),
                    v_started || array_agg(g.started_at) filter (where g.gated)

@@ -6,7 +6,7 @@
 --   handlers          kinds_declared
 --   enqueue           validate, before_enqueue, before_insert, inserted, added; replacing a job; bulk enqueues
 --   claim             before_claim, claim_admitted, claim_limited, claimed_limited, after_claim
---   a run succeeds    done
+--   a run succeeds    steps_for_history, done
 --   any other end     before_settle, run_ended, requeued, moved, buried; the values that move_jobs asks for
 --   commands          postponed, retried, rescheduled, edited
 --   timers            timer_due
@@ -126,6 +126,13 @@ v_parked  record;
 
 -- after_claim(): work has claimed all that it will.
 {keys.announce_admitted()}
+
+
+-- steps_for_history(gone, job, ids, keep): the value of history.steps for a successful job, or null if `done` sets it.
+--
+-- Params   gone: the rows that this statement has deleted from job. job: one of them. ids: an array with all their ids.
+case when $job.gated then
+     (select {schema}.take_steps(array_agg(x.id), $ids, $keep > 1) from $gone x where x.gated)[array_position($ids, $job.id)] end
 
 
 -- done(ids, gated, started, now, admit, admitted): jobs have succeeded, and their rows are already deleted.
@@ -333,7 +340,9 @@ perform {schema}.recall_needs();
 --
 -- Uses     the variables of pass_notes. v_gates and v_timer_keys have the type and the key of each timer. Features add
 --          the jobs that they unblock to v_in.
-{keys.check_gates()}
+if v_gates && array[{gates}]::smallint[] then
+    {keys.check_gates()}
+end if;
 {durable.timers_due()}
 {needs.timers_due()}
 {keys.place_due_jobs()}

@@ -33,8 +33,9 @@ begin
          where j.id = any (p_ids) and j.lease = p_session and j.claims = p_claims[array_position(p_ids, j.id)]
         returning {job_as_history}, j.gated, j.started_at, array_position(p_ids, j.id) as place),
     kept as (
-        insert into {schema}.history (finished_at, started_at, result_until, {history_columns})
+        insert into {schema}.history (finished_at, started_at, result_until, steps, {history_columns})
         select v_now, v_now - make_interval(secs => p_took[g.place]), v_now + make_interval(secs => p_for_s[g.place]),
+               {seam.steps_for_history(gone, g, p_ids, p_keep)},
                {g.history_columns}
           from gone g
          where p_keep > 0),
