@@ -2,7 +2,7 @@
 
     a recorded result, a new step     `at_once`, in the handler's own task or thread
     a step that is announced          `announce`, which stores it before its function runs
-    the first call of a replay        `conduct`, at the start of the conductor's task
+    the first call of a later run     `conduct`, at the start of the conductor's task
     a wait                            `conduct` too: it delivers the outcome, or suspends the run
 
 Always true: a shortcut stores what the conductor's loop would store. After each query it checks that the handler is
@@ -57,13 +57,10 @@ async def announce(of: Conductor, call: Call) -> None:
     if of.task is not None or not is_sequential(of, call):
         await of.ask(call)
         return
-    call.announced = of.announces(call)
     try:
-        of.number(call)
-        call.taken_up, call.branch.call = True, call
+        _admit(of, call)
+        call.branch.call = call
         of.running.add(call)
-        if call.announced:
-            of.notes.add(call)
         await of.notes.flush()
     except asyncio.CancelledError:
         of.cancel(call)
@@ -76,6 +73,15 @@ async def announce(of: Conductor, call: Call) -> None:
         of.running.discard(call)
         of.pending.ready.append(call)  # keeps the conductor going until it halts and ends this branch
         await of.turn(call)
+
+
+def _admit(of: Conductor, call: Call) -> None:
+    """Add the new step *call* to the journal, and to the buffered updates if it is announced."""
+    call.announced = of.announces(call)
+    of.number(call)
+    call.taken_up = True
+    if call.announced:
+        of.notes.add(call)
 
 
 def is_sequential(of: Conductor, call: Call) -> bool:
@@ -103,10 +109,16 @@ async def conduct(of: Conductor) -> bool:
     if _is_next(journal, call):
         of.deliver(asked.pop())
         return True
-    # The conductor's loop reports a new call to a store that is draining (preflight/replay.py).
-    if journal.wanted is not None or not _is_open_wait(call) or of.store.draining():
+    # `supervisor check` looks for new calls in the loop's queues. Its store is always draining.
+    if journal.wanted is not None or of.store.draining():
         return False
-    return await _wait(of, asked.pop())
+    if _is_open_wait(call):
+        return await _wait(of, asked.pop())
+    if call.step is not None or not of.store.holds():
+        return False
+    _admit(of, asked.pop())
+    await of.order([], [call])
+    return call in of.running and not of.was_poked
 
 
 async def _wait(of: Conductor, call: Call) -> bool:

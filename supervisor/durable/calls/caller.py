@@ -216,7 +216,8 @@ class StepCaller:
         if key is None and function is not None and self._keys.were_taken:
             self._check_keys_above(branch, name, item)
         call = Call(branch, name, kind)
-        call.item, call.use = item, self._count(call.family, item)
+        if item is not None or self._keys.by_number or not self.conductor.loaded:  # otherwise only its turn matters
+            call.item, call.use = item, self._count(call.family, item)
         if args or function is not None:
             call.digest, call.key = self._digest(args, function, key), key
         return call

@@ -103,7 +103,7 @@ class Call:
     item: int | str | None = None
     """The `item=` that the handler passed, if any."""
     use = 0
-    """Which call with this name and item it is, counted across all branches."""
+    """If it has an item: which call with this name and item it is, counted across all branches."""
     interrupted = False
     """Whether `job.timeout` or `JobBranch.cancel` has tried to interrupt the call."""
     in_series = False
