@@ -68,8 +68,8 @@ class _Sink:
         self.all = asyncio.Event()
         self._batch = batch
 
-    def returned(self, run: Run) -> None:
-        self.runs.append(run)
+    def returned(self, *runs: Run) -> None:
+        self.runs += runs
         if len(self.runs) == self._batch:
             self.all.set()
 

@@ -22,24 +22,21 @@ Key = tuple[str, ...]
 _BOUNDED: Final = ("queue", "kind")
 
 
-class _Children:
+class _Children(dict[Key, Any]):
     """The children of a metric by their original label values. Only children with known names are kept."""
 
     def __init__(self, metric: Any, names: tuple[str, ...]) -> None:
         self._metric = metric
         self._names = names
-        self._known: dict[Key, Any] = {}
 
-    def __getitem__(self, key: Key) -> Any:
-        child = self._known.get(key)
-        if child is None:
-            values = [
-                bounded_label(name, value) if name in _BOUNDED else value
-                for name, value in zip(self._names, key, strict=True)
-            ]
-            child = self._metric.labels(*values) if values else self._metric
-            if OTHER not in values:
-                self._known[key] = child
+    def __missing__(self, key: Key) -> Any:
+        values = [
+            bounded_label(name, value) if name in _BOUNDED else value
+            for name, value in zip(self._names, key, strict=True)
+        ]
+        child = self._metric.labels(*values) if values else self._metric
+        if OTHER not in values:
+            self[key] = child
         return child
 
 

@@ -71,12 +71,14 @@ class Capacity:
             most = self.slots + max(self._prefetch, self._prefetch_short) + MAX_BATCH  # as many as the scoreboard holds
             return 0 if waiting else max(0, min((self.slots - used) * self.per_slot, most - running, self._fitting))
         prefetch = self._prefetch_now()
-        if waiting > self._low(prefetch) or 2 * waiting > self._fitting:
+        if waiting and (waiting > self._low(prefetch) or 2 * waiting > self._fitting):
             return 0
         return max(0, min(self.slots + prefetch - used - waiting, self._fitting))
 
     def learn_sizes(self, claimed: int, size: int) -> None:
         """Adapt the claim size to *claimed* jobs whose large payloads total *size* bytes. It at most doubles."""
+        if not size and self._fitting == _ANY_NUMBER:
+            return
         fitting = claimed * CLAIM_BYTES // (2 * size) if size else _ANY_NUMBER
         self._fitting = max(1, min(2 * self._fitting, fitting))
 
@@ -84,9 +86,9 @@ class Capacity:
         """The current prefetch limit: as many jobs as the slots are expected to start within _PREFETCH_FOR_S."""
         if self._mean_s <= 0:
             return self._prefetch
-        usual = min(self._prefetch, int(self.slots * _PREFETCH_FOR_S / self._mean_s))
-        short = self._start_within(_PREFETCH_FOR_S)
-        return max(usual, min(self._prefetch_short, short)) if short > self._prefetch else usual
+        if self._prefetch_short and (short := self._start_within(_PREFETCH_FOR_S)) > self._prefetch:
+            return min(self._prefetch_short, short)
+        return min(self._prefetch, int(self.slots * _PREFETCH_FOR_S / self._mean_s))
 
     def _low(self, prefetch: int) -> int:
         """The backlog size at which to claim again. A claim costs as much as several jobs, so it should be large."""

@@ -7,8 +7,7 @@
 Async handlers run on the event loop. Synchronous handlers run in threads, one per running job.
 
 Runs that end in the same turn of the event loop are finished as a group, so short jobs share the cost of checking the
-working directory, notifying the claim loop and refilling the slots. Such a group is either the new tasks that returned
-without suspending, or the calls that threads have completed since the last turn.
+working directory, notifying the claim loop and refilling the slots.
 
 Always true:
 
@@ -34,7 +33,7 @@ import contextvars
 import math
 import time
 from collections import Counter, deque
-from collections.abc import Awaitable, Callable, Mapping, Set
+from collections.abc import Callable, Mapping, Set
 from functools import partial
 from typing import Protocol
 
@@ -80,8 +79,8 @@ log = get_logger("worker")
 class Sink(Protocol):
     """Receives finished runs."""
 
-    def returned(self, run: Run) -> None:
-        """Called when *run* has finished and `run.outcome` is set."""
+    def returned(self, *runs: Run) -> None:
+        """Called when *runs* have finished and their outcomes are set."""
 
     def room_made(self) -> None:
         """Called when the executor can start jobs again."""
@@ -110,11 +109,6 @@ def _found(kind: str) -> Handler[...]:
 
 def _run_plain(call: Callable[[Run, Handler[...]], None], run: Run, handler: Handler[...]) -> None:
     call(run, handler)
-
-
-async def _run_async(call: Callable[[Run, Handler[...]], Awaitable[None]], run: Run, handler: Handler[...]) -> None:
-    await call(run, handler)
-    run.task = None  # tells the executor that the call has returned
 
 
 class Executor:
@@ -177,10 +171,11 @@ class Executor:
         self._resumes: asyncio.TimerHandle | None = None  # set while starts are paused for lack of threads or memory
         self._repeats = LogThrottle(5.0)
         self._endings: set[asyncio.Task[None]] = set()
+        self._on_task_cut = self._task_cut  # cache the bound method, which each watched task uses twice
         self._new_tasks: list[Run] = []  # runs whose tasks were just created, until `_watch_new_tasks`
         self._ended: list[Run] = []  # runs whose calls have returned, until `_finish_ended`
         self._free_marks = list(reversed(range(board.entries)))
-        self._marked_async = MarkedCopies(_run_async)
+        self._marked_async = MarkedCopies(Executor._run_async)
         self._marked_plain = MarkedCopies(_run_plain)
 
     def adopt_context(self) -> None:
@@ -198,7 +193,8 @@ class Executor:
         """How many jobs to claim now: enough to fill the slots and the backlog, or 0 if the backlog is not low yet."""
         if self._is_paused():
             return 0
-        room = self._capacity.room(len(self.running) - self._sharing_slots, len(self._backlog), len(self.running))
+        running = len(self.running)
+        room = self._capacity.room(running - self._sharing_slots, len(self._backlog), running)
         return room if self._guard is None and self._worker_limits is None else self._restricted(room)
 
     def _restricted(self, room: int) -> int:
@@ -228,9 +224,8 @@ class Executor:
 
     def limited_room(self) -> int:
         """How many jobs to claim now from queues with a limit."""
-        return self._capacity.limited_room(
-            self.slots_used, sum(run.job.queue in self._limited for run in self._backlog)
-        )
+        waiting = sum(run.job.queue in self._limited for run in self._backlog) if self._limited else 0
+        return self._capacity.limited_room(self.slots_used, waiting)
 
     @property
     def slots(self) -> int:
@@ -358,7 +353,8 @@ class Executor:
                 self._start(run, time.monotonic())
             except Exception as error:
                 self._not_started(run, error)
-            self._watch_new_tasks()
+            if self._new_tasks:
+                self._watch_new_tasks()
 
     async def wait_idle(self) -> None:
         """Wait until nothing runs."""
@@ -452,8 +448,7 @@ class Executor:
             self._gather(run, handler, timeout)
         # Nothing may fail once the handler is scheduled, or the job would be recorded as finished while it runs.
         if handler.is_async:
-            awaited = self._calls.call_async if run.together is None else self._call_together_async
-            calling = self._marked_async[run.mark](awaited, run, handler)
+            calling = self._marked_async[run.mark](self, run, handler)
             factory = self._loop.get_task_factory()
             if factory is not None and getattr(factory, "only_for_branches", False):
                 run.task = asyncio.Task(calling, loop=self._loop, context=self._context_of_job())
@@ -529,8 +524,21 @@ class Executor:
         run.stop("timeout")
         run.timer = self._loop.call_later(kill_after - min(_CUT_FOR_S, kill_after / 2), run.hang_up)
 
-    async def _call_together_async(self, run: Run, handler: Handler[...]) -> None:
-        await call_together(self._calls, run.together or [run], handler)
+    async def _run_async(self, run: Run, handler: Handler[...]) -> None:
+        if run.together is None:
+            await self._calls.call_async(run, handler)
+        else:
+            await call_together(self._calls, run.together, handler)
+        task = run.task
+        if run.watched and task is not None:
+            is_only_run = len(self.running) == 1
+            if not is_only_run and not self._ended:  # others may end in this turn of the loop too
+                self._loop.call_soon(self._finish_ended, context=self._clean_context)
+            self._ended.append(run)
+            task.remove_done_callback(self._on_task_cut)  # saves the loop one callback per job
+            if is_only_run:
+                self._clean_context.copy().run(self._finish_ended)  # in a clean context, since it starts the next job
+        run.task = None  # if the task is not watched yet, this tells `_check_tasks` that the call has returned
 
     def _call_together_sync(self, run: Run, handler: Handler[...]) -> None:
         in_thread(call_together(self._calls, run.together or [run], handler, HandlerThread(self._loop, run.wait_for)))
@@ -539,29 +547,43 @@ class Executor:
     # ---- the end of a run
 
     def _watch_new_tasks(self) -> None:
-        """Schedule `_check_tasks` right behind the first steps of the tasks that were just created."""
+        """Make sure that the end of each task that was just created is noticed.
+
+        Several tasks are checked together right after their first steps, which finishes short jobs in the same turn.
+        """
         runs = self._new_tasks
         try:
             self._new_tasks = []
-            self._loop.call_soon(self._check_tasks, runs, context=self._clean_context)
+            if len(runs) == 1:
+                self._watch(runs[0])
+            else:
+                self._loop.call_soon(self._check_tasks, runs, context=self._clean_context)
         except MemoryError as error:
             while runs:
                 self._starved(runs.pop(), error)
 
     def _check_tasks(self, runs: list[Run]) -> None:
-        """Finish the *runs* whose handlers have already returned, and add a done callback to the other tasks."""
+        """Finish the *runs* whose handlers have already returned, and watch the tasks of the others."""
         for run in runs:
             try:
                 if run.task is None:
                     self._ended.append(run)
                 else:
-                    run.task.add_done_callback(partial(self._task_ended, run), context=self._clean_context)
+                    self._watch(run)
             except MemoryError:  # try again: otherwise the job would occupy its slot for ever
                 self._loop.call_later(_NO_MEMORY_RETRY_S, self._check_tasks, [run], context=self._clean_context)
         self._finish_ended()
 
-    def _task_ended(self, run: Run, task: asyncio.Task[None]) -> None:
-        self._call_ended(run, run.task is not None and not task.cancelled() and task.exception() is not None)
+    def _watch(self, run: Run) -> None:
+        assert run.task is not None
+        run.task.add_done_callback(self._on_task_cut, context=self._clean_context)
+        run.watched = True
+
+    def _task_cut(self, task: asyncio.Task[None]) -> None:
+        """Finish a run whose task was cancelled before it started, or ran out of memory recording its outcome."""
+        failed = not task.cancelled() and task.exception() is not None
+        for run in [run for run in self.running.values() if run.task is task]:
+            self._call_ended(run, failed)
         self._finish_ended()
 
     def _call_ended(self, run: Run, failed: bool) -> None:
@@ -605,8 +627,7 @@ class Executor:
         if not self.running:
             self._all_ended.set()
         self._directory.runs_ended(finished, self.running.values())
-        for run in finished:
-            self._sink.returned(run)
+        self._sink.returned(*finished)
         if self._worker_limits is not None:
             for run in finished:
                 self._worker_limits.ended(run, len(self.running))
@@ -619,12 +640,12 @@ class Executor:
         if runs is not None:
             took_s /= len(runs)
             self._sharing_slots -= len(runs) - 1
-        self._capacity.ended(took_s, first.ended)
         for run in runs or (first,):
             self._leave_slot(run)
             finished.append(run)
             if self._needs.known or (run.outcome is not None and run.outcome.need):
                 self._needs.ended(run)
+        self._capacity.ended(took_s, first.ended)
 
     def _waits_for_programs(self, run: Run, programs: Programs) -> bool:
         """Whether *run* was stopped, and so keeps its slot until its subprocesses exit. Otherwise they are detached."""

@@ -53,6 +53,7 @@ _ENQUEUE_HOOKS: Final = hooks().enqueues
 
 def job_of(job: ClaimedJob, deadline: float | None, services: RunServices) -> Job:
     """Build the `Job` object that a handler receives for a claimed job."""
+    created_at = datetime.fromtimestamp(job.created_at, UTC)
     return Job(
         id=job.id,
         kind=job.kind,
@@ -60,8 +61,8 @@ def job_of(job: ClaimedJob, deadline: float | None, services: RunServices) -> Jo
         attempt=job.attempt,
         max_attempts=job.max_attempts,
         crashes=job.crashes,
-        created_at=datetime.fromtimestamp(job.created_at, UTC),
-        run_at=datetime.fromtimestamp(job.run_at, UTC),
+        created_at=created_at,
+        run_at=created_at if job.run_at == job.created_at else datetime.fromtimestamp(job.run_at, UTC),
         headers=json.loads(job.headers) if job.headers != "{}" else {},
         deadline=deadline,
         token=job.token,

@@ -516,7 +516,7 @@ class Worker:
 
     async def _tick(self, pools: HandlerPools) -> None:
         """Periodically write a heartbeat to the scoreboard, update the gauges, and tick the other components."""
-        numbers = metrics.metrics()
+        shown = None
         while True:
             self._board.tick()
             self._show_progress()
@@ -524,16 +524,23 @@ class Worker:
                 self._replace_worker(patched)
             if self._limits.tick(len(self._executor.running), self._executor.slots):
                 self._claim_was_short(None, False, False)
-            numbers.slots.set(self._executor.slots)
-            numbers.slots_busy.set(self._executor.slots_used)
-            self._counts.flush_samples()
+            if (gauges := (self._executor.slots, self._executor.slots_used, pools.stats())) != shown:
+                _set_gauges(*gauges)
+                shown = gauges
+            self._counts.tick()
             self._executor.tick()
             self._claim_loop.tick()
             self._progress.tick()
             self._features.tick(self._executor.running)
-            for state, count in pools.stats().items():
-                numbers.pool_connections.labels(state).set(count)
             await asyncio.sleep(_TICK_S)
+
+
+def _set_gauges(slots: int, slots_busy: int, connections: Mapping[str, int]) -> None:
+    numbers = metrics.metrics()
+    numbers.slots.set(slots)
+    numbers.slots_busy.set(slots_busy)
+    for state, count in connections.items():
+        numbers.pool_connections.labels(state).set(count)
 
 
 async def _quietly(closing: Coroutine[None, None, None]) -> None:

@@ -107,6 +107,7 @@ class Run:
         "together",
         "too_late",
         "unsure",
+        "watched",
     )
 
     def __init__(self, job: ClaimedJob, entry: int) -> None:
@@ -120,6 +121,8 @@ class Run:
         self.context: Job | None = None
         self.task: asyncio.Task[None] | None = None
         """The task of an `async def` handler, while it runs."""
+        self.watched = False
+        """Whether the executor has added its done callback to `task`."""
         self.inner: asyncio.Task[Any] | None = None
         """The task on the event loop that a synchronous handler's thread is waiting for."""
         self.timer: asyncio.TimerHandle | None = None

@@ -5,11 +5,12 @@
     succeeded   The same for a batch of successes.
     flush       Writes the sums, after each reply and before the runs leave the scoreboard.
     settled     The runs have left the scoreboard.
+    tick        Writes the samples once a second, or sooner if there are many.
     step_ended  The database has stored a step. It is counted immediately, because each has its own round trip.
 
 Every stored run must be counted exactly once, even if the worker is killed. So the scoreboard shows how many runs this
 process has counted. After its death, the parent compares that number with the files and counts the rest
-(parent/workers/crash_policy.py). Wait times and round trips are only samples, and the last 250 ms of them may be lost.
+(parent/workers/crash_policy.py). Wait times and round trips are only samples, and the last second of them may be lost.
 
 Elsewhere: the metrics (metrics/counters.py).
 """
@@ -28,6 +29,8 @@ from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.run import Run
 
 _LOOKED_FOR: Final = ("done", "failed", "dead", "crashed")
+_SAMPLES_EVERY_S: Final = 1.0
+_MANY_RUNS: Final = 200  # the samples of this many runs are written at the next tick, which keeps each flush short
 
 
 class RunMetrics:
@@ -50,6 +53,8 @@ class RunMetrics:
         self._db_ahead = 0.0  # database time minus monotonic time
         self._woken_at = 0.0
         self._counted = 0
+        self._counted_at_flush = 0
+        self._samples_due = 0.0
         self.queue_numbers: Mapping[str, int] = Counter({name: n for n, name in enumerate(known_labels("queue"), 1)})
         """The result of `queue_number` for any queue. A `Counter` returns 0 for a missing key, and does not add it."""
 
@@ -152,8 +157,15 @@ class RunMetrics:
         self._released.flush()
         self._retries.flush()
 
+    def tick(self) -> None:
+        """Write the samples if that is due. Call it a few times a second."""
+        now = time.monotonic()
+        if now >= self._samples_due or self._counted - self._counted_at_flush >= _MANY_RUNS:
+            self._samples_due, self._counted_at_flush = now + _SAMPLES_EVERY_S, self._counted
+            self.flush_samples()
+
     def flush_samples(self) -> None:
-        """Write the samples, which may be lost with the process. Call it a few times a second, and at the end."""
+        """Write the samples, which may be lost with the process. Call it before the worker exits."""
         for batched in (
             self._waits, self._wakes, self._acks, self._claims, self._claim_sizes, self._ack_sizes,
             self._trips,

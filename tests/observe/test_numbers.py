@@ -25,7 +25,7 @@ def test_each_outcome_is_counted_once_under_its_name(db: Database, service: Star
     enqueue(conn, "o.unlike", {"text": "x"})
     enqueue(conn, "t.effect", {"note": 1})  # its payload fits nothing
     db.wait_for("select count(*) from supervisor.job", 0, 20)
-    # Samples are written a quarter of a second later. They are lost if the worker dies before that.
+    # Samples are written about a second later. They are lost if the worker dies before that.
     wait_slowly(lambda: one.metric("supervisor_job_wait_seconds_count", kind="o.order") == 40, 5, "waits are written")
     wait_until(lambda: one.metric("supervisor_ack_batch_sum") == 40 + 3, 5, "batches are written")
     crash = enqueue(conn, "t.exit", max_crashes=2).id

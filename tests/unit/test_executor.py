@@ -45,10 +45,12 @@ class Returned:
 
     def __init__(self) -> None:
         self.runs: list[Run] = []
+        self.groups: list[list[int]] = []
         self.made_room = 0
 
-    def returned(self, run: Run) -> None:
-        self.runs.append(run)
+    def returned(self, *runs: Run) -> None:
+        self.runs += runs
+        self.groups.append([run.job.id for run in runs])
 
     def room_made(self) -> None:
         self.made_room += 1

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from datetime import UTC, datetime
+from types import SimpleNamespace
 
 import pytest
 from prometheus_client import CollectorRegistry, Counter, Histogram
@@ -15,7 +16,7 @@ from supervisor.features.forecast.parent import of_wanted
 from supervisor.features.forecast.queries import Recent
 from supervisor.features.queue_limits.parent import of_settings
 from supervisor.features.queue_limits.queries import QueueSettings
-from supervisor.metrics import BatchedCounter, BatchedHistogram, Gauges, register_labels
+from supervisor.metrics import BatchedCounter, BatchedHistogram, Gauges, metrics, register_labels
 from supervisor.metrics.gauges import FACTS
 from supervisor.model.claims import Settlement
 from supervisor.model.outcome import Outcome
@@ -23,6 +24,10 @@ from supervisor.parent.reporting.database_metrics import of_gates, of_queues, of
 from supervisor.parent.workers.crash_policy import uncounted
 from supervisor.parent.workers.exit_reasons import death_word
 from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardEntry
+from supervisor.worker import run_metrics
+from supervisor.worker.run import Run
+from supervisor.worker.run_metrics import RunMetrics
+from tests.unit.test_executor import claimed
 
 BOUNDS = (0.1, 1.0, 5.0)
 register_labels("queue", ["mail", "default"])
@@ -66,6 +71,20 @@ def test_nothing_is_written_before_the_flush_and_all_of_it_after() -> None:
         ("x_total", (("outcome", "done"), ("queue", "mail"))): 2,
         ("x_total", (("outcome", "done"), ("queue", "other"))): 1,
     }
+
+
+def test_samples_are_written_once_a_second_or_after_many_runs(monkeypatch: pytest.MonkeyPatch) -> None:
+    board, now, flushes = Scoreboard.create(8), [100.0], []
+    counts = RunMetrics(metrics(), board)
+    monkeypatch.setattr(run_metrics, "time", SimpleNamespace(monotonic=lambda: now[0]))
+    monkeypatch.setattr(counts, "flush_samples", lambda: flushes.append(now[0]))
+    run = Run(claimed(1), 0)
+    for runs in (1, 1, 1, 1, 1, 1, 500, 1):
+        counts.succeeded([run] * runs, now[0])
+        counts.tick()
+        now[0] += 0.25
+    assert flushes == [100.0, 101.0, 101.5]
+    board.close()
 
 
 # -- what a dead worker had not counted ------------------------------------------------------------

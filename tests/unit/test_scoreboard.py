@@ -18,6 +18,7 @@ from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardFull, Worker
 from supervisor.wire.scoreboard_layout import ENTRY, EVENT_INDEX, EVENTS, FAULT, HEADER
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
+from tests.unit.test_executor import claimed
 
 
 @pytest.fixture
@@ -64,6 +65,18 @@ def test_an_entry_keeps_nothing_of_the_job_before(board: Scoreboard) -> None:
     board.return_(again, "done")
     [entry] = board.read().entries
     assert (entry.event, entry.error, entry.delay, entry.reason) == ("done", None, None, None)
+
+
+def test_the_jobs_of_a_claim_get_an_entry_each_or_none_at_all(board: Scoreboard) -> None:
+    jobs = [claimed(n, kind, queue=kind, token=n + 1, suspect=n == 2) for n, kind in enumerate(["a", "a", "bb", "a"])]
+    assert board.claim_all([], {}) == []
+    assert board.claim_all(jobs, {"a": 1, "bb": 2}) == [0, 1, 2, 3]
+    found = [(one.job_id, one.token, one.kind, one.queue, one.suspect) for one in board.read().entries]
+    assert found == [(0, 1, "a", 1, False), (1, 2, "a", 1, False), (2, 3, "bb", 2, True), (3, 4, "a", 1, False)]
+    with pytest.raises(ScoreboardFull):
+        board.claim_all(jobs[:1] * 13, {"a": 1})
+    assert board.room == 12
+    assert board.claim_all(jobs[:1] * 12, {"a": 1}) == list(range(4, 16))
 
 
 def test_long_texts_are_cut_between_characters(board: Scoreboard) -> None:

@@ -30,9 +30,9 @@ class Freeing(Returned):
         super().__init__()
         self._board = board
 
-    def returned(self, run: Run) -> None:
-        super().returned(run)
-        self._board.free(run.entry)
+    def returned(self, *runs: Run) -> None:
+        super().returned(*runs)
+        self._board.free(*[run.entry for run in runs])
 
 
 async def test_a_run_that_is_not_traced_costs_what_it_did(board: Scoreboard) -> None:
