@@ -11,6 +11,7 @@ Unknown names of kinds and queues stay in memory only until the next flush.
 """
 
 from collections import defaultdict
+from collections.abc import Iterable
 from typing import Any, Final
 
 from prometheus_client import Counter, Histogram
@@ -22,21 +23,24 @@ Key = tuple[str, ...]
 _BOUNDED: Final = ("queue", "kind")
 
 
-class _Children(dict[Key, Any]):
+class _Children:
     """The children of a metric by their original label values. Only children with known names are kept."""
 
     def __init__(self, metric: Any, names: tuple[str, ...]) -> None:
         self._metric = metric
         self._names = names
+        self._known: dict[Key, Any] = {}
 
-    def __missing__(self, key: Key) -> Any:
-        values = [
-            bounded_label(name, value) if name in _BOUNDED else value
-            for name, value in zip(self._names, key, strict=True)
-        ]
-        child = self._metric.labels(*values) if values else self._metric
-        if OTHER not in values:
-            self[key] = child
+    def __getitem__(self, key: Key) -> Any:
+        child = self._known.get(key)
+        if child is None:
+            values = [
+                bounded_label(name, value) if name in _BOUNDED else value
+                for name, value in zip(self._names, key, strict=True)
+            ]
+            child = self._metric.labels(*values) if values else self._metric
+            if OTHER not in values:
+                self._known[key] = child
         return child
 
 
@@ -71,7 +75,7 @@ class BatchedHistogram:
         """Add one value to the child with the label values *key*."""
         self._new[key].append(value)
 
-    def observe_all(self, values: list[float], key: Key = ()) -> None:
+    def observe_all(self, values: Iterable[float], key: Key = ()) -> None:
         """Add *values* to the child with the label values *key*."""
         self._new[key] += values
 

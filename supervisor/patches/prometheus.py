@@ -26,16 +26,12 @@ patch = Patch(__name__)
 
 
 class _Writer(str):
-    """The name of a writer. It equals only itself, so that prometheus_client opens its files again."""
+    """The name of a writer. It equals no other writer, so that prometheus_client opens its files again."""
 
     __slots__ = ()
     __hash__ = str.__hash__
-
-    def __eq__(self, other: object) -> bool:
-        return self is other
-
-    def __ne__(self, other: object) -> bool:
-        return self is not other
+    __eq__ = object.__eq__  # the library compares the name at each write, so avoid calling a Python function
+    __ne__ = object.__ne__
 
 
 _writer = _Writer()
@@ -59,10 +55,10 @@ def observe_all(child: Histogram, bounds: tuple[float, ...], amounts: list[float
     child._sum.inc(sum(amounts))
     amounts.sort()
     buckets: list[Any] = child._buckets
-    below, count = 0, len(amounts)
+    below, count, last = 0, len(amounts), len(bounds)
     while below < count:
         place = bisect_left(bounds, amounts[below])
-        upto = count if place == len(bounds) else bisect_right(amounts, bounds[place], below + 1)
+        upto = count if place == last else bisect_right(amounts, bounds[place], below + 1)
         buckets[place].inc(upto - below)
         below = upto
 

@@ -153,10 +153,11 @@ class Scoreboard:
 
     def claim_all(self, jobs: Sequence[ClaimedJob | _Claimed], queue_numbers: Mapping[str, int]) -> list[int]:
         """Note the *jobs* of one claim. Returns the indexes of their entries."""
-        if len(jobs) > len(self._free):
+        left = len(self._free) - len(jobs)
+        if left < 0:
             raise ScoreboardFull(f"all {self.entries} entries of the scoreboard hold jobs")
-        indexes = self._free[: -len(jobs) - 1 : -1]
-        del self._free[len(self._free) - len(jobs) :]
+        indexes = self._free[left:][::-1]
+        del self._free[left:]
         memory, words, sequences, phases, now = self._map, self._words, self._sequence, self._phases, monotonic_ns()
         kind, text, length = "", b"", 0
         for index, job in zip(indexes, jobs, strict=True):

@@ -73,7 +73,8 @@ class Capacity:
         prefetch = self._prefetch_now()
         if waiting and (waiting > self._low(prefetch) or 2 * waiting > self._fitting):
             return 0
-        return max(0, min(self.slots + prefetch - used - waiting, self._fitting))
+        room = self.slots + prefetch - used - waiting
+        return min(room, self._fitting) if room > 0 else 0
 
     def learn_sizes(self, claimed: int, size: int) -> None:
         """Adapt the claim size to *claimed* jobs whose large payloads total *size* bytes. It at most doubles."""
@@ -114,7 +115,8 @@ class Capacity:
 
     def free(self, used: int, waiting: int) -> int:
         """How many newly claimed jobs could start immediately."""
-        return max(0, (self.slots - used) * self.per_slot - waiting)
+        free = (self.slots - used) * self.per_slot - waiting
+        return free if free > 0 else 0
 
     def learn_batches(self, most: int, claimed: int, used: int) -> None:
         """Estimate the batch size for the next claim from the last one.

@@ -50,6 +50,7 @@ class RunMetrics:
         self._claim_sizes = BatchedHistogram(numbers.claim_batch, BATCH_SIZES)
         self._ack_sizes = BatchedHistogram(numbers.ack_batch, BATCH_SIZES)
         self._trips = BatchedHistogram(numbers.claim_seconds, TRIP_SECONDS)
+        self._answers: list[tuple[int, int | None, float]] = []  # of each round trip: acked, claimed, seconds
         self._db_ahead = 0.0  # database time minus monotonic time
         self._woken_at = 0.0
         self._counted = 0
@@ -87,12 +88,7 @@ class RunMetrics:
         """
         now = time.monotonic()
         self._db_ahead = database_s - now
-        if acked:
-            self._ack_sizes.observe(acked)
-        if claimed is not None:
-            self._claims.inc()
-            self._claim_sizes.observe(claimed)
-            self._trips.observe(now - sent)
+        self._answers.append((acked, claimed, now - sent))
 
     def woken(self) -> None:
         """Note that the parent has sent a wake-up."""
@@ -166,6 +162,13 @@ class RunMetrics:
 
     def flush_samples(self) -> None:
         """Write the samples, which may be lost with the process. Call it before the worker exits."""
+        answers, self._answers = self._answers, []
+        if ack_sizes := [acked for acked, _, _ in answers if acked]:
+            self._ack_sizes.observe_all(ack_sizes)
+        if claim_sizes := [claimed for _, claimed, _ in answers if claimed is not None]:
+            self._claims.inc(amount=len(claim_sizes))
+            self._claim_sizes.observe_all(claim_sizes)
+            self._trips.observe_all([took_s for _, claimed, took_s in answers if claimed is not None])
         for batched in (
             self._waits, self._wakes, self._acks, self._claims, self._claim_sizes, self._ack_sizes,
             self._trips,

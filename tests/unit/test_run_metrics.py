@@ -73,6 +73,31 @@ def test_nothing_is_written_before_the_flush_and_all_of_it_after() -> None:
     }
 
 
+def test_round_trips_are_counted_by_what_they_carried() -> None:
+    def totals() -> list[float]:
+        found = samples(
+            family for one in (m.claims, m.claim_batch, m.claim_seconds, m.ack_batch) for family in one.collect()
+        )
+        names = (
+            "claims_total",
+            "claim_batch_count",
+            "claim_batch_sum",
+            "claim_seconds_count",
+            "ack_batch_count",
+            "ack_batch_sum",
+        )
+        return [found[f"supervisor_{name}", ()] for name in names]
+
+    board, m = Scoreboard.create(8), metrics()
+    counts, before = RunMetrics(m, board), totals()
+    for claimed_jobs, acked in ((5, 0), (0, 3), (None, 4), (None, 0)):
+        counts.answered(0.0, claimed=claimed_jobs, acked=acked, sent=0.0)
+    counts.flush_samples()
+    counts.flush_samples()
+    assert [now - then for now, then in zip(totals(), before, strict=True)] == [2, 2, 5, 2, 2, 7]
+    board.close()
+
+
 def test_samples_are_written_once_a_second_or_after_many_runs(monkeypatch: pytest.MonkeyPatch) -> None:
     board, now, flushes = Scoreboard.create(8), [100.0], []
     counts = RunMetrics(metrics(), board)
