@@ -11,6 +11,7 @@ from supervisor import send, signal, signal_many
 from supervisor.db.connections.link import Link
 from supervisor.db.statements import channel
 from supervisor.durable.queries.steps import StepNote, StoredStep, Wait
+from supervisor.durable.worker import step_store
 from supervisor.durable.worker.step_store import StepStore
 from supervisor.errors import InvalidJob, InvalidStep, LeaseLost
 from tests.support.jobs import enqueue
@@ -89,6 +90,36 @@ async def test_a_finished_step_is_sent_after_one_turn_for_others(db):
         calls = link.calls
         await storing
         assert calls == 1
+
+
+@pytest.mark.parametrize(("give_way_s", "ends"), [(3600, ["steps", "wait"]), (0, ["wait", "steps"])])
+async def test_a_wait_gives_way_to_finished_steps_for_a_limited_time(db, monkeypatch, give_way_s, ends):
+    monkeypatch.setattr(step_store, "_GIVE_WAY_S", give_way_s)
+    async with held(db, 2) as (store, [waiting, busy], link):
+        ended = []
+
+        async def wait(run):
+            await store.wait(run, waits_of(run, 1))
+            ended.append("wait")
+
+        async def steps_and_wait():
+            for number in range(3):
+                await store.store(busy, [StepNote(*busy.key, StoredStep("s", number, 1, "step", "done", "1", 0))])
+            ended.append("steps")
+            await store.wait(busy, waits_of(busy, 1))
+
+        await asyncio.gather(wait(waiting), steps_and_wait())
+        assert (ended, link.calls) == (ends, 4 if give_way_s else 5)
+
+
+async def test_large_values_are_spread_over_statements(db, monkeypatch):
+    monkeypatch.setattr(step_store, "_MOST_CHARS", 4)
+    async with held(db, 4) as (store, runs, link):
+        steps = [StoredStep("s", 1, 1, "step", "done", value, 0) for value in ("12", "34", "56789", "0")]
+        await asyncio.gather(
+            *(store.store(run, [StepNote(*run.key, step)]) for run, step in zip(runs, steps, strict=True))
+        )
+        assert (link.calls, db.value("select count(*)::int from supervisor.step")) == (3, 4)
 
 
 async def test_of_jobs_that_are_read_together_only_those_of_release_0_2_are_marked(db):

@@ -3,8 +3,11 @@
     runs --store, load, wait--> requests --one statement at a time--> answered, or the run has lost its lease
          --start_afresh, write_streams--> a statement of their own
 
-Requests queue up while a statement is in flight. The next statement takes all that have the same type as the oldest, so
-many runs share a round trip and a commit. The requests of one job keep their order.
+Requests queue up while a statement is in flight. The next statement takes all that have the same type, so many runs
+share a round trip and a commit. The requests of one job keep their order.
+
+Finished steps go first, because a crash would repeat them. Loads and waits give way to them for up to 25 ms. Runs
+gather there meanwhile, so workflows with short steps fall into step with each other, and their batches are full.
 
 Always true: `store` is atomic, and returns only once its notes are stored. Every statement is safe to retry. A run that
 has lost its lease gets LeaseLost and stores nothing. Cancelling a run waits for a step that is being stored, because
@@ -45,6 +48,7 @@ _MOST: Final = 500
 _MOST_CHARS: Final = 64 * 1024 * 1024
 _AGAIN_S: Final = 0.1
 _MOVED_S: Final = 0.02
+_GIVE_WAY_S: Final = 0.025
 _FOR_GOOD: Final = ("42", "3F", "XX")
 """SQLSTATE classes that persist until an operator acts: a missing privilege or object, or corrupt data."""
 _FOR_GOOD_AFTER_S: Final = 5.0
@@ -52,7 +56,7 @@ _FOR_GOOD_AFTER_S: Final = 5.0
 log = get_logger("worker")
 
 
-@dataclass(slots=True)
+@dataclass(slots=True, eq=False)
 class _Request:
     """One call of `store`, `load` or `wait`, with its notes or waits."""
 
@@ -114,6 +118,7 @@ class StepStore:
         self._lease_until = lease_until
         self._waiting: list[_Request] = []
         self._sending: asyncio.Task[None] | None = None
+        self._gives_way_until = math.inf  # for the oldest request, once it has been passed over
         self._repeats = LogThrottle()
         of_gathers = WorkerChildren(link, schema, session)
         self.gather, self.gathered = of_gathers.gather, of_gathers.gathered
@@ -179,20 +184,24 @@ class StepStore:
 
     def _next_batch(self) -> list[_Request]:
         """Take the next batch, with at most one request per job, because a statement cannot write a row twice."""
-        batch: list[_Request] = []
-        left: list[_Request] = []
-        first: dict[int, _Request] = {}
-        sort, chars = self._waiting[0].sort, 0
-        for one in self._waiting[:_MOST]:
-            if first.setdefault(one.run.job.id, one) is one and one.sort == sort and chars <= _MOST_CHARS:
-                batch.append(one)
-                if sort == "store":
-                    for note in one.parts:
-                        chars += len(note.step.value or "")
-            else:
-                left.append(one)
-        self._waiting[:_MOST] = left
+        oldest, ready = self._waiting[0], self._waiting[:_MOST]
+        first = {one.run.job.id: one for one in reversed(ready)}
+        sort = oldest.sort
+        if sort != "store" and "store" in [one.sort for one in first.values()] and self._gives_way():
+            sort = "store"
+        else:
+            self._gives_way_until = math.inf
+        batch = [one for one in ready if one.sort == sort and first[one.run.job.id] is one]
+        if sort == "store":
+            batch = _within_size(batch)
+        taken = set(batch)
+        self._waiting[:_MOST] = [one for one in ready if one not in taken]
         return batch
+
+    def _gives_way(self) -> bool:
+        now = time.monotonic()
+        self._gives_way_until = min(self._gives_way_until, now + _GIVE_WAY_S)
+        return now < self._gives_way_until
 
     async def _send_batch(self, batch: list[_Request]) -> None:
         since, most = time.monotonic(), len(batch)
@@ -304,6 +313,13 @@ class StepStore:
     async def close(self) -> None:
         """Close the connection."""
         await self._link.close()
+
+
+def _within_size(stores: list[_Request]) -> list[_Request]:
+    """Halve *stores* until their values have at most _MOST_CHARS, or only one is left."""
+    if sum(map(len, [note.step.value or "" for one in stores for note in one.parts])) <= _MOST_CHARS:
+        return stores
+    return _within_size(stores[: len(stores) // 2]) if len(stores) > 1 else stores
 
 
 async def _carry_out(operation: Operation[T], conn: Any) -> T:
