@@ -115,6 +115,7 @@ class ClaimLoop:
         self._failures = 0
         self._sent_at = 0.0
         self._named: int | None = None  # a job to claim by id; any other reason to claim sets `_should_claim`
+        self._last_named = 0  # the job of the last claim, if that was by id
         self._collecting = False
         self._sending = False  # after a round trip, the loop looks for more to send without being woken
 
@@ -216,10 +217,10 @@ class ClaimLoop:
 
     def _collect_for(self) -> float:
         """Seconds left to batch outcomes before sending them. Zero if anything else has to be sent."""
-        rest = self._sent_at + _COLLECT_S - time.monotonic()
-        if rest <= 0 or self._limited or not self._claiming or self.executor is None or not self.executor.waiting:
+        if self.executor is None or not self.executor.waiting or self._limited or not self._claiming:
             return 0.0
-        return 0.0 if self._urgent() or self._results.has_pressing or self._wants_jobs() else rest
+        rest = self._sent_at + _COLLECT_S - time.monotonic()
+        return 0.0 if rest <= 0 or self._results.has_pressing or self._wants_jobs() or self._urgent() else rest
 
     async def _collect(self, rest_s: float) -> None:
         self._collecting = True
@@ -285,21 +286,13 @@ class ClaimLoop:
             await self._session.open()
         elif self._answer_lost or (time.monotonic() >= self._session.lease_until() and self._at_most_once()):
             await self._move_session()
-        if self._results.has_doubtful:
-            await self._results.resolve_doubts()
-        if self._results.has_spent:
-            await self._results.note_spent()
-        if self._results.has_unsettled:
-            await self._results.settle()
-        if self._results.has_with_result:
-            kept = await self._results.store_with_results()
-            if any(run.job.queue in self._limited for run in kept):
-                self._should_claim = True  # their permits are free now
+        if self._results.has_any:
+            await self._store_apart()
         if self._unknown_flood and self._claiming:
             await self._put_back_unknown()
-        done = await self._results.gather()
+        done = await self._results.gather() if self._results.has_any else []
         suspect = self._suspect_request is not None
-        limit = 1 if suspect else self._limit()
+        limit = 1 if suspect else 0 if self._only_acknowledges(done) else self._limit()
         check, self._check_session = self._check_session, False
         named, self._named = self._named, None
         if named is not None:
@@ -320,9 +313,9 @@ class ClaimLoop:
                 self._on_short(None, False, False)
             if not done and not check:
                 return
-        limited = limit if suspect or self.executor is None else self.executor.limited_room()
-        slots = limit if suspect or self.executor is None else self.executor.free_slots()
-        guard = None if suspect or self.executor is None else self.executor.guard(limit)
+        limited, slots, guard = limit, limit, None
+        if limit and not suspect and self.executor is not None:
+            limited, slots, guard = self.executor.limited_room(), self.executor.free_slots(), self.executor.guard(limit)
         running: list[int] | None = None
         if self._limited and self.executor is not None:
             held = self.executor.held_by_queue()
@@ -374,6 +367,28 @@ class ClaimLoop:
         elif self._limited and any(run.job.queue in self._limited for run in done):
             self._on_full()  # a permit is free, but this worker has no slot for the job
 
+    async def _store_apart(self) -> None:
+        """Store the outcomes that need statements of their own."""
+        if self._results.has_doubtful:
+            await self._results.resolve_doubts()
+        if self._results.has_spent:
+            await self._results.note_spent()
+        if self._results.has_unsettled:
+            await self._results.settle()
+        if self._results.has_with_result:
+            kept = await self._results.store_with_results()
+            if self._limited and any(run.job.queue in self._limited for run in kept):
+                self._should_claim = True  # their permits are free now
+
+    def _only_acknowledges(self, done: list[Run]) -> bool:
+        """Whether *done* is just the job that was claimed by id, and nothing else asks for a claim.
+
+        Notifications are then arriving, so the parent will wake a worker for the next job. A job that is claimed by id
+        has no keys and no permit to hand on.
+        """
+        asked = self._should_claim or self._named is not None
+        return not asked and len(done) == 1 and done[0].job.id == self._last_named
+
     def _has_idle_slot(self) -> bool:
         return self.executor is not None and self.executor.free_slots() > 0 and not self._limited
 
@@ -391,6 +406,7 @@ class ClaimLoop:
         if found is None:
             return False
         job, now = found
+        self._last_named = job_id
         self._counts.answered(now, claimed=1, acked=0, sent=sent)
         if self._claiming and self.executor is not None:
             self.executor.take([job], self._limited, sent)
@@ -412,7 +428,7 @@ class ClaimLoop:
     def _take(self, answer: WorkAnswer, sent: float) -> None:
         if answer.blocked and not self._limited:
             self._should_claim = True  # the next claim reports the jobs held per queue, and may then succeed
-        self._limited = answer.limited
+        self._limited, self._last_named = answer.limited, 0
         if answer.jobs and self.executor is not None:
             if self._claiming:
                 self.executor.take(answer.jobs, answer.limited, sent, answer.bytes)

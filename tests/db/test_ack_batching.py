@@ -2,8 +2,9 @@
 
 import asyncio
 
-from supervisor import handler
+from supervisor import Job, handler
 from supervisor.client.enqueueing import NewJob, enqueue_many
+from supervisor.worker import claim_loop
 from tests.support.database import Database
 from tests.support.inside import worker
 from tests.support.waiting import wait_until_async
@@ -32,3 +33,30 @@ async def test_a_permit_of_a_limited_queue_is_given_back_at_once(db: Database):
     db.execute("select supervisor.set_queue('default', max_running => 1)")
     db.execute("select supervisor.count_queue('default', limited_at, '{}', '{}') from supervisor.queue")
     assert await stored_in(db) == JOBS
+
+
+@handler("c.waits")
+async def waits(job: Job) -> None:
+    await job.wait_for("never")
+
+
+@handler("c.commits")
+async def commits(job: Job) -> None:
+    async with job.transaction():
+        pass
+
+
+async def test_workflows_are_suspended_together(db: Database, monkeypatch):
+    monkeypatch.setattr(claim_loop, "_COLLECT_S", 3600)
+    enqueue_many(db.connect(), [NewJob("c.waits")] * 10)
+    async with worker(db.conninfo, concurrency=1, prefetch=100):
+        await wait_until_async(lambda: db.value("select count(*) from supervisor.gated") == 10)
+    assert db.value("select count(distinct xmin::text) from supervisor.gated") <= 3
+
+
+async def test_jobs_that_finish_in_their_transactions_all_leave_the_scoreboard(db: Database):
+    enqueue_many(db.connect(), [NewJob("c.commits")] * 10)
+    async with worker(db.conninfo, concurrency=1, prefetch=100) as one:
+        await wait_until_async(lambda: one.claim_loop.jobs_done == 10 and not one.claim_loop.unstored)
+        board = one.board.read()
+        assert (len(board.entries), board.counted) == (0, 10)

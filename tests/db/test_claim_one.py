@@ -104,3 +104,19 @@ async def test_a_named_job_does_not_replace_another_reason_to_claim(db: Database
         one.claim_loop.wake(second)
         await wait_until_async(lambda: len(one.executor.running) == 3)
         one.executor.interrupt()
+
+
+@handler("one.short")
+async def short() -> None: ...
+
+
+async def test_the_acknowledgement_of_a_named_job_claims_only_if_it_is_asked_to(db: Database) -> None:
+    enqueue(db.connect(), kind=short.kind)
+    async with worker(db.conninfo) as one:
+        await wait_until_async(lambda: db.statuses() == {"done": 1} and not one.link.busy)
+        named, _ = enqueue(db.connect(), 2, kind=short.kind)
+        one.claim_loop.wake(named)
+        await wait_until_async(lambda: one.claim_loop.jobs_done > 1 and not one.claim_loop.unstored)
+        assert db.statuses() == {"done": 2, "queued": 1}
+        one.claim_loop.wake()
+        await wait_until_async(lambda: db.statuses() == {"done": 3})

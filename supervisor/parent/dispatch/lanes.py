@@ -41,7 +41,8 @@ class KnownLanes:
 
     def announce(self, lanes: Iterable[Lane]) -> None:
         """Add the lanes from a notification, and send the new ones to the workers."""
-        new = [lane for lane in lanes if lane not in self.known]
+        if not (new := [lane for lane in lanes if lane not in self.known]):
+            return
         self.known.update((lane, Mark()) for lane in new)
         self.announced.update(new)
         self._send([(lane, Mark()) for lane in new], ())
