@@ -10,6 +10,8 @@ import pytest
 from supervisor import Job, send
 from supervisor.durable.branches import sequential
 from supervisor.durable.branches.conductor import Conductor
+from supervisor.durable.inferred.digests import mark_of
+from supervisor.durable.inferred.marks import arguments_of
 from supervisor.durable.journal.keys import Keys, Use
 from supervisor.durable.values.losses import first_loss, first_type_change, is_same_plain_data
 from supervisor.errors import LeaseLost, SignalTimeout
@@ -204,3 +206,15 @@ def test_plain_data_skips_only_checks_that_would_find_nothing():
     plain = [pair for pair in product(values, values) if is_same_plain_data(*pair)]
     assert len(plain) == 3 * 5 + 4
     assert not any(first_type_change(*pair) or first_loss(*pair) for pair in plain)
+
+
+@shares_db
+def test_a_step_counts_as_having_the_arguments_of_any_call_in_the_names_of_branches(stage):
+    async def work(job: Job):
+        calls = [job.step("charge", stage.do, "charge"), job.sleep("not at all", 0)]
+        marks = [mark_of(arguments_of(call)) for call in calls]
+        for call in calls:
+            await call
+        return marks
+
+    assert stage.play(work).result == ["~ff849eb2"] * 2  # as release 0.4.0 records it

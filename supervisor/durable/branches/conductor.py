@@ -193,13 +193,13 @@ class Conductor:
 
     def let_go(self) -> bool:
         """Break the reference cycles through this object, unless something is still in progress."""
-        if self.task is not None or not self.loaded or self.tree.timers or not self.tree.alone:
+        if self.task is not None or not self.loaded or self.tree.timers or self.tree.others:
             return False
         if self.halted is not None:
             self.halted.__traceback__ = self.halted.__context__ = None
-        parts = vars(self)
-        for part in parts.keys() & {"progress", "replay"}:
-            del parts[part]
+        for part in ("progress", "replay"):
+            if part in self.__dict__:
+                delattr(self, part)
         return True
 
     def announces(self, call: Call) -> bool:

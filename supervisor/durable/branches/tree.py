@@ -14,7 +14,7 @@ import asyncio
 import re
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Coroutine, Generator, Iterator, Sequence
+from collections.abc import Callable, Collection, Coroutine, Generator, Iterator, Sequence
 from concurrent.futures import Executor, Future
 from hashlib import blake2b
 from types import coroutine
@@ -177,6 +177,8 @@ class Tree:
     """How many of its tasks were cancelled, plus how many errors of calls were delivered."""
     alarms: Sequence[object] = ()
     """The application's own timers, which may keep the job on its worker. A strict run tracks none."""
+    dormant: Collection[object] = ()
+    """The timeouts that libraries have set. A strict run tracks none."""
     over = False
     """Whether the handler has ended."""
 

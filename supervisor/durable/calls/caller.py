@@ -1,7 +1,8 @@
 """The machinery shared by all calls of a run: names, idempotency keys, the calling branch, and execution.
 
-Each call is written once, as a generator (`Procedure`) that yields whatever must be awaited or called. `on_loop` drives
-the generator for async code, and `in_thread` drives it for code in a thread.
+Each call is written once, for async code and for threads. Most are generators (`Procedure`) that yield whatever must be
+awaited on the conductor's event loop: `on_loop` drives them for async code, and `in_thread` for a thread. A step is a
+coroutine (step.py), which is faster than a driven generator.
 
 Elsewhere: the calls themselves (steps.py); their scheduling (branches/conductor.py).
 """
@@ -13,9 +14,8 @@ import inspect
 import re
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import lru_cache, partial
-from types import CoroutineType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar, cast
 
 from supervisor import compatibility
@@ -47,31 +47,24 @@ _JSON_TYPE: Final = re.compile(r"'(dict|list|str)'|not (dict|list|str)\b")
 T = TypeVar("T")
 
 _BREATH: Final = 200
-"""A replay yields the event loop to other jobs after this many calls."""
-
-_check_known_key: Final = lru_cache(1024)(check_key)  # most jobs use the same few names
 
 log = get_logger("worker")
 
 
-class UserCall:
-    """Yielded by a procedure to have a user function called in the task or thread of its branch."""
-
-    __slots__ = ()
-
-    def in_thread(self) -> Any:
-        """Call it in a thread."""
-        raise NotImplementedError
-
-    async def on_loop(self) -> Any:
-        """Call it in a task."""
-        raise NotImplementedError
+@lru_cache(1024)
+def _is_usable(name: str) -> bool:
+    """Return whether a step may have this *name*. Most jobs use the same few names."""
+    try:
+        return check_key("", name, MAX_STEP_NAME_BYTES) not in (TIMER, BRANCH_END)
+    except InvalidJob:
+        return False
 
 
 class StepCaller:
     """The base class that creates and executes the calls of one run."""
 
     _cut_off: str | None = None
+    _is_unexpected = False  # whether each call must go through `_expect_steps`
     untyped: tuple[str, str] | None = None
     """The latest step that returned a dict, list or str without a return annotation, and its function's name."""
 
@@ -165,8 +158,12 @@ class StepCaller:
         """Return when *call* is delivered, or when its function may run."""
         if (turn := sequential.at_once(self.conductor, call)) is not None:
             yield turn
-        elif call.delivered and call.lineage.calls % _BREATH == 0 and self.is_on_loop():
+        elif call.delivered and self.is_out_of_breath(call):
             yield asyncio.sleep(0)
+
+    def is_out_of_breath(self, call: Call) -> bool:
+        """Return whether a replay should yield the event loop to other jobs after *call*."""
+        return call.lineage.calls % _BREATH == 0 and self.is_on_loop()
 
     def error_of(self, call: Call) -> BaseException:
         """Return the exception of the failed *call*: the original in the run that raised it, a copy in a replay."""
@@ -194,10 +191,8 @@ class StepCaller:
     ) -> Call:
         """Validate, create and number a call in the current branch."""
         if type(name) is not str or name not in self._names:
-            check = _check_known_key if type(name) is str else check_key
-            self._checked(str(name)[:100], check, "its name", name, MAX_STEP_NAME_BYTES)
-            if name in (TIMER, BRANCH_END):
-                self.refuse(name, "this name is reserved for internal use. Choose a different name")
+            if type(name) is not str or not _is_usable(name):
+                self._check_name(name)
             if self._tree.renames and name in self._tree.renames:
                 self._join_family(name)
             self._names.add(name)
@@ -206,6 +201,11 @@ class StepCaller:
             self.refuse(missing.step, missing.reason)
         branch = self._branch(name)
         return self._call_of(branch, name, kind, args, function, None if item is None else self._item(name, item))
+
+    def _check_name(self, name: str) -> None:
+        self._checked(str(name)[:100], check_key, "its name", name, MAX_STEP_NAME_BYTES)
+        if name in (TIMER, BRANCH_END):
+            self.refuse(name, "this name is reserved for internal use. Choose a different name")
 
     def _call_of(
         self, branch: Branch, name: str, kind: str, args: tuple[Any, ...], function: Any, item: int | str | None
@@ -266,6 +266,8 @@ class StepCaller:
 
     def _branch(self, name: str) -> Branch:
         """Return the branch that is calling the step *name*."""
+        if self._is_unexpected:
+            self._expect_steps()
         tree = self._tree
         key = (threading.get_ident() == tree.loop_thread and asyncio.current_task(tree.loop)) or here()
         if key is tree.root.task:
@@ -276,6 +278,9 @@ class StepCaller:
         if tree.root_key in (None, key):  # middleware, before or after the handler
             return tree.root
         return self._stranger(name, key)
+
+    def _expect_steps(self) -> None:
+        """Hook: a handler that was not known to use steps is making a call."""
 
     def _stranger(self, name: str, key: object) -> Branch:
         """Handle a call from the task or thread *key*, which is not a known branch of the run."""
@@ -293,8 +298,8 @@ class StepCaller:
         if not call.interrupted and self.conductor.halted is None and self.run.stop_reason is None:
             self._cut_off = call.label
 
-    def _receives(self, call: Call) -> None:
-        """Hook: a branch starts waiting for *call*."""
+    def _wake_timers(self, call: Call) -> None:
+        """Hook: a branch starts waiting for *call* while the tree has dormant timers."""
 
     def refuse(self, name: str, reason: str, *, is_step: bool = True) -> NoReturn:
         """Halt the run, and raise InvalidStep. Unless *is_step*, *name* is a method of Job."""
@@ -349,18 +354,19 @@ class StepCaller:
         """Execute *procedure* if called in a thread. On the event loop, return a coroutine that executes it."""
         if not self.is_on_loop():
             return self.in_thread(call, procedure)
-        coroutine = self.on_loop(call, procedure)
-        self.unawaited.add(call, coroutine)
-        return coroutine
+        return self.unawaited.add(call, self.on_loop(call, procedure))
 
     def on_loop(self, call: Call, procedure: Procedure) -> Coroutine[Any, Any, Any]:
         """Return a coroutine that executes *procedure* in the task that awaits it."""
-        coroutine: Any = drive_async(self._received(call, procedure), _awaitable)
-        coroutine.__name__, coroutine.__qualname__ = "step", call.name  # for the names of branches, and for warnings
-        return coroutine  # type: ignore[no-any-return]
+        return named(call, drive_async(self._received(call, procedure), _awaitable))
 
     def in_thread(self, call: Call, procedure: Procedure) -> Any:
         """Execute *procedure* in the current thread."""
+        self.check_thread(call)
+        return drive(self._received(call, procedure), self.conductor.finish)
+
+    def check_thread(self, call: Call) -> None:
+        """Reject *call* unless it may block the current thread."""
         if self.is_on_loop():
             self.refuse(call.name, "this would block the event loop: in an async handler, write `async with`")
         if asyncio._get_running_loop() is not None and self._is_wrapped_async():
@@ -369,39 +375,62 @@ class StepCaller:
                 "the async handler is running in a separate event loop. Make its decorator return the coroutine "
                 "instead of running it",
             )
-        return drive(self._received(call, procedure), self._take)
 
     def _is_wrapped_async(self) -> bool:
         return self.run.handler is not None and inspect.iscoroutinefunction(inspect.unwrap(self.run.handler.fn))
 
+    # ---- the branch that awaits a call
+
     def _received(self, call: Call, procedure: Procedure) -> Procedure:
         """Execute *procedure* on behalf of the branch that awaits *call*."""
+        receiver = self.enter(call)
+        try:
+            return (yield from procedure)
+        except BaseException as error:
+            self.raises(call, receiver, error)
+            raise
+        finally:
+            self.exit(call, receiver)
+
+    def enter(self, call: Call) -> Branch:
+        """Make the current branch the receiver of *call*, and return that branch."""
         self.unawaited.begun(call)
         receiver = call.receiver = self._branch(call.name)
         if receiver.background or not receiver.durable:
             receiver.becomes_durable()
         if receiver.is_spawned:
             receiver.latest = call
-        self._receives(call)
-        try:
-            return (yield from procedure)
-        except asyncio.CancelledError:
+        if receiver.is_stranger:
+            self._tree.others[receiver] = None
+        if self._tree.dormant:
+            self._wake_timers(call)
+        return receiver
+
+    def raises(self, call: Call, receiver: Branch, error: BaseException) -> None:
+        """Report that *call* raises *error* in its *receiver*."""
+        if isinstance(error, asyncio.CancelledError):
             self._cancelled(receiver.call or call)
-            raise
-        except Exception as error:
-            if call in self.conductor.running:  # an engine error, not the step's: the run must not wait for the step
-                self.conductor.running.discard(call)
-                self.conductor.halt(error)
-            raise
-        finally:
-            if call not in self.conductor.running:  # otherwise a transaction block is about to run
-                receiver.call = None
-                if receiver.is_stranger:
-                    self._tree.others.pop(receiver, None)
+        elif isinstance(error, Exception) and call in self.conductor.running:
+            self.conductor.running.discard(call)  # an engine error, not the step's: the run must not wait for the step
+            self.conductor.halt(error)
 
-    def _take(self, what: Any) -> Any:
-        return what.in_thread() if isinstance(what, UserCall) else self.conductor.finish(what)
+    def exit(self, call: Call, receiver: Branch) -> None:
+        """Report that *receiver* no longer awaits *call*."""
+        if call not in self.conductor.running:  # otherwise a transaction block is about to run
+            receiver.call = None
+            if receiver.is_stranger:
+                self._tree.others.pop(receiver, None)
 
 
-def _awaitable(what: Any) -> Any:
-    return what if type(what) is CoroutineType or not isinstance(what, UserCall) else what.on_loop()
+def named(call: Call, coroutine: Any) -> Coroutine[Any, Any, Any]:
+    """Name the *coroutine* of *call*, for the names of branches and for warnings."""
+    coroutine.__name__, coroutine.__qualname__ = "step", call.name
+    return coroutine  # type: ignore[no-any-return]
+
+
+def _awaitable(what: Awaitable[T]) -> Awaitable[T]:
+    return what
+
+
+CALL_ARGUMENTS: Final = ((one for one in ()), _awaitable)
+"""The arguments of a driven procedure, which a step counts as having too. Recorded branch names have their digest."""

@@ -31,10 +31,11 @@ class Unawaited:
         self._open = conductor.tree.unawaited
         self.thrown_away: Call | None = None
 
-    def add(self, call: Call, coroutine: Coroutine[Any, Any, Any]) -> None:
-        """Track *coroutine*, which is being returned to the handler for *call*."""
+    def add(self, call: Call, coroutine: Coroutine[Any, Any, Any]) -> Coroutine[Any, Any, Any]:
+        """Track and return *coroutine*, which the handler gets for *call*."""
         call.coroutine_id = key = id(coroutine)
         self._open[key] = (call, self._tree.upsets, weakref.ref(coroutine, partial(self._gone, key)))
+        return coroutine
 
     def begun(self, call: Call) -> None:
         """Stop tracking the coroutine of *call*, which has started."""

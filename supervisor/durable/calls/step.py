@@ -4,6 +4,8 @@
                              '--> the function --returns--> the result
                                                --raises---> backoff and another attempt, or the error
 
+The same coroutine serves async code and threads. In a thread it never suspends: it blocks wherever it would await.
+
 Always true: a function that has returned is never called again, even if its result cannot be stored, or the step was
 cancelled while the function ran in a thread. The exception is a run whose subprocesses the worker has killed: then
 neither the result nor the error counts.
@@ -26,11 +28,12 @@ from typing import Any, Final
 
 from supervisor import compatibility
 from supervisor.adapters import step_writes
+from supervisor.durable.branches import sequential
 from supervisor.durable.branches.tree import follow, here
-from supervisor.durable.calls.caller import StepCaller, UserCall
+from supervisor.durable.calls.caller import StepCaller, named
 from supervisor.durable.calls.one_try import Try
 from supervisor.durable.calls.stream import trying
-from supervisor.durable.journal.call import UNSTORABLE, Call, Procedure, Unsure
+from supervisor.durable.journal.call import UNSTORABLE, Call, Unsure
 from supervisor.durable.values import stored_errors
 from supervisor.durable.values.forms import ANYTHING, misuse_of
 from supervisor.durable.values.losses import PLAIN_DATA, first_loss, first_type_change, is_same_plain_data
@@ -48,6 +51,7 @@ from supervisor.runtime.suggestions import preview_retry
 
 log = get_logger("worker")
 _NO_BLOCK: Final = nullcontext()
+_FIND: Final = "find"
 
 
 @dataclass(slots=True)
@@ -66,32 +70,73 @@ class StepFunction:
     outlives: bool = False
     """Whether the step was cancelled, but its function is still running."""
 
-    def procedure(self) -> Procedure:
+    on_loop: bool = True
+    """Whether the step is awaited on the conductor's event loop, rather than called in a thread."""
+
+    def carry_out(self) -> Any:
+        """Execute the step if called in a thread. On the event loop, return a coroutine that executes it."""
+        steps, call = self.steps, self.call
+        if steps.is_on_loop():
+            return steps.unawaited.add(call, named(call, self.run()))
+        steps.check_thread(call)
+        self.on_loop = False
+        try:
+            self.run().send(None)
+        except StopIteration as ended:
+            return ended.value
+        raise AssertionError("a step was suspended in a thread")
+
+    async def run(self) -> Any:
         """Return the step's value, or raise its error."""
-        call, conductor = self.call, self.steps.conductor
-        yield from self.steps.ask(call)
-        value, is_replayed = None, call.delivered
-        while not call.delivered:
-            value = yield from self._try()
-        step = call.step
+        steps, call = self.steps, self.call
+        receiver = steps.enter(call)
+        try:
+            if (turn := sequential.at_once(steps.conductor, call)) is not None:
+                await self._at_conductor(turn)
+            elif call.delivered and steps.is_out_of_breath(call):
+                await asyncio.sleep(0)
+            value, is_replayed = None, call.delivered
+            while not call.delivered:
+                value = await self._try()
+            text = self._result()
+            return await self._decoded(text) if is_replayed else value
+        except BaseException as error:
+            steps.raises(call, receiver, error)
+            raise
+        finally:
+            steps.exit(call, receiver)
+
+    def _at_conductor(self, work: Awaitable[object]) -> Awaitable[object]:
+        """Return what to await to have *work* done on the conductor's event loop."""
+        return work if self.on_loop else self._blocking(work)
+
+    async def _blocking(self, work: Awaitable[object]) -> None:
+        self.steps.conductor.finish(work)
+
+    def _result(self) -> str:
+        """Return the result of the delivered step as JSON text, or raise its error."""
+        call, step = self.call, self.call.step
         assert step is not None
         if step.state == "failed":
             raise self.steps.error_of(call)
         if call.compensation is not None and self.steps.host.steps.in_test:
             self._check_compensation(call.compensation)
-        if self.form is ANYTHING and (step.value or "null")[0] in '{["':
+        text = step.value or "null"
+        if self.form is ANYTHING and text[0] in '{["':
             self.steps.untyped = (call.label, getattr(self.function, "__name__", "its function"))
-        if not is_replayed:
-            return value
+        return text
+
+    async def _decoded(self, text: str) -> Any:
+        call = self.call
         try:
-            return self.form.decode(step.value or "null")
+            return self.form.decode(text)
         except Unstorable as error:
             again = preview_retry(self.steps.run.job.id, call.label)
             unfit = call.unanswered(self.steps.run.job, f"{error}. Change the type back, or preview a retry: {again}")
             if self.steps.may_catch():
                 raise unfit from error
             call.step = call.stored._replace(again="answer")
-            yield conductor.stop_at(call, unfit, note=True)
+            await self._at_conductor(self.steps.conductor.stop_at(call, unfit, note=True))
 
     def _check_compensation(self, compensation: Compensation) -> None:
         """Check that the compensation can be called, so that even a happy-path test catches a mistake."""
@@ -108,24 +153,28 @@ class StepFunction:
         except InvalidStep as error:
             self.steps.refuse(call.label, error.reason)
 
-    def _try(self) -> Procedure:
+    async def _try(self) -> Any:
         """Make one attempt. Return the result once the step is delivered, or None when it may be retried."""
         call, conductor = self.call, self.steps.conductor
         if self.steps.in_workflow and (misuse := misuse_of(self.function, call.name, call.kind)) is not None:
             conductor.running.discard(call)
             self.steps.refuse(call.label, misuse)
         if call.key is not None and call.key != (key := self.steps.key_of(call)):
-            yield from self._change_key(key)
+            await self._change_key(key)
         one = call.this_try = Try(self.steps, call)
         one.encode, one.finds, began = self._encoded, self.find is not None and call.in_doubt, one.began
         trying.set(one)
         try:
-            value = (yield Invocation(self, "find", self.find, one)) if self.find is not None and one.finds else None
+            value = None
+            if self.find is not None and one.finds:
+                finding = Invocation(self, _FIND, self.find, one)
+                value = await finding.on_loop() if self.on_loop else finding.in_thread()
             if value is None:
                 one.finds, call.in_doubt = False, True
                 if conductor.must_stop():
                     raise Waiting
-                value = yield Invocation(self, call.kind, self.function, one)
+                calling = Invocation(self, call.kind, self.function, one)
+                value = await calling.on_loop() if self.on_loop else calling.in_thread()
             elif isinstance(value, Found):
                 value = value.value
         except (Exception, SystemExit) as error:
@@ -136,8 +185,8 @@ class StepFunction:
             self.steps.calls.ended(call.name, self.function, began, error)
             if not self.outlives:
                 self.try_ended(returned=False)
-            yield from one.stop_if_unsure(error)
-            yield conductor.give_up(call)
+            await self._stop_if_unsure(one, error)
+            await self._at_conductor(conductor.give_up(call))
             raise
         else:
             self.steps.calls.ended(call.name, self.function, began)
@@ -145,16 +194,20 @@ class StepFunction:
                 value = self.returned(value, one)
             except InvalidStep as unstorable:
                 if not self.steps.may_catch():
-                    yield conductor.stop_at(call, unstorable, note=True)
+                    await self._at_conductor(conductor.stop_at(call, unstorable, note=True))
                 call.error = InvalidStep(*unstorable.args)  # drop the cause, which a replay could not rebuild
                 call.ends("failed", stored_errors.encode(call.error), time.monotonic() - began, unstorable.reason)
                 call.step = call.stored._replace(again=None)
-            yield conductor.end(call)
+            await self._at_conductor(conductor.end(call))
             return value
-        yield from self._failed(raised, one)
+        await self._failed(raised, one)
         return None
 
-    def _change_key(self, key: str) -> Procedure:
+    async def _stop_if_unsure(self, one: Try, error: BaseException) -> None:
+        for work in one.stop_if_unsure(error):
+            await self._at_conductor(work)
+
+    async def _change_key(self, key: str) -> None:
         """Replace a key that the branch took before the call was matched to its recorded step."""
         call = self.call
         if not any(type(one) is str and one == call.key for one in self.args):
@@ -162,7 +215,7 @@ class StepFunction:
                 "its idempotency key was taken before the replay had matched this branch to its recorded steps. Call "
                 "job.step_key() in the step's function instead"
             )
-            yield self.steps.conductor.stop_at(call, Unsure(call.stored, reason))
+            await self._at_conductor(self.steps.conductor.stop_at(call, Unsure(call.stored, reason)))
         self.args = tuple(key if type(one) is str and one == call.key else one for one in self.args)
         call.key = key
 
@@ -218,33 +271,33 @@ class StepFunction:
             return error is self.steps.conductor.halted or not self.steps.may_catch()
         return finding
 
-    def _failed(self, error: BaseException, one: Try) -> Procedure:
+    async def _failed(self, error: BaseException, one: Try) -> None:
         call, conductor, began, finding = self.call, self.steps.conductor, one.began, one.finds
         ran_s, text, counts = time.monotonic() - began, Outcome.failed(error).error, is_failure(error)
         self.steps.calls.ended(call.name, self.function, began, error)
         self.try_ended(returned=False)
-        yield from one.stop_if_unsure(error)
+        await self._stop_if_unsure(one, error)
         if counts and self.steps.run.lost_program(error):  # the handler must not see this as the step's outcome
-            yield conductor.give_up(call)
+            await self._at_conductor(conductor.give_up(call))
             raise asyncio.CancelledError from error
         call.step = call.stored._replace(failures=call.stored.failures + counts)
         # After a timeout, the remote service may still be processing the request.
         least_s = call.find_after if call.find_after is not None and not finding and _timed_out(error) else 0.0
         if counts and (tried := call.stored.failures % self.attempts):
             call.ends("begun", None, ran_s, text)
-            yield conductor.pause(call, max(least_s, _wait_s(self.backoff, tried)))
+            await self._at_conductor(conductor.pause(call, max(least_s, _wait_s(self.backoff, tried))))
         elif self._ends_the_run(error, finding=finding):
             call.ends("begun", None, ran_s, text if counts else None)
             call.pause_s = least_s
-            yield conductor.stop_at(call, error, note=True)
+            await self._at_conductor(conductor.stop_at(call, error, note=True))
         else:
             call.ends("failed", stored_errors.encode(error), ran_s, text)
             call.error, call.pause_s = error, least_s or None
-            yield conductor.end(call)
+            await self._at_conductor(conductor.end(call))
 
 
 @dataclass(slots=True)
-class Invocation(UserCall):
+class Invocation:
     """A call of the user's function for a step. *what* is the step's kind, or "find" for its `find` function."""
 
     of: StepFunction
@@ -372,7 +425,7 @@ class Invocation(UserCall):
         """Record the late result of a cancelled step's function, so that no replay calls the function again."""
         conductor = self.of.steps.conductor
         conductor.outliving.discard(work)
-        if work.cancelled() or work.exception() is not None or self.what == "find":
+        if work.cancelled() or work.exception() is not None or self.what == _FIND:
             self.of.try_ended(returned=False)
             return
         if inspect.iscoroutine(value := work.result()):

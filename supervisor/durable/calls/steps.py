@@ -93,8 +93,7 @@ class WorkerSteps(Branching, Chance):
             call.find_after = self._checked(name, check_seconds, "find_after", find_after, MAX_DELAY_S, zero=True)
         if limit_s == 0:  # only a recorded or found result counts
             function, attempts, limit_s = partial(_time_out, call), 1, None
-        tries = StepFunction(self, call, form, function, args, find, attempts, backoff, limit_s)
-        return self.carry_out(call, tries.procedure())
+        return StepFunction(self, call, form, function, args, find, attempts, backoff, limit_s).carry_out()
 
     def undo(self, finished: EndedStep, as_step: Callable[[str], Any]) -> Any:
         """Compensate a step of the job for which this failure handler runs."""

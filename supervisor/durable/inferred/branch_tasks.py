@@ -19,11 +19,10 @@ from collections.abc import Callable, Coroutine, Generator
 from functools import partial
 from typing import Any, TypeVar, cast
 
-from supervisor.adapters.operation import drive_async
 from supervisor.durable.branches.tree import follow, running
 from supervisor.durable.inferred.callers import as_completed_of, by_application
 from supervisor.durable.inferred.holds import BranchEnd
-from supervisor.durable.inferred.marks import arguments_of, name_of
+from supervisor.durable.inferred.marks import arguments_of, is_call, name_of
 from supervisor.durable.inferred.tree import WatchedBranch, as_handler, outside_of_steps
 from supervisor.patches import Patch
 
@@ -174,7 +173,7 @@ async def _in_turn(branch: WatchedBranch) -> None:
     tree = branch.tree
     if branch.lacks_hash and not tree.blind.sets:
         _note_sets(branch)
-    if not branch.has_ordered_end or getattr(branch.coroutine, "cr_code", None) is drive_async.__code__:
+    if not branch.has_ordered_end or is_call(branch.coroutine):
         return  # a task that is only a step ends when that is delivered
     if tree.earlier is not None and tree.earlier.unknown:
         await tree.earlier.look()

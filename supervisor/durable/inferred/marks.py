@@ -14,7 +14,10 @@ from functools import cached_property
 from types import MethodType
 from typing import Any, Final
 
+from supervisor.adapters.operation import drive_async
 from supervisor.durable.branches.tree import Branch
+from supervisor.durable.calls.caller import CALL_ARGUMENTS
+from supervisor.durable.calls.step import StepFunction
 from supervisor.durable.inferred.digests import mark_of
 
 STRANGER: Final = "/?"
@@ -35,8 +38,16 @@ def label_of(function: Any) -> str:
     return "/" + name_of(function, "__name__").replace(" ", "")
 
 
+def is_call(coro: Any) -> bool:
+    """Whether *coro* is what a method of `Job` has returned for a step or a wait."""
+    code = getattr(coro, "cr_code", None)
+    return code is StepFunction.run.__code__ or code is drive_async.__code__
+
+
 def arguments_of(coro: Any) -> list[object]:
     """Return the arguments of a coroutine that has not started."""
+    if getattr(coro, "cr_code", None) is StepFunction.run.__code__:
+        return list(CALL_ARGUMENTS)
     frame = getattr(coro, "cr_frame", None)
     return [] if frame is None else list(frame.f_locals.values())
 

@@ -48,6 +48,9 @@ class InferredSteps(WorkerSteps):
 
     def __init__(self, conductor: Conductor, host: Host) -> None:
         super().__init__(conductor, host)
+        handler = self.run.handler
+        if handler is not None and handler.steps is None:
+            self._is_unexpected = not (self._tree.watched and handler.expects_steps)
         self._strangers: dict[object, Branch] = {}
         self._in_background: list[tuple[Call, MessageTask]] = []  # messages for tasks that nothing waited for
 
@@ -102,7 +105,7 @@ class InferredSteps(WorkerSteps):
     def _digest(self, args: tuple[Any, ...], function: Any, key: str | None) -> str:
         return digest_of(self.run.job.id, args, function, key)
 
-    def _branch(self, name: str) -> Branch:
+    def _expect_steps(self) -> None:
         tree, handler = self._tree, self.run.handler
         if handler is not None and not handler.expects_steps and tree.watched and handler.steps is None:
             handler.expects_steps = True
@@ -119,7 +122,6 @@ class InferredSteps(WorkerSteps):
                     "timeouts. If one fires, the job cannot be replayed",
                     remedy="add steps=True to its @handler, or set SUPERVISOR_AS_RELEASE=0.3 for code of that release",
                 )
-        return super()._branch(name)
 
     def _stranger(self, name: str, key: object) -> Branch:
         tree = self._tree
@@ -136,10 +138,9 @@ class InferredSteps(WorkerSteps):
     def _cancelled(self, call: Call) -> None:
         """Allow it: inferred replay reproduces the cancellation."""
 
-    def _receives(self, call: Call) -> None:
-        if call.receiver is not None and call.receiver.is_stranger:
-            self._tree.others[call.receiver] = None
-        if (dormant := self._tree.dormant) and not call.in_series and self.is_on_loop():
+    def _wake_timers(self, call: Call) -> None:
+        dormant = self._tree.dormant
+        if not call.in_series and self.is_on_loop():
             for timer in [one for one in dormant if one.branch in upwards(call.receiver)]:
                 dormant.pop(timer)()
 

@@ -37,7 +37,7 @@ TIMERS_PER_CALL: Final = 1000
 
 
 Procedure: TypeAlias = Generator[Any, Any, Any]
-"""A generator that executes a call, on the event loop or in a thread. It yields coroutines and `Invocation`s."""
+"""A generator that executes a call, in a task or a thread. It yields coroutines for the conductor's loop."""
 
 
 def step_of(

@@ -410,7 +410,8 @@ class Journal:
             if "due" in identity and (call.kind == "sleep" or step.state == "failed"):
                 self._time = max(self._time, identity["due"])
             identity = identity | {"at": self.now()}
-        call.step = step_of(*step[:8], self.next_count(), again, identity)
+        self.count += 1
+        call.step = step_of(*step[:8], self.count, again, identity)
 
     def _happened(self, call: Call) -> StoredStep:
         """Create a step for the end of a branch, or for a timeout that has fired."""

@@ -26,8 +26,10 @@ def form_of(function: Callable[..., Any]) -> Returned:
     while type(function) is partial:  # each call has a new one
         function = function.func
     try:
-        if "return" not in getattr(function, "__annotations__", {"return": None}):
+        if "return" not in function.__annotations__:
             return ANYTHING
+    except AttributeError:
+        pass  # an object that can be called, or a function written in C
     except NameError:
         pass  # Python 3.14 evaluates all annotations here. `Returned` reads only the one that is needed
     try:
