@@ -529,6 +529,8 @@ class Executor:
             await self._calls.call_async(run, handler)
         else:
             await call_together(self._calls, run.together, handler)
+        if self._directory.needing:  # restore it before the next task of this turn runs
+            self._directory.runs_ended([run], [one for one in self.running.values() if one.outcome is None])
         task = run.task
         if run.watched and task is not None:
             is_only_run = len(self.running) == 1

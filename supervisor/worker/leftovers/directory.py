@@ -26,7 +26,8 @@ class Directory:
 
     def __init__(self) -> None:
         self._home = _current()
-        self._needing: set[object] = set()
+        self.needing: set[object] = set()
+        """The runs that may need a changed directory. Empty unless a change has been noticed."""
         self._listens = False
         self._turn = threading.RLock()
         self._repeats = LogThrottle(60.0)
@@ -40,11 +41,11 @@ class Directory:
         if not self._listens and _current() != self._home:
             self._changed([*ended, *running], _current())
             self._listen()
-        if not self._needing:
+        if not self.needing:
             return
         with self._turn:
-            self._needing.intersection_update(running)
-            if not self._needing:
+            self.needing.intersection_update(running)
+            if not self.needing:
                 try:
                     contextvars.Context().run(os.chdir, self._home)  # not attributed to any job
                 except OSError as error:
@@ -60,14 +61,14 @@ class Directory:
 
     def _will_change(self, run: object, to: str | bytes | int) -> None:
         with self._turn:
-            if not self._needing:
+            if not self.needing:
                 self.adopt()
-            if run not in self._needing and os.path.isdir(to):
+            if run not in self.needing and os.path.isdir(to):
                 place = f"descriptor {to}" if isinstance(to, int) else os.path.join(_current(), os.fsdecode(to))
                 self._changed([run], os.path.normpath(place))
 
     def _changed(self, runs: list[Any], directory: str) -> None:
-        self._needing.update(runs)
+        self.needing.update(runs)
         self._repeats.tell(
             log.warning,
             "job.changed_directory",
