@@ -66,10 +66,12 @@ class Root:
     @property
     def steps(self) -> WorkerSteps:
         """The run's step API, created on first use. This is thread-safe."""
-        if self._steps is None:
-            with _making:
-                self._steps = self._steps or self._make_steps()
-        return self._steps
+        return self._steps or self._first_steps()
+
+    def _first_steps(self) -> WorkerSteps:
+        with _making:
+            steps = self._steps = self._steps or self._make_steps()
+        return steps
 
     @property
     def is_durable(self) -> bool:

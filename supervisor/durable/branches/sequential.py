@@ -154,5 +154,6 @@ def _is_next(journal: Journal, call: Call) -> bool:
 
 def _is_open_wait(call: Call) -> bool:
     """Return whether *call* is a new wait, or one in which an earlier run was suspended."""
-    step = call.step
-    return call.waits and (step is None or (step.state in ("waiting", "woken") and step.seen is step.again is None))
+    if (step := call.step) is None:
+        return call.waits
+    return call.waits and step.state in ("waiting", "woken") and step.seen is None and step.again is None

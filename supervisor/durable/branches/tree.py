@@ -159,6 +159,8 @@ class Tree:
     """
 
     branch_class: ClassVar[type[Branch]] = Branch
+    any_has_spawned: ClassVar[bool] = False
+    """Whether any run in this process has ever had a second branch."""
     loop: asyncio.AbstractEventLoop | None = None
     """The event loop of the handler, if that is async."""
     loop_thread: int | None = None
@@ -211,7 +213,7 @@ class Tree:
         lineage = self.spare.pop(name) if name in self.spare else Lineage(name)
         branch = self.branch_class(self, parent, lineage, own=own)
         branch.label, branch.ordinal = label, ordinal
-        self.others[branch] = None
+        Tree.any_has_spawned, self.others[branch] = True, None
         self.has_branched = self.has_branched or own
         branch.began_at = self.moves = self.moves + 1
         return branch

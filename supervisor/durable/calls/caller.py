@@ -432,5 +432,5 @@ def _awaitable(what: Awaitable[T]) -> Awaitable[T]:
     return what
 
 
-CALL_ARGUMENTS: Final = ((one for one in ()), _awaitable)
+CALL_ARGUMENTS: Final = ((one for one in range(0)), _awaitable)
 """The arguments of a driven procedure, which a step counts as having too. Recorded branch names have their digest."""

@@ -27,6 +27,7 @@ from functools import wraps
 from types import FrameType
 from typing import Any, Final
 
+from supervisor.durable.branches.tree import Tree
 from supervisor.durable.inferred.holds import AtLock
 from supervisor.durable.inferred.libraries import is_library
 from supervisor.durable.inferred.tree import WatchedBranch, outside_of_steps
@@ -77,7 +78,7 @@ def _for_threads(acquire: Callable[..., bool]) -> Callable[..., bool]:
 
 def _asking() -> WatchedBranch | None:
     """Return the calling branch if application code is acquiring the lock, and may have to wait for other branches."""
-    branch = outside_of_steps()
+    branch = outside_of_steps() if Tree.any_has_spawned else None
     if branch is None or branch.tree.earlier is None or not branch.own or branch.tree.alone:
         return None
     frame: FrameType | None = sys._getframe(2)

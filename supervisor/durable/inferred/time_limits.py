@@ -19,7 +19,7 @@ import sys
 import time
 from collections.abc import Callable, Coroutine
 from functools import partial, wraps
-from types import ModuleType
+from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.durable.inferred.busy_branches import Alarm
@@ -72,16 +72,15 @@ class _Timers:
         self._zero = zero
 
     def __call__(self, *given: Any, **options: Any) -> Any:
-        branch = outside_of_steps()
-        if branch is None or len(given) < 2 or not isinstance(given[0], int | float):
+        # Every statement of psycopg sets a timer, which is not a timeout.
+        if len(given) < 2 or (type(given[1]) is FunctionType and given[1].__module__ == "psycopg.waiting"):
+            return self._before(*given, **options)
+        if (branch := outside_of_steps()) is None or not isinstance(given[0], int | float):
             return self._before(*given, **options)
         when, callback, *args = given
-        module = name_of(callback, "__module__")
-        if module == "psycopg.waiting":  # every statement sets such a timer, which is not a timeout
-            return self._before(*given, **options)
         tree, seconds, now = branch.tree, max(0.0, when - self._zero()), time.monotonic()
         name, own = name_of(callback, "__name__"), by_application(branch)
-        if name in _LIMITS and module.startswith("asyncio."):
+        if name in _LIMITS and name_of(callback, "__module__").startswith("asyncio."):
             timer = (LoopTimer if own else LibraryTimer)(branch, seconds, partial(callback, *args))
             timer.set(self._before(when, timer.passed, **options))
             return timer

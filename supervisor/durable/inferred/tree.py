@@ -141,7 +141,10 @@ class WatchedTree(Tree):
 
     def suspends(self, future: Any) -> None:
         """Set `strayed` unless *future* only awaits tasks, whose ends the journal sequences anyway."""
-        self.strayed = not all(isinstance(one, asyncio.Task) for one in getattr(future, "_children", (future,)))
+        if (gathered := getattr(future, "_children", None)) is None:
+            self.strayed = not isinstance(future, asyncio.Task)
+        else:
+            self.strayed = not all(isinstance(one, asyncio.Task) for one in gathered)
 
     def so_far(self) -> Early:
         """Return `early`, creating it on first use. This is thread-safe."""

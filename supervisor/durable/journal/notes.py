@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections.abc import Awaitable
 from copy import copy
 from typing import TYPE_CHECKING, Final
 
@@ -74,15 +75,14 @@ class Notes:
         call.ran_s = call.error_text = None
         return note
 
-    async def flush(self) -> None:
-        """Store all buffered updates in one transaction. Raises the same errors as `Store.store`."""
+    def flush(self) -> Awaitable[None]:
+        """Store all buffered updates in one transaction. Await the result at once. It raises like `Store.store`."""
         calls, self._calls, self._urgent = self._calls, {}, False
         if not calls or self._run.finished:
-            return
+            return _nothing()
         if self.streams is None:
-            await self._store.store(self._run, [*map(self.of, calls)])
-        else:
-            await self._store_behind(self.streams, calls)
+            return self._store.store(self._run, [*map(self.of, calls)])
+        return self._store_behind(self.streams, calls)
 
     async def _store_behind(self, streams: Streams, calls: dict[Call, None]) -> None:
         """Flush the streams, then store a snapshot of *calls*: a call that finishes meanwhile may have more output."""
@@ -98,3 +98,7 @@ class Notes:
         streams.stored(call for call, note in zip(calls, notes, strict=True) if note.step.state == "done")
         if cancelled is not None:
             raise cancelled
+
+
+async def _nothing() -> None:
+    pass
