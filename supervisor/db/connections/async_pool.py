@@ -83,8 +83,11 @@ class AsyncPool:
             self._grow()
         elif self._has_takers():
             taker, _ = self._takers.popleft()
+            if (loop := taker.get_loop()) is self._loop:
+                taker.set_result(conn)
+                return
             try:
-                _call_in(taker.get_loop(), self._hand, taker, conn)
+                loop.call_soon_threadsafe(self._hand, taker, conn)
             except RuntimeError:  # the taker's own loop has just been closed
                 self._pass_on(conn)
         elif conn.begun_ahead:  # its transaction was begun for a taker that has since given up
