@@ -12,7 +12,7 @@ factories, and no temporary tables, cursors, advisory locks, LISTEN or PREPARE. 
 `rollback()` and their SQL statements are rejected. The handler's connection object sends nothing after its loan.
 
 Elsewhere: the pools (handler_pools.py); the statements (session_state.py, worker/transactions.py); what is
-different for programs of release 0.2.0 (lasting.py).
+different for programs of release 0.2.0 (lasting.py); waiting for replies (short_waits.py).
 """
 
 import asyncio

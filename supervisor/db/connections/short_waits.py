@@ -104,4 +104,5 @@ class ShortWaits(AsyncServerConnection):
             if cancelled is not None and self.closed:
                 raise cancelled
             gen = cast("PQGen[T]", _Resumed(gen, wanted, cancelled))
-        return await super().wait(gen, *limits, **named)
+        found = await super().wait(gen, *limits, **named)
+        return found
