@@ -106,6 +106,8 @@ async def test_a_wait_gives_way_to_finished_steps_for_a_limited_time(db, monkeyp
             for number in range(3):
                 await store.store(busy, [StepNote(*busy.key, StoredStep("s", number, 1, "step", "done", "1", 0))])
             ended.append("steps")
+            for _ in range(2):  # as the conductor does
+                await asyncio.sleep(0)
             await store.wait(busy, waits_of(busy, 1))
 
         await asyncio.gather(wait(waiting), steps_and_wait())

@@ -48,6 +48,7 @@ _MOST: Final = 500
 _MOST_CHARS: Final = 64 * 1024 * 1024
 _AGAIN_S: Final = 0.1
 _MOVED_S: Final = 0.02
+_MOST_TURNS: Final = 4
 _GIVE_WAY_S: Final = 0.025
 _FOR_GOOD: Final = ("42", "3F", "XX")
 """SQLSTATE classes that persist until an operator acts: a missing privilege or object, or corrupt data."""
@@ -172,6 +173,10 @@ class StepStore:
                 # Yield once so that ready runs join this statement, which is cheaper than another commit. Yielding more
                 # would let new jobs start first, and if one killed the worker, these steps would run again.
                 await asyncio.sleep(0)
+                for _ in range(_MOST_TURNS if batch else 0):  # the runs of the last batch may reach their waits
+                    if "store" in [one.sort for one in self._waiting[:_MOST]]:
+                        break
+                    await asyncio.sleep(0)
                 batch = self._next_batch()
                 await self._send_batch(batch)
         finally:
