@@ -142,7 +142,7 @@ async def answered(conn: AsyncConnection, work: Awaitable[T], patience_s: float)
     timer = task.get_loop().call_later(patience_s, expire)
     try:
         return await work
-    except asyncio.CancelledError as error:
+    except (TimeoutError, asyncio.CancelledError) as error:
         hang_up(conn)
         if expired and task.cancelling() <= cancelled_before + 1:
             raise TimeoutError from error

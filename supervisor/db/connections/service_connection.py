@@ -2,8 +2,8 @@
 
     wait     If the caller is cancelled while it waits for an answer, the connection is closed at once, without a
              message to the server. The driver would also wake up ten times a second while it waits; this does not.
-    fetch    Runs a prepared statement without a cursor. It is for the statements of every wake-up and every batch,
-             where the time that a cursor takes counts (`bench latency` shows it).
+    fetch    Runs a prepared statement without a cursor or the driver's lock. It is for the statements of every wake-up
+             and every batch, where the time that these take counts (`bench latency` shows it).
 
 Always true: if a caller stops waiting for an answer, the connection is closed. If the server no longer knows a prepared
 statement, or its plan is no longer valid, the next call prepares it again.

@@ -268,7 +268,7 @@ begin
 end
 $fn$;
 
--- take_steps: delete the steps of successful jobs, and return them for the history rows that are being inserted. Internal.
+-- take_steps: delete the steps of successful jobs, and return them for their new history rows. Internal.
 --
 -- This spares steps_ended an update of the history, which must be planned for each call. It takes only simple journals:
 -- at most 32 KiB of steps, and no past steps, messages, streams or child jobs. steps_ended moves the others.
