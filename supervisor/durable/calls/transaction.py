@@ -175,7 +175,9 @@ class Writes:
 
 def writes_of_caller(run: HostedRun) -> Writes | None:
     """Return the `Writes` of the caller's attempt, or None outside the steps of *run*."""
-    call, started_in = inside_step.get(), trying.get()
+    if (call := inside_step.get()) is None:
+        return None
+    started_in = trying.get()
     writes = (
         started_in if isinstance(started_in, Writes) and started_in.call is call else getattr(call, "this_try", None)
     )
