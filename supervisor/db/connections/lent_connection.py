@@ -12,7 +12,7 @@ factories, and no temporary tables, cursors, advisory locks, LISTEN or PREPARE. 
 `rollback()` and their SQL statements are rejected. The handler's connection object sends nothing after its loan.
 
 Elsewhere: the pools (handler_pools.py); the statements (session_state.py, worker/transactions.py); what is
-different for programs of release 0.2.0 (lasting.py); waiting for replies (short_waits.py).
+different for programs of release 0.2.0 (lasting.py).
 """
 
 import asyncio
@@ -31,9 +31,8 @@ from supervisor.adapters.psycopg import noting, raise_first
 from supervisor.db.connections import lasting, session_state
 from supervisor.db.connections.lasting import Borrower, LeftByRun
 from supervisor.db.connections.link import set_up, set_up_sync
-from supervisor.db.connections.server_choice import ServerConnection
+from supervisor.db.connections.server_choice import AsyncServerConnection, ServerConnection
 from supervisor.db.connections.service_connection import Prepared, hang_up, wait_or_close
-from supervisor.db.connections.short_waits import ShortWaits
 from supervisor.errors import DatabaseUnavailable
 from supervisor.patches import connection_twin, statement_hook
 from supervisor.patches.sql_text import custom_settings, ends_transaction, text_of
@@ -302,7 +301,7 @@ class _Loans:
         return self.begun_ahead or (is_idle and not self._holds)
 
 
-class AsyncLentConnection(_Loans, ShortWaits):
+class AsyncLentConnection(_Loans, AsyncServerConnection):
     """The connection class that async handlers receive."""
 
     async def configure(self) -> None:
