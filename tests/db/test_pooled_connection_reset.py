@@ -9,9 +9,12 @@ import psycopg
 import pytest
 from psycopg.rows import dict_row
 from psycopg.types.string import TextLoader
+from structlog.testing import capture_logs
 
+from supervisor.db.connections import lent_connection
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.queries.last_statement import send_last, send_last_sync
+from supervisor.runtime.log import LogThrottle
 from supervisor.worker.run import Run
 from tests.db.test_pooled_connections import claimed, ending, of_one
 from tests.support.pgbouncer import PgBouncer
@@ -225,8 +228,9 @@ async def test_a_deferred_trigger_sees_the_handlers_settings_and_leaves_none(db)
 
 
 @pytest.mark.parametrize("result", [None, "7"])
-async def test_a_reset_that_fails_costs_the_connection_but_not_the_commit(db, result):
+async def test_a_reset_that_fails_costs_the_connection_but_not_the_commit(db, result, monkeypatch):
     """The role that is left after the commit may not use the schema."""
+    monkeypatch.setattr(lent_connection, "_repeats", LogThrottle(600))
     holder, jobs = claimed(db, 2)
     seen = []
 
@@ -237,6 +241,8 @@ async def test_a_reset_that_fails_costs_the_connection_but_not_the_commit(db, re
             assert await send_last(conn, db.schema, ending(holder, job, result))
 
     async with of_one(db) as pools:
-        await asyncio.gather(*(run(pools, job) for job in jobs))
+        with capture_logs() as logged:
+            await asyncio.gather(*(run(pools, job) for job in jobs))
     [(first, opened), (second, found)] = seen
     assert (first != second, found, db.statuses()) == (True, opened, {"done": 2})
+    assert [one["event"] for one in logged] == ["pool.reset_failed"]

@@ -36,6 +36,7 @@ from supervisor.db.connections.service_connection import Prepared, hang_up, wait
 from supervisor.errors import DatabaseUnavailable
 from supervisor.patches import connection_twin, statement_hook
 from supervisor.patches.sql_text import custom_settings, ends_transaction, text_of
+from supervisor.runtime.log import LogThrottle, get_logger
 
 _BEGINNING: Final = ("begin isolation level read committed", "show transaction_read_only")
 _BEGIN: Final = "; ".join(_BEGINNING)
@@ -43,6 +44,7 @@ _FACTORIES: Final = ("row_factory", "cursor_factory", "server_cursor_factory")
 _HAS_PIPELINE: Final = psycopg.capabilities.has_pipeline()
 _IDLE: Final = pq.TransactionStatus.IDLE
 _IN_TRANSACTION: Final = pq.TransactionStatus.INTRANS
+_NOT_PERMITTED: Final = b"42501"
 _FAILED: Final = pq.ExecStatus.FATAL_ERROR
 
 _HOW_IT_ENDS: Final = (
@@ -50,6 +52,7 @@ _HOW_IT_ENDS: Final = (
 )
 
 _log = logging.getLogger("psycopg")
+_repeats = LogThrottle(60.0)
 
 _Results = list[pq.abc.PGresult]
 
@@ -208,6 +211,7 @@ class _Loans:
         """Check the results of the `_closing` statements. If one failed, close the connection to clean up instead."""
         self._holds = False
         if not results or _FAILED in [one.status for one in results]:
+            _warn_if_not_permitted(results)
             self.pgconn.finish()
         elif results[0].get_value(0, 0) == b"t":  # prepared plans may not fit a later temporary table
             self._threshold = None
@@ -407,6 +411,19 @@ class LentConnection(_Loans, ServerConnection):
         """Close it, unless a handler calls this after its loan."""
         if not self._is_returned:
             super().close()
+
+
+def _warn_if_not_permitted(results: _Results) -> None:
+    """Explain a failed reset that will repeat, since a new connection for each job is slow."""
+    for one in results:
+        if one.error_field(pq.DiagnosticField.SQLSTATE) == _NOT_PERMITTED:
+            _repeats.tell(
+                get_logger("worker").warning,
+                "pool.reset_failed",
+                reason=(one.error_field(pq.DiagnosticField.MESSAGE_PRIMARY) or b"").decode(errors="replace"),
+                did="committed the job's transaction, and replaced its connection",
+                remedy="use SET LOCAL ROLE instead of SET ROLE in handlers, or let the role execute reset_session()",
+            )
 
 
 def _accepts_writes(of_opening: _Results) -> bool:
