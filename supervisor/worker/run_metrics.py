@@ -6,7 +6,7 @@
     flush       Writes the sums, after each reply and before the runs leave the scoreboard.
     settled     The runs have left the scoreboard.
     tick        Writes the samples once a second, or sooner if there are many.
-    step_ended  The database has stored a step. It is counted immediately, because each has its own round trip.
+    step_ended  The database has stored a step. It is counted immediately, with the others of its round trip.
 
 Every stored run must be counted exactly once, even if the worker is killed. So the scoreboard shows how many runs this
 process has counted. After its death, the parent compares that number with the files and counts the rest
@@ -17,9 +17,9 @@ Elsewhere: the metrics (metrics/counters.py).
 
 import time
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
-from typing import Final
+from typing import Any, Final
 
 from supervisor.metrics import OTHER, BatchedCounter, BatchedHistogram, Metrics, known_labels
 from supervisor.metrics.counters import BATCH_SIZES, RUN_SECONDS, TRIP_SECONDS, WAIT_SECONDS
@@ -34,7 +34,7 @@ _MANY_RUNS: Final = 200  # the samples of this many runs are written at the next
 
 
 class RunMetrics:
-    """The metrics of one worker's runs. Use it only on the event loop, except for `step_ended`."""
+    """The metrics of one worker's runs. Use it only on the event loop, except for the ends of steps."""
 
     def __init__(self, numbers: Metrics, board: Scoreboard) -> None:
         self._board = board
@@ -113,10 +113,14 @@ class RunMetrics:
 
     def step_ended(self, run: object, kind: str, outcome: str) -> None:
         """Record the end of a step of *run*: done or failed. Any thread may call this."""
-        assert isinstance(run, Run)
+        self.steps_ended([run], kind, outcome)
+
+    def steps_ended(self, runs: Sequence[Any], kind: str, outcome: str) -> None:
+        """Do what `step_ended` does for each of *runs*, with one write to the metrics files."""
         if outcome == "done":
-            self._board.progress(run.entry)
-        self._steps(kind, outcome).inc()
+            for run in runs:
+                self._board.progress(run.entry)
+        self._steps(kind, outcome).inc(len(runs))
 
     def stored(self, run: Run, status: str, at: float) -> None:
         """Record the stored outcome of *run*. *status* is the job's new status, and *at* is a monotonic time."""

@@ -114,7 +114,7 @@ def step_store(
             link,
             schema,
             session.settled,
-            counts.step_ended,
+            counts.steps_ended,
             lease_until=session.lease_until,
             draining=draining,
             limits=limits,

@@ -19,6 +19,7 @@ Elsewhere: the statements (durable/queries/steps.py); the stores of tests (inlin
 import asyncio
 import math
 import time
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
@@ -88,7 +89,7 @@ class StepStore:
     Args:
         link: A dedicated connection, so that steps and claims do not wait for each other.
         session: Returns the worker's session, or 0 while it has none or is moving to another.
-        ended: Called when a finished step has been stored, with its run, its kind, and "done" or "failed".
+        ended: Called when finished steps have been stored, with their runs, their kind, and "done" or "failed".
         lease_until: Returns the monotonic time until which the worker certainly holds its leases.
         limits: Pauses the `progress_timeout` of a run while it waits for the database, or for a step's next attempt.
         loop: The worker's event loop. By default, the one that is running.
@@ -102,7 +103,7 @@ class StepStore:
         link: Link,
         schema: str,
         session: Callable[[], int],
-        ended: Callable[[HostedRun, str, str], None] = lambda *_: None,
+        ended: Callable[[Sequence[HostedRun], str, str], None] = lambda *_: None,
         *,
         lease_until: Callable[[], float] = lambda: math.inf,
         draining: Callable[[], bool] = lambda: False,
@@ -228,10 +229,10 @@ class StepStore:
             for one in sent:
                 if (rows := answers.get(one.run.job.id)) is not None:
                     one.answer(rows)
-                    if one.sort == "store":
-                        self._count(one)
                 elif self._is_lost(one.run, session):
                     one.answer(LeaseLost(one.run.job.id))
+            if sent[0].sort == "store":
+                self._count([one for one in sent if one.run.job.id in answers])
             if len(answers) < len(sent):
                 await asyncio.sleep(_MOVED_S)
 
@@ -253,13 +254,17 @@ class StepStore:
         for one in batch:
             one.answer(one.refusal(error))
 
-    def _count(self, sent: _Request) -> None:
-        for _, _, step, error, ran_s, _ in sent.parts:
-            if ran_s is not None and step.kind != "branch" and step.name != TIMER:
-                if step.state == "done":
-                    self._ended(sent.run, step.kind, "done")
-                elif step.kind in WAITS or (error is not None and step.failures):
-                    self._ended(sent.run, step.kind, "failed")
+    def _count(self, stored: list[_Request]) -> None:
+        ends: dict[tuple[str, str], list[HostedRun]] = defaultdict(list)
+        for one in stored:
+            for _, _, step, error, ran_s, _ in one.parts:
+                if ran_s is not None and step.kind != "branch" and step.name != TIMER:
+                    if step.state == "done":
+                        ends[step.kind, "done"].append(one.run)
+                    elif step.kind in WAITS or (error is not None and step.failures):
+                        ends[step.kind, "failed"].append(one.run)
+        for (kind, outcome), runs in ends.items():
+            self._ended(runs, kind, outcome)
 
     def _is_lost(self, run: HostedRun, session: int) -> bool:
         """Whether *run* has lost its lease, given that the database rejected its write for *session*.
