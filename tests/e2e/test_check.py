@@ -99,8 +99,8 @@ def test_counts_examples_remedies_filters_and_schedules(db, shop):
     said = " ".join(shop.check().out.split())
     assert "problem 7 jobs of 'mail' would fail payload validation: to (missing), user (extra_forbidden)" in said
     assert f"e.g. {', '.join(map(str, ids[:5]))} do give new parameters a default" in said
-    assert "1 schedule of 'mail' would fail payload validation: to (string_type) e.g. digest:7" in said
-    assert "e.g. digest:7 do make the parameter's type accept the stored values" in said
+    assert "1 schedule of 'mail' would fail payload validation: to (string_type): to must be a string" in said
+    assert "to must be a string e.g. digest:7 do make the parameter's type accept the stored values" in said
     assert said.endswith("9 jobs (0 with steps) and 2 schedules checked")
     rest = shop.found("--queue", "default", "--ignore-kind", "of another service", "--fail-on", "never", code=0)
     assert (rest["jobs"], [one["of"] for one in rest["findings"]]) == (1, ["schedules"])
