@@ -104,10 +104,8 @@ declare
     v_fair bigint[];
 begin
     with placed as (
-        update {schema}.job j set run_at = coalesce(a.at, v_now)
-          from (select unnest(p_ids), unnest(p_at)) as a (id, at)
-         cross join lateral (select x.ctid from {schema}.job x where x.id = a.id offset 0) own
-         where j.ctid = own.ctid and j.lease is null and (j.run_at = {schema}.parked_at()) is true  -- so that no index fits
+        update {schema}.job j set run_at = case when p_at is null then v_now else coalesce(p_at[array_position(p_ids, j.id)], v_now) end
+         where j.id = any (p_ids) and j.lease is null and (j.run_at = {schema}.parked_at()) is true  -- so that no index fits
         returning j.id, j.fair_key)
     select array_agg(p.id) into v_fair from placed p where p.fair_key is not null;
     if v_fair is not null then

@@ -98,12 +98,14 @@ end if;
 -- announce_admitted(): unpark the admitted jobs that the claim did not take, and wake other workers for them.
 --
 -- Uses     the variables of work.
-if v_admitted is not null and not v_admitted <@ coalesce(v_ids, '{}') then
+if v_admitted <> '{}' and v_admitted is distinct from v_ids then  -- `<@` would take quadratic time
     v_admitted := array(select unnest(v_admitted) except select unnest(v_ids));
-    if v_rows is not null then
-        perform {schema}.unpark(v_admitted, null);
+    if v_admitted <> '{}' then
+        if v_rows is not null then
+            perform {schema}.unpark(v_admitted, null);
+        end if;
+        perform {schema}.announce_admitted(v_admitted);
     end if;
-    perform {schema}.announce_admitted(v_admitted);
 end if;
 
 

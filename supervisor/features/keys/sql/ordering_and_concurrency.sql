@@ -11,7 +11,7 @@
 --          job may overtake it, and a timer schedules another check.
 -- Index    gated_order_held and gated_order_waiting. The other gates have similar indexes.
 create or replace function {schema}.pass_order(p_keys text[], p_locked text[]) returns bigint[]
-language plpgsql {pinned_joins} set enable_sort = off as $fn$
+language plpgsql {pinned_joins} set enable_sort = off set enable_memoize = off as $fn$
 declare
     v_keys   text[];
     v_ids    bigint[];
