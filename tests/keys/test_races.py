@@ -13,6 +13,7 @@ from datetime import timedelta
 
 import pytest
 
+from supervisor import NewJob, enqueue_many
 from supervisor import enqueue as insert
 from tests.db.shared import shares_db
 from tests.support.database import Database
@@ -124,6 +125,42 @@ def test_acks_of_one_key_that_overlap_give_all_places_away(db: Database) -> None
     two.conn.commit()
     one.conn.commit()
     assert settled(db) == waiting[:2]
+
+
+def two_permits_each(db: Database, keys: int) -> None:
+    """Add four jobs for each key, with the keys in turns, and admit the first two of each."""
+    conn = db.connect()
+    enqueue_many(conn, [NewJob("k", concurrency_key=f"k{n % keys:03}", concurrency_limit=2) for n in range(4 * keys)])
+    assert look(conn).let_in == 2 * keys
+
+
+def test_keys_that_another_ack_has_locked_do_not_count_against_the_locks_of_an_ack(db: Database) -> None:
+    two_permits_each(db, 140)
+    one, two = Holder(db), Holder(db)
+    first, second = one.claim(140).jobs, two.claim(140).jobs
+    one.conn.autocommit = two.conn.autocommit = False
+    assert one.claim(300, acks=first).ids == [job.id + 280 for job in first[:64]]
+    assert two.claim(300, acks=second).ids == [job.id + 280 for job in first[64:128]]
+    one.conn.commit()
+    two.conn.commit()
+    assert settled(db) == [job.id + 280 for job in first + second]
+
+
+@pytest.mark.parametrize(("keys", "delayed"), [(60, 59), (5, 0)], ids=["large", "small"])
+def test_a_large_batch_leaves_the_permits_of_a_locked_key_to_its_other_runs(
+    db: Database, keys: int, delayed: int
+) -> None:
+    """The timer is due at once if the batch is small, or if no other run of the key could take the permits."""
+    two_permits_each(db, keys)
+    worker, other, poller = Holder(db), Holder(db), db.connect(autocommit=False)
+    mine, others = worker.claim(keys + 1).jobs, other.claim(300).jobs
+    poller.execute("select supervisor.lock_keys(3, %s)", [[f"k{n:03}" for n in range(keys)]])
+    assert worker.claim(300, acks=mine).ids == []
+    poller.rollback()
+    [unshared, *shared] = [at for (at,) in db.rows("select at from supervisor.gate_note order by key")]
+    assert (len(shared), sum(at > unshared for at in shared)) == (keys - 1, delayed)
+    assert len(other.claim(300, acks=others).ids) == 2 * (keys - 1)
+    assert len(settled(db)) == 2 * keys
 
 
 def test_a_handlers_own_transaction_keeps_no_key_from_others(db: Database) -> None:

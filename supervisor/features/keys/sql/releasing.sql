@@ -6,7 +6,7 @@
 -- Params   p_started: when each job was claimed. p_hand_on: whether to admit the next jobs immediately. Pass false if
 --          the transaction may stay open for long, because it would hold the key locks.
 -- Returns  the ids that were admitted, as advance does.
--- Locks    tries at most 64 keys per gate, because the server's lock table has a fixed size.
+-- Locks    takes at most 64 keys per gate, because the server's lock table has a fixed size.
 create or replace function {schema}.free_keys(p_ids bigint[], p_started timestamptz[], p_hand_on boolean) returns bigint[]
 language plpgsql {pinned_joins} as $fn$
 declare
@@ -14,14 +14,13 @@ declare
     v_held          boolean;  -- each job held its ordering_key: none was run while it waited
     v_concurrencies text[];
     v_rated         {schema}.gated[];
-    v_mine          text[];
-    v_key           text;
     v_in            bigint[] := '{}';
 begin
-    with gone as (delete from {schema}.gated g where g.job_id = any (p_ids) returning g.*)
+    with gone as (delete from {schema}.gated g where g.job_id = any (p_ids)
+                  returning g.gate, g.ordering_key, g.concurrency_key, case when g.rate_key is not null then g end as rated)
     select array_agg(g.ordering_key) filter (where g.ordering_key is not null), bool_and(g.gate is null),
-           array_agg(distinct g.concurrency_key) filter (where g.concurrency_key is not null),
-           array_agg(g::{schema}.gated) filter (where g.rate_key is not null)
+           array_agg(g.concurrency_key) filter (where g.concurrency_key is not null),
+           array_agg(g.rated) filter (where num_nonnulls(g.rated) = 1)
       into v_orders, v_held, v_concurrencies, v_rated from gone g;
     if v_rated is not null then
         perform {schema}.keep_starts(v_rated, p_ids, p_started);
@@ -36,14 +35,57 @@ begin
         v_orders := null;
     end if;
     if p_hand_on and v_concurrencies is not null then
-        v_mine := {schema}.lock_keys({concurrency_gate}, v_concurrencies[1:64]);
-        v_in := v_in || {schema}.pass_concurrency(v_mine);
-        foreach v_key in array v_mine loop
-            v_concurrencies := array_remove(v_concurrencies, v_key);
-        end loop;
+        v_in := v_in || {schema}.hand_on_permits(v_concurrencies);
+        v_concurrencies := null;
     end if;
     if v_orders <> '{}' or v_concurrencies <> '{}' then
         perform {schema}.freed(v_orders, v_concurrencies);
+    end if;
+    return v_in;
+end
+$fn$;
+
+-- hand_on_permits: admit the next jobs of concurrency keys whose runs have just succeeded. Internal.
+--
+-- Params   p_keys: the key of each run.
+-- Returns  the ids that were admitted, as advance does.
+-- Locks    takes at most 64 keys. The keys that it does not try get a timer that is due now.
+-- Timers   A key that another transaction has locked gets a timer too. If the batch is large and the key has other
+--          runs, that timer is due about one batch later, and at most after 100 ms. Such jobs are short, so the worker
+--          with the other runs soon takes the free permits itself, and the key stays with one worker. A supervisor
+--          would unpark the jobs for any worker, and the workers would keep competing for the key's lock.
+create or replace function {schema}.hand_on_permits(p_keys text[]) returns bigint[]
+language plpgsql {pinned_scans} as $fn$
+declare
+    c_most  constant integer := 64;
+    c_delay constant interval := least(cardinality(p_keys) / 20, 10) * interval '10 ms';
+    v_keys  constant text[] := array(select distinct k.key collate "C" from unnest(p_keys) as k (key) order by 1);
+    v_mine  text[] := '{}';
+    v_tried integer := 0;
+    v_more  integer;
+    v_in    bigint[] := '{}';
+    v_at    timestamptz;
+begin
+    while v_tried < cardinality(v_keys) and cardinality(v_mine) < c_most loop
+        v_more := c_most - cardinality(v_mine);
+        v_mine := v_mine || {schema}.lock_keys({concurrency_gate}, v_keys[v_tried + 1:v_tried + v_more]);
+        v_tried := least(v_tried + v_more, cardinality(v_keys));
+    end loop;
+    if v_mine <> '{}' then
+        v_in := {schema}.pass_concurrency(v_mine);
+    end if;
+    if cardinality(v_mine) < v_tried then
+        v_at := clock_timestamp();
+        with noted as (
+            {core.add_timer_at(v_at + case when k.shared then c_delay else interval '0' end, {concurrency_gate}, k.key)}
+              from (select u.key, exists (select from {schema}.gated g where g.concurrency_key = u.key and g.gate is null offset 0) as shared
+                      from unnest(v_keys[:v_tried]) as u (key) where u.key <> all (v_mine)) k
+            returning at)
+        select min(n.at) into v_at from noted n;
+        perform {schema}.announce_timer(v_at);
+    end if;
+    if v_tried < cardinality(v_keys) then
+        perform {schema}.freed(null, v_keys[v_tried + 1:]);
     end if;
     return v_in;
 end
