@@ -131,6 +131,21 @@ async def test_a_full_claim_wakes_another_and_never_the_same() -> None:
     made.close()
 
 
+async def test_a_job_that_a_full_worker_passes_on_is_kept_for_a_worker_that_is_claiming_by_id() -> None:
+    """That worker reads no lane, not even when its job ends, so the second job would wait for the poll."""
+    idle, full = FakeWorker(0), FakeWorker(1)
+    made = waker(idle, full)
+    made.job("q", [Lane("q", 0)], DB_NOW, 1)
+    made.job("q", [Lane("q", 0)], DB_NOW, 2)
+    made.more(full)
+    made.hungry(idle, None)
+    assert [wake.job for wake in idle.wakes] == [1, None]
+    made.more(idle)
+    made.hungry(full, None)
+    assert (len(idle.wakes), len(full.wakes)) == (2, 1), "busy workers claim again by themselves"
+    made.close()
+
+
 async def test_due_times_are_bounded_and_the_earliest_survive() -> None:
     worker = FakeWorker()
     made = waker(worker)

@@ -207,12 +207,9 @@ class Waker:
         """Wake another worker, because *worker* claimed all it could take and there may be more jobs."""
         worker.woken_at = 0.0
         worker.hungry = False
-        self.wake_if_any(Wake(), "more")
-
-    def wake_if_any(self, message: Wake, reason: str) -> None:
-        """Wake a worker if one is hungry. If all are busy, do nothing: they claim again by themselves."""
-        if any(worker.hungry for worker in self._workers()):
-            self.wake(message, reason)
+        # Busy workers claim again by themselves. One that has yet to answer may be claiming by id, and then does not.
+        if any(other.hungry or other.woken_at for other in self._workers()):
+            self.wake(Wake(), "more")
 
     def close(self) -> None:
         """Stop the timers."""
