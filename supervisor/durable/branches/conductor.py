@@ -66,7 +66,7 @@ log = get_logger("worker")
 
 
 class Conductor:
-    """Schedules the calls of one run. Use it on the event loop. Only `finish` also works in threads."""
+    """Schedules the calls of one run. Use it on the event loop, or through `finish` and `sequential.at_once`."""
 
     journal: Journal
     loaded = False

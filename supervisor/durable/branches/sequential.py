@@ -5,8 +5,9 @@
     the first call of a later run     `conduct`, at the start of the conductor's task
     a wait                            `conduct` too: it delivers the outcome, or suspends the run
 
-Always true: a shortcut stores what the conductor's loop would store. After each query it checks that the handler is
-still alone. If it is not, the shortcut leaves the call in the conductor's queues, and the loop continues from there.
+Always true: a shortcut stores what the conductor's loop would store, and starts no step in a halted or stopped run.
+After each query, `conduct` checks that the handler is still alone. If it is not, the call stays in the conductor's
+queues, and the loop continues from there.
 
 Elsewhere: the loop, and the end of a step (conductor.py); the general form of these decisions (progress.py).
 """
