@@ -125,7 +125,8 @@ def preload() -> None:
 def function_heads() -> dict[str, list[str]]:
     """The unparsed signatures of every SQL function. All files are read at the first call."""
     found: dict[str, list[str]] = {}
-    for _, text in scripts("schema/functions"):
+    files, _ = function_files.unexpanded()  # blocks are used only in the bodies of functions
+    for _, text in files:
         for function, head in signatures.heads(text):
             found.setdefault(function, []).append(head)
     return found

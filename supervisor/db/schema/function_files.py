@@ -45,15 +45,24 @@ _AFTER_FEATURES: Final = "990"
 
 def in_order() -> list[tuple[str, str]]:
     """The (name, text) of each file to install, with blocks pasted in. Features have names like `cron/timing`."""
+    ordered, block_files = unexpanded()
+    blocks: dict[str, inline_blocks.InlineBlock] = {}
+    for owner, text in block_files.items():
+        blocks |= inline_blocks.parse(owner, text)
+    return [(name, inline_blocks.expand(text, blocks)) for name, text in ordered]
+
+
+def unexpanded() -> tuple[list[tuple[str, str]], dict[str, str]]:
+    """The files of `in_order` as they are written, and the text that defines the blocks of each owner."""
     core = read(CORE)
-    blocks = inline_blocks.parse("seam", core.pop("seams")) | inline_blocks.parse("core", core.pop("inline"))
+    block_files = {"seam": core.pop("seams"), "core": core.pop("inline")}
     ordered = [(name, text) for name, text in core.items() if name < _AFTER_FEATURES]
     for feature, folder in FEATURES.items():
         texts = read(folder)
-        blocks |= inline_blocks.parse(feature, texts.pop("inline", ""))
+        block_files[feature] = texts.pop("inline", "")
         ordered += [(f"{feature}/{name}", text) for name, text in texts.items()]
     ordered += [(name, text) for name, text in core.items() if name >= _AFTER_FEATURES]
-    return [(name, inline_blocks.expand(text, blocks)) for name, text in ordered]
+    return ordered, block_files
 
 
 def read(folder: str) -> dict[str, str]:
