@@ -7,6 +7,7 @@ Always true: this file also runs inside the other trees, so it uses only what th
 """
 
 import argparse
+import compileall
 import importlib
 import json
 import math
@@ -15,12 +16,15 @@ import statistics
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
+
+import psycopg
 
 from bench import drain, enqueue, latency
 from bench.peers.env import install
@@ -37,13 +41,33 @@ _SERVE: Final = "--serve"
 _JOBS: Final = {"drain": 50_000, "latency": 150, "enqueue": 2_000, "steps": 2_000}
 _WHOLE: Final = {"options": "--rounds 1 --no-trips", "pinned": "", "crash": "--kills 10", "idle": "--waiting 0"}
 """A round of these is a whole run with such arguments. That takes long, so they run only if they are named."""
+_NEW_SERVICE: Final = {"startup": 1, "memory": 2}
+"""The workers of these benches. They also run only if they are named, once for each of the modules below."""
+_PLAIN: Final = """
+import os, socket, time
+from supervisor import handler
+
+@handler("mark")
+async def mark() -> None:
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as ear:
+        ear.sendto(f"0 {time.monotonic_ns()}".encode(), os.environ["BENCH_SOCKET"])
+"""
+_WORKFLOW: Final = """
+from supervisor import Job
+
+@handler("flow")
+async def flow(job: Job) -> None:
+    await job.step("now", time.time)
+"""
+_MODULES: Final = {"plain": _PLAIN, "workflow": _PLAIN + _WORKFLOW}
+_SETTLING_S: Final = 1.0
 
 
 def main() -> None:
     """Print each figure of each tree as a multiple of the first commit's."""
     parser = argparse.ArgumentParser(prog="python -m bench.versus", description="Compare this tree with commits.")
     parser.add_argument("commits", nargs="+", metavar="COMMIT", help="the first one is the base of the ratios")
-    parser.add_argument("--only", choices=[*_JOBS, *_WHOLE], action="append", help="run only this bench")
+    parser.add_argument("--only", choices=[*_JOBS, *_WHOLE, *_NEW_SERVICE], action="append", help="run only this bench")
     parser.add_argument("--rounds", type=int, default=30, metavar="N", help="rounds of each (default: %(default)s)")
     parser.add_argument("--jobs", type=int, metavar="N", help="jobs per round (default: depends on the bench)")
     parser.add_argument("--processes", type=int, default=4, metavar="N", help="workers (default: %(default)s)")
@@ -113,6 +137,9 @@ def _serve() -> None:
 def _round(ground: Ground, bench: str, jobs: int, processes: int) -> dict[str, float]:
     if bench in _WHOLE:
         return {f"{bench}, {name}": value for name, value in _whole(bench, jobs, processes).items()}
+    if bench in _NEW_SERVICE:
+        found = {name: _new_service(ground, bench, module) for name, module in _MODULES.items()}
+        return {f"{bench}, {name}, {figure}": value for name in found for figure, value in found[name].items()}
     if bench == "drain":
         settings = {"processes": processes, "concurrency": 10}
         return {"drain, jobs/s": _service_round(drain)(ground, jobs, settings, True, "v").rate}
@@ -125,6 +152,36 @@ def _round(ground: Ground, bench: str, jobs: int, processes: int) -> dict[str, f
         return {"latency, p50 ms": _service_round(latency)(ground, producer, jobs, processes, "v").p50}
     single, bulk = enqueue._alone(ground, producer, jobs, 5 * jobs, "v")
     return {"enqueue, single/s": single, "enqueue, bulk/s": bulk}
+
+
+def _new_service(ground: Ground, bench: str, module: str) -> dict[str, float]:
+    """Start a service with the handlers of *module*. Measure the time to its first job, or its idle workers' memory."""
+    from bench.tools.service import BenchService  # the earliest releases have it elsewhere
+
+    compileall.compile_dir("supervisor", quiet=2)  # as an installation does
+    with (
+        tempfile.TemporaryDirectory() as place,
+        latency.Ear() as ear,
+        ground.database("new_service") as url,
+        psycopg.connect(url, autocommit=True) as conn,
+    ):
+        Path(place, "starting.py").write_text(module)
+        conn.execute("select supervisor.enqueue('mark', '{}'::jsonb)")
+        env = {"BENCH_SOCKET": str(ear.path), "PYTHONPATH": place}
+        began = time.monotonic_ns()
+        with BenchService(url, env, handlers="starting", processes=_NEW_SERVICE[bench]) as service:
+            first_job = ear.heard(1, 60)[0]
+            if bench == "startup":
+                return {"ms": (first_job - began) / 1e6}
+            time.sleep(_SETTLING_S)
+            workers = [_memory_mib(pid) for pid in service.worker_pids()]
+            return {figure: max(worker[figure] for worker in workers) for figure in workers[0]}
+
+
+def _memory_mib(pid: int) -> dict[str, float]:
+    lines = Path(f"/proc/{pid}/smaps_rollup").read_text().splitlines()[1:]
+    mib = {name: int(size) / 1024 for name, size, _ in map(str.split, lines)}
+    return {"RSS MiB": mib["Rss:"], "PSS MiB": mib["Pss:"], "own MiB": mib["Private_Clean:"] + mib["Private_Dirty:"]}
 
 
 def _whole(bench: str, jobs: int, processes: int) -> dict[str, float]:
