@@ -4,12 +4,11 @@ Each command imports what it needs inside its function. This keeps `--help`, com
 mistyped option fast.
 
 Always true: an expected failure prints one line on stderr and sets its exit code (runtime/exit_codes.py). It never
-prints a traceback. An address given as an option does not stay on the command line, where `ps` shows it to every user.
+prints a traceback.
 """
 
 import inspect
 import io
-import os
 import sys
 from collections.abc import Callable, Sequence
 from typing import Annotated, Any
@@ -21,6 +20,7 @@ from supervisor.cli import keys as key_commands
 from supervisor.cli import needs as need_commands
 from supervisor.cli import outbox as outbox_commands
 from supervisor.cli import schedules as schedule_commands
+from supervisor.cli.addresses import hide_addresses
 from supervisor.cli.bulk_command import command
 from supervisor.cli.check import check
 from supervisor.cli.correct import correct
@@ -51,7 +51,6 @@ from supervisor.cli.try_job import try_
 from supervisor.control.job_commands import COMMANDS
 from supervisor.errors import SupervisorError
 from supervisor.runtime import exit_codes
-from supervisor.runtime.platform.windows import is_windows
 from supervisor.runtime.secrets import mask
 
 _SECTIONS = {
@@ -96,11 +95,6 @@ queues = typer.Typer(
 
 # The base of the parser's errors. It is click's in older releases of typer, and typer's own in newer ones.
 _ParserError: Any = [base for base in typer.BadParameter.__mro__ if hasattr(base, "format_message")][-1]
-
-_ADDRESSES = {
-    "--database-url": "SUPERVISOR_DATABASE_URL",
-    "--listen-database-url": "SUPERVISOR_LISTEN_DATABASE_URL",
-}
 
 
 def _version(wanted: bool) -> None:
@@ -201,14 +195,13 @@ _complete()
 
 
 def main(words: Sequence[str] | None = None, program: str = "supervisor") -> None:
-    """The entry point.
+    """Run a command and exit.
 
     Args:
         words: The words of the command line; those of this process if not given.
         program: What the user has typed before them.
     """
-    if not is_windows():  # it cannot replace a process
-        _hide_addresses()
+    hide_addresses()
     if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
         sys.stdout.reconfigure(errors="backslashreplace")  # a pipe on Windows has a code page with few characters
     sys.exit(run(words, program))
@@ -237,27 +230,3 @@ def run(words: Sequence[str] | None, program: str) -> int:
         return report(error)
     except Exception:
         return report_fault()
-
-
-def _hide_addresses() -> None:
-    """Move addresses from the command line into the environment, and start this program again without them."""
-    words, kept = sys.orig_argv[1:], []
-    start = len(words) - len(sys.argv[1:])
-    kept, rest, moved = words[:start], iter(words[start:]), {}
-    for word in rest:
-        option, equals, value = word.partition("=")
-        if option in _ADDRESSES:
-            moved[_ADDRESSES[option]] = value if equals else next(rest, "")
-        else:
-            kept.append(word)
-    if not moved or not all(moved.values()):
-        return  # there is no address, or one lacks its value: the parser reports that
-    environment = {**os.environ, **moved}
-    for name in moved:
-        environment.pop(f"{name}_FILE", None)  # the option overrides the variable that names a file
-    if "SUPERVISOR_DATABASE_URL" in moved:  # and the list of several
-        for name in ("SUPERVISOR_DATABASES", "SUPERVISOR_LISTEN_DATABASES"):
-            environment.pop(name, None)
-            environment.pop(f"{name}_FILE", None)
-    sys.stdout.flush()
-    os.execve(sys.executable, [sys.orig_argv[0], *kept], environment)  # noqa: S606 - it starts only itself

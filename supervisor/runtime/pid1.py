@@ -10,13 +10,11 @@ its signal handlers.
 
 import os
 import signal
-import sys
+
+from supervisor.runtime.this_command import is_command
 
 
 def obey_early() -> None:
     """Let SIGTERM end this process, if it is process 1 and the command `supervisor`."""
-    is_supervisor = os.path.basename(sys.argv[0]) == "supervisor" or (
-        sys.argv[0] == "-m" and ("supervisor" in sys.orig_argv or "pg_supervisor" in sys.orig_argv)
-    )
-    if os.getpid() == 1 and is_supervisor:
+    if os.getpid() == 1 and is_command():
         signal.signal(signal.SIGTERM, lambda number, _: os._exit(128 + number))

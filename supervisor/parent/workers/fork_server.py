@@ -15,7 +15,7 @@ server is replaced by one that imports only our own code, and each worker import
 Always true: the parent notices a worker's death even if the fork server is gone, but may then not learn the exit code.
 
 Elsewhere: what is imported (worker/starting/); what a worker does (worker/main.py); time limits (spawning.py); systems
-on which a fork is not safe (spare.py).
+on which a fork is not safe (spare.py); starting the first fork server early (head_start.py).
 """
 
 import contextlib
@@ -27,6 +27,7 @@ from pathlib import Path
 from typing import Any
 
 from supervisor import metrics
+from supervisor.parent.workers import head_start
 from supervisor.parent.workers.spawning import Spawned, Spawner, start
 from supervisor.patches.worker_processes import fork_server_pid
 from supervisor.runtime.log import get_logger
@@ -36,6 +37,7 @@ from supervisor.wire.worker_config import COMPANION, WorkerConfig
 from supervisor.worker.starting.entry import enter
 from supervisor.worker.starting.preload_names import (
     LATER_NAME,
+    PRELOAD,
     REPORT_NAME,
 )
 
@@ -52,13 +54,14 @@ class ForkServer(Spawner):
     ) -> None:
         super().__init__(handlers, metrics_dir, libraries, log_level)
         self._context = multiprocessing.get_context("forkserver")
-        self._context.set_forkserver_preload(["pg_supervisor.worker.starting.preload"])
+        self._context.set_forkserver_preload([PRELOAD])
         self._metrics_dir = metrics_dir
         self._children: list[ProcessHandle] = []  # what a Celery application has started in the fork server
         self._report = Path(metrics_dir, REPORT_NAME)
         processes.adopt_orphans()  # workers of a dead fork server, and processes that handlers have left
 
     def _spawn(self, config: WorkerConfig, entries: int) -> Spawned:
+        head_start.go_ahead()
         try:
             spawned = self._fork(config, entries)
         except (OSError, EOFError):  # what the import has left may have broken the fork server itself

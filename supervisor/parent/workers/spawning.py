@@ -13,13 +13,13 @@ import json
 import os
 import signal
 import socket
-import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from multiprocessing.process import BaseProcess
 from typing import Any, ClassVar, Final
 
 from supervisor import patches
+from supervisor.parent.workers.head_start import python_path
 from supervisor.patches import worker_processes
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform import this_process
@@ -140,8 +140,7 @@ class Spawner(abc.ABC):
                 MODULES_VARIABLE: json.dumps(handlers),
                 PATH_VARIABLE: os.environ.get(PATH_VARIABLE, os.environ.get("PYTHONPATH", "")),
                 patches.VARIABLE: ",".join(patches.switched_off()),
-                # A new interpreter must find the same modules as this one.
-                "PYTHONPATH": os.pathsep.join(entry or os.getcwd() for entry in sys.path),
+                "PYTHONPATH": python_path(),
             }
         )
         self._turn = asyncio.Lock()

@@ -25,6 +25,7 @@ from supervisor.parent.workers.concurrency import WorkerSlots
 from supervisor.parent.workers.crash_suspects import SuspectTurns
 from supervisor.parent.workers.fleet import Fleet
 from supervisor.parent.workers.fork_server import ForkServer
+from supervisor.parent.workers.head_start import can_fork
 from supervisor.parent.workers.housekeeping import Housekeeping
 from supervisor.parent.workers.leases import LeaseHolder, Leases
 from supervisor.parent.workers.lost_claims import LostClaims
@@ -36,10 +37,8 @@ from supervisor.parent.workers.unstarted_jobs import UnstartedJobs
 from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.callbacks import Callbacks
-from supervisor.runtime.platform import has_proc
 from supervisor.wire.messages import Wake
 from supervisor.wire.worker_config import WorkerConfig
-from supervisor.worker.starting.fork_hazards import breaks_fork_server
 
 _FOR_TRACES: Final = ("opentelemetry.sdk.trace.export",)  # imported once, before the fork
 
@@ -55,7 +54,7 @@ class Workers:
         self._background = BackgroundTasks()
         self.on_idle: Callbacks[[]] = Callbacks()
         """Called regularly while some worker has nothing to do."""
-        spawner = (ForkServer if has_proc() and not breaks_fork_server() else Spare)(
+        spawner = (ForkServer if can_fork() else Spare)(
             settings.modules,
             str(common.metrics_dir),
             () if settings.traces == "off" else _FOR_TRACES,

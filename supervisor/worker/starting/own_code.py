@@ -1,17 +1,12 @@
-"""Imports the worker's own code with the garbage collector disabled, and freezes the resulting objects.
+"""Imports the worker's own code, which does not depend on the settings or the handlers."""
 
-They live until the process exits, so scanning them for garbage would only delay the first job.
-"""
+from supervisor.runtime.lasting_imports import lasting_imports
 
-import gc
+with lasting_imports():
+    import multiprocessing.popen_forkserver  # noqa: F401  (or each worker imports it to receive its descriptors)
 
-gc.disable()
-try:
     import pg_supervisor  # handlers need the public names, whatever supervisord has overwritten
     import supervisor.worker.starting.boot
     import supervisor.worker.starting.entry  # noqa: F401
 
     dir(pg_supervisor)  # load all public names before the fork
-    gc.freeze()
-finally:
-    gc.enable()

@@ -8,6 +8,8 @@ the next fork server to leave the import to its workers.
 import signal
 from typing import Final
 
+PRELOAD: Final = "pg_supervisor.worker.starting.preload"
+"""The module that a fork server imports before its first fork."""
 PATH_VARIABLE: Final = "_SUPERVISOR_SYS_PATH"
 MODULES_VARIABLE: Final = "_SUPERVISOR_HANDLERS"
 LIBRARIES_VARIABLE: Final = "_SUPERVISOR_LIBRARIES"

@@ -1,0 +1,39 @@
+"""The entry point of the command `supervisor`. It gives `supervisor run` a head start before the slow imports.
+
+Elsewhere: the commands (app.py); the head start (parent/workers/head_start.py).
+"""
+
+from supervisor.cli.addresses import hide_addresses
+from supervisor.runtime.lasting_imports import lasting_imports
+from supervisor.runtime.platform import has_proc
+from supervisor.runtime.this_command import starts_workers
+
+
+def main() -> None:
+    """Run the command of this process, and exit."""
+    hide_addresses()  # first, because it may start this program again
+    if has_proc() and starts_workers():
+        _run_with_head_start()
+    else:
+        _run()
+
+
+def _run_with_head_start() -> None:
+    from supervisor.parent.workers import head_start
+
+    try:
+        head_start.begin()
+        with lasting_imports():
+            import supervisor.cli.app
+            import supervisor.parent.service  # noqa: F401
+            from supervisor.cli.common import before_leaving
+        before_leaving.add(head_start.cancel_without_exit_functions)
+        _run()
+    finally:
+        head_start.cancel()
+
+
+def _run() -> None:
+    from supervisor.cli import app
+
+    app.main()

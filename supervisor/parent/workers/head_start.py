@@ -1,0 +1,117 @@
+"""Starts the fork server before the parent has imported its own code, so that both import at the same time.
+
+    parent        begin --> imports, settings, schema check --> go_ahead ----------------------> first worker
+                    |                                              |                                 ^
+    fork server     '-----> imports the worker's code --> waits ---'--> imports the handlers --> forks
+
+Always true: no handler is imported before the parent asks for its first worker. A head start is optional: if it fails
+or its fork server dies, that request starts a fork server in the usual way.
+
+Elsewhere: which commands get one (cli/entry.py); the waiting side (worker/starting/go_ahead.py).
+"""
+
+import contextlib
+import multiprocessing.util
+import os
+import shutil
+import signal
+import socket
+import sys
+from multiprocessing import forkserver, resource_tracker
+from typing import NamedTuple
+
+from supervisor.patches.worker_processes import fork_server_pid
+from supervisor.runtime.platform import has_proc, this_process
+from supervisor.worker.starting import go_ahead as message
+from supervisor.worker.starting.fork_hazards import breaks_fork_server
+from supervisor.worker.starting.preload_names import PRELOAD
+
+
+class _Waiting(NamedTuple):
+    """The socket on which a fork server waits, and the environment that it started with."""
+
+    sock: socket.socket
+    environment: dict[str, str]
+
+
+_waiting: _Waiting | None = None
+
+
+def can_fork() -> bool:
+    """Whether workers come from a fork server here, and not from spare processes."""
+    return has_proc() and not breaks_fork_server()
+
+
+def python_path() -> str:
+    """The PYTHONPATH with which a new interpreter finds the same modules as this one."""
+    return os.pathsep.join(entry or os.getcwd() for entry in sys.path)
+
+
+def begin() -> None:
+    """Start a fork server that waits. This changes the environment for a moment, so there must be no other thread."""
+    global _waiting
+    if sys.__stdin__ is None or not can_fork():
+        return
+    with contextlib.suppress(OSError):  # such as no temporary directory, which the parent may still find a way around
+        _waiting = _start()
+
+
+def _start() -> _Waiting:
+    this_process.allow_usual_open_files()
+    resource_tracker.ensure_running()  # its start unblocks signals
+    forkserver.set_forkserver_preload([PRELOAD])
+    path = python_path()
+    if os.getcwd() not in sys.path:  # cli/common.py adds it for the handlers
+        path = os.pathsep.join([os.getcwd(), path])
+    with contextlib.ExitStack() as undo:
+        ours, theirs = socket.socketpair()
+        undo.enter_context(theirs)
+        stdin = os.dup(message.STDIN)
+        undo.callback(os.close, stdin)
+        undo.callback(os.dup2, stdin, message.STDIN)
+        os.dup2(theirs.fileno(), message.STDIN)
+        for name, value in {"PYTHONPATH": path, message.WAIT_VARIABLE: "1"}.items():
+            undo.callback(_set_variable, name, os.environ.get(name))
+            os.environ[name] = value
+        # Ctrl-C reaches the whole process group, and would make the fork server print a traceback.
+        undo.callback(
+            signal.pthread_sigmask, signal.SIG_SETMASK, signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGINT])
+        )
+        forkserver.ensure_running()
+        return _Waiting(ours, dict(os.environ))
+
+
+def _set_variable(name: str, value: str | None) -> None:
+    if value is None:
+        del os.environ[name]
+    else:
+        os.environ[name] = value
+
+
+def go_ahead() -> None:
+    """Let the waiting fork server, if there is one, import the handlers with the present environment."""
+    global _waiting
+    waiting, _waiting = _waiting, None
+    if waiting is not None:
+        before = waiting.environment
+        changed = [name for name in {*before, *os.environ} if before.get(name) != os.environ.get(name)]
+        with waiting.sock, contextlib.suppress(ConnectionError):  # it has died, so multiprocessing starts another
+            message.send(waiting.sock, {name: os.environ.get(name) for name in changed})
+
+
+def cancel() -> None:
+    """End the waiting fork server, if there is one. By itself, it would exit only after its imports."""
+    global _waiting
+    waiting, _waiting = _waiting, None
+    if waiting is not None:
+        waiting.sock.close()
+        if (pid := fork_server_pid()) is not None:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(pid, signal.SIGKILL)
+
+
+def cancel_without_exit_functions() -> None:
+    """Like `cancel`, and remove the directory of the fork server's socket, which an exit function would remove."""
+    if _waiting is not None:
+        cancel()
+        shutil.rmtree(multiprocessing.util.get_temp_dir(), ignore_errors=True)

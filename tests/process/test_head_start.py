@@ -1,0 +1,174 @@
+"""The fork server starts before the parent reads its settings, and imports the handlers only when the parent asks."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from supervisor.runtime import exit_codes
+from supervisor.runtime.this_command import starts_workers
+from supervisor.worker.starting.go_ahead import WAIT_VARIABLE
+from tests.support import proc
+from tests.support.database import Database
+from tests.support.service import ROOT, Service
+from tests.support.waiting import wait_until
+
+RECORDING = """
+import json, os, pathlib
+from supervisor import handler
+
+seen = {"pid": os.getpid(), "stdin": os.readlink("/proc/self/fd/0"), "environment": dict(os.environ)}
+pathlib.Path(__file__).with_name("imported.json").write_text(json.dumps(seen))
+
+@handler("recording.nothing")
+async def nothing() -> None: ...
+"""
+
+
+def recording(db: Database, folder: Path, *arguments: str, **settings: object) -> Service:
+    """A service whose handlers record their import. Its processes are new interpreters, not forks of a template."""
+    (folder / "recording.py").write_text(RECORDING)
+    env = {"PYTHONPATH": f"{ROOT}{os.pathsep}{folder}", "WATCHDOG_PID": "1"}
+    return Service(db, handlers="recording", env=env, under=["env"], arguments=arguments, processes=1, **settings)
+
+
+def fork_servers(one: Service) -> list[int]:
+    return [child.pid for child in proc.children(one.parent_pid) if "forkserver" in proc.command_line(child.pid)]
+
+
+@contextmanager
+def held_at_schema_check(db: Database, one: Service) -> Iterator[int]:
+    """Start *one*, and yield the pid of its fork server while the parent cannot read the schema's version."""
+    with db.connect() as conn, conn.transaction():
+        conn.execute("lock table supervisor.migration")
+        one.start()
+        one.wait_event("supervisor.starting", 60)
+        [pid] = fork_servers(one)
+        yield pid
+
+
+@pytest.fixture
+def unstarted(db: Database, tmp_path: Path) -> Iterator[Service]:
+    one = recording(db, tmp_path)
+    yield one
+    one.close()
+
+
+def test_the_early_fork_server_imports_the_handlers_after_the_schema_check(db, unstarted, tmp_path):
+    with held_at_schema_check(db, unstarted) as early:
+        assert not (tmp_path / "imported.json").exists()
+    unstarted.wait_ready()
+
+    assert json.loads((tmp_path / "imported.json").read_text())["pid"] == early
+    assert unstarted.stop() == exit_codes.OK
+
+
+def test_handlers_find_the_same_environment_and_input_as_without_a_head_start(db, tmp_path):
+    (tmp_path / "empty.env").touch()
+    seen = []
+    for arguments in ([], ["--env-file", str(tmp_path / "empty.env")]):
+        with recording(db, tmp_path, *arguments) as one:
+            one.wait_ready()
+            assert one.stop() == exit_codes.OK
+        found = json.loads((tmp_path / "imported.json").read_text())
+        assert found["environment"].pop("PROMETHEUS_MULTIPROC_DIR")  # each service has its own
+        seen.append((found["stdin"], found["environment"]))
+
+    assert seen[0] == seen[1]
+    assert not {WAIT_VARIABLE, "WATCHDOG_PID"} & seen[0][1].keys()
+
+
+def test_a_fork_server_that_dies_while_it_waits_is_replaced(db, unstarted):
+    with held_at_schema_check(db, unstarted) as early:
+        os.kill(early, signal.SIGKILL)
+        wait_until(lambda: not fork_servers(unstarted), 30, "the fork server has ended")
+    unstarted.wait_ready()
+
+    assert not unstarted.events("worker.spawn_failed")
+    assert unstarted.stop() == exit_codes.OK
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT], ids=["parent killed", "Ctrl-C"])
+def test_a_waiting_fork_server_ends_quietly_with_its_parent(db, unstarted, tmp_path, number):
+    with held_at_schema_check(db, unstarted):
+        (os.kill if number == signal.SIGKILL else os.killpg)(unstarted.parent_pid, number)
+        if number == signal.SIGINT:
+            unstarted.wait_event("supervisor.stopping", 30)
+    unstarted.wait_exit()
+    wait_until(lambda: not unstarted.processes(), 60, "all processes have ended")
+
+    assert not (tmp_path / "imported.json").exists()
+    assert unstarted.noise == []
+
+
+@pytest.mark.parametrize("wrong", ["--processes=-1", "--no-such-option"])
+def test_a_refused_start_leaves_no_fork_server_and_no_socket(db, tmp_path, wrong):
+    with recording(db, tmp_path, wrong) as one:
+        assert one.wait_exit(60) in (exit_codes.CONFIG, exit_codes.USAGE)
+
+    assert len(one.noise) == 1, one.noise
+    assert not (tmp_path / "imported.json").exists()
+    assert not list(Path(one.env["TMPDIR"]).glob("pymp-*"))
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ("run", True),
+        ("run -p 2 --migrate", True),
+        ("", False),
+        ("schedules run nightly", False),
+        ("run --help", False),
+        ("run --reload", False),
+        ("run --env-file=.env", False),
+        ("--env-file .env run", False),
+    ],
+)
+def test_only_a_command_that_starts_workers_as_it_is_gets_a_head_start(monkeypatch, line, expected):
+    monkeypatch.setattr(sys, "argv", ["supervisor", *line.split()])
+    monkeypatch.setattr(sys, "orig_argv", ["python", *sys.argv])
+    assert starts_workers() is expected
+
+    monkeypatch.setattr(sys, "orig_argv", ["python", "-c", "...", "--multiprocessing-fork"])
+    assert not starts_workers()
+
+
+def imported_by(code: str) -> set[str]:
+    """The modules of a process that is started as `supervisor run`, and runs *code*."""
+    program = f"import sys; sys.argv[0] = 'supervisor'\n{code}\nprint(*sys.modules)"
+    done = subprocess.run([sys.executable, "-c", program, "run"], cwd=ROOT, capture_output=True, text=True, check=True)
+    return set(done.stdout.split())
+
+
+LIBRARIES = {"asyncio", "psycopg", "pydantic", "pydantic_core", "structlog", "typer", "prometheus_client"}
+NEVER = {
+    "supervisor.durable.host",
+    "supervisor.dashboard",
+    "supervisor.doctor",
+    "django",
+    "sqlalchemy",
+    "opentelemetry.sdk",
+}
+
+
+@pytest.mark.parametrize(
+    ("code", "budget", "unwanted"),
+    [
+        ("import supervisor.cli.entry, supervisor.parent.workers.head_start", 26, LIBRARIES),
+        ("import supervisor.cli.entry, supervisor.cli.app, supervisor.parent.service", 340, {"supervisor.worker.main"}),
+        ("import supervisor.worker.starting.preload", 295, {"typer", "supervisor.parent", "supervisor.cli"}),
+    ],
+    ids=["before the fork server starts", "parent", "plain worker"],
+)
+def test_the_imports_before_the_first_job_stay_within_their_budget(code, budget, unwanted):
+    """Only our own modules are counted, because the number of the others depends on their versions."""
+    modules = imported_by(code)
+
+    assert not modules & (unwanted | NEVER)
+    assert len([name for name in modules if name.startswith("supervisor.")]) <= budget
