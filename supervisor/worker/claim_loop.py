@@ -6,6 +6,7 @@
 
 Results that arrive during a round trip form the next batch. While the backlog has jobs, successes and suspended
 workflows are also batched for 25 ms, because storing them individually would cost more than running a short job.
+Jobs that their own transactions have finished need only be counted, and are batched for 100 ms.
 
 Always true: if the reply to a claim is lost, the worker moves to a new session before it claims again. It claims
 nothing while `max_unacked` results are pending. The scoreboard shows how long the worker has been waiting for the
@@ -42,6 +43,7 @@ _FLOOD: Final = 10  # a batch with at least this many jobs of unknown kinds can 
 _FLOOD_ROWS: Final = 5000  # rows that one `put_back` statement examines during a flood
 _DUE_FOR_S: Final = 0.5  # `put_back` skips jobs due for less than this, so that another worker can claim them
 _COLLECT_S: Final = 0.025  # minimum interval between round trips that have nothing pressing to store
+_COUNT_S: Final = 0.1  # the same, if there are only runs to count
 _PAUSE_S: Final = (0.05, 2.0)  # the shortest and the longest pause after a failure
 
 log = get_logger("worker")
@@ -52,6 +54,7 @@ class JobExecutor(Protocol):
 
     @property
     def waiting(self) -> int: ...
+    def refill_at(self) -> int: ...
     def room(self) -> int: ...
     def limited_room(self) -> int: ...
     def free_slots(self) -> int: ...
@@ -117,6 +120,8 @@ class ClaimLoop:
         self._named: int | None = None  # a job to claim by id; any other reason to claim sets `_should_claim`
         self._last_named = 0  # the job of the last claim, if that was by id
         self._collecting = False
+        self._only_counting = False  # whether there was nothing to send when collecting began
+        self._refill_at = 0  # the executor's `refill_at` at that moment
         self._sending = False  # after a round trip, the loop looks for more to send without being woken
 
     # ---- calls from other parts of the worker
@@ -124,7 +129,7 @@ class ClaimLoop:
     def returned(self, *runs: Run) -> None:
         """Store the outcomes of *runs*, except those that are already settled or have lost their leases."""
         self._results.add(*runs)
-        if not self._sending and (not self._collecting or self._collect_for() <= 0):
+        if not self._sending and (not self._collecting or self._ends_collecting()):
             self._event.set()
 
     def room_made(self) -> None:
@@ -219,11 +224,18 @@ class ClaimLoop:
         """Seconds left to batch outcomes before sending them. Zero if anything else has to be sent."""
         if self.executor is None or not self.executor.waiting or self._limited or not self._claiming:
             return 0.0
-        rest = self._sent_at + _COLLECT_S - time.monotonic()
+        rest = self._sent_at + (_COLLECT_S if self._results.has_unsent else _COUNT_S) - time.monotonic()
         return 0.0 if rest <= 0 or self._results.has_pressing or self._wants_jobs() or self._urgent() else rest
 
+    def _ends_collecting(self) -> bool:
+        """Whether runs that have just returned end `_collect`. The timer and all other reasons wake it themselves."""
+        if self._results.has_unsent if self._only_counting else self._results.has_pressing:
+            return True
+        return self.executor is None or (self.executor.waiting <= self._refill_at and self._collect_for() <= 0)
+
     async def _collect(self, rest_s: float) -> None:
-        self._collecting = True
+        self._collecting, self._only_counting = True, not self._results.has_unsent
+        self._refill_at = 0 if self.executor is None else self.executor.refill_at()
         timer = asyncio.get_running_loop().call_later(rest_s, self._event.set)
         try:
             await self._event.wait()

@@ -76,6 +76,10 @@ class Capacity:
         room = self.slots + prefetch - used - waiting
         return min(room, self._fitting) if room > 0 else 0
 
+    def refill_at(self) -> int:
+        """The backlog size above which `room` is 0, at the current run times."""
+        return self._low(self._prefetch_now())
+
     def learn_sizes(self, claimed: int, size: int) -> None:
         """Adapt the claim size to *claimed* jobs whose large payloads total *size* bytes. It at most doubles."""
         if not size and self._fitting == _ANY_NUMBER:

@@ -197,6 +197,10 @@ class Executor:
         room = self._capacity.room(running - self._sharing_slots, len(self._backlog), running)
         return room if self._guard is None and self._worker_limits is None else self._restricted(room)
 
+    def refill_at(self) -> int:
+        """The backlog size above which there is no `room`."""
+        return self._capacity.refill_at()
+
     def _restricted(self, room: int) -> int:
         if self._worker_limits is not None:
             room = max(0, min(room, self._worker_limits.starts_left - len(self._backlog)))

@@ -108,6 +108,11 @@ class ResultWriter:
         return bool(self._done or self._committed or self._other or self._with_result or self._spent or self._doubtful)
 
     @property
+    def has_unsent(self) -> bool:
+        """Whether there is anything to store."""
+        return bool(self._done or self._other or self._with_result or self._spent or self._doubtful)
+
+    @property
     def has_doubtful(self) -> bool:
         """Whether the worker must ask the database if some results were stored."""
         return bool(self._doubtful)
@@ -150,7 +155,7 @@ class ResultWriter:
 
     def _add_ended(self, run: Run, outcome: Outcome) -> None:
         """Handle a run that has lost its lease, or has finished its job in its own transaction."""
-        if run.refused_step is not None:
+        if outcome is not _SUCCESS and run.refused_step is not None:
             self._with_result.append(run)
             return
         if run.finished and outcome.event != JobEvent.DONE:
@@ -168,7 +173,8 @@ class ResultWriter:
                 remedy="call job.set_result(value) before the transaction ends",
             )
         if run.finished:
-            self._job_log.done(run)
+            if self._job_log.each:
+                self._job_log.done(run)
             if outcome is _SUCCESS and run.result is None:  # if this worker dies, the scoreboard says the same
                 self._committed.append(run)
                 return

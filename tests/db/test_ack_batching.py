@@ -5,6 +5,8 @@ import asyncio
 from supervisor import Job, handler
 from supervisor.client.enqueueing import NewJob, enqueue_many
 from supervisor.worker import claim_loop
+from supervisor.worker.claim_size import Capacity
+from supervisor.worker.executor import Executor
 from tests.support.database import Database
 from tests.support.inside import worker
 from tests.support.waiting import wait_until_async
@@ -60,3 +62,27 @@ async def test_jobs_that_finish_in_their_transactions_all_leave_the_scoreboard(d
         await wait_until_async(lambda: one.claim_loop.jobs_done == 10 and not one.claim_loop.unstored)
         board = one.board.read()
         assert (len(board.entries), board.counted) == (0, 10)
+
+
+@handler("c.hangs")
+async def hangs() -> None:
+    await asyncio.Event().wait()
+
+
+async def test_jobs_that_need_only_be_counted_delay_no_other_outcome(db: Database, monkeypatch):
+    monkeypatch.setattr(claim_loop, "_COUNT_S", 3600)
+    enqueue_many(db.connect(), [*[NewJob("c.commits")] * 30, NewJob("c.waits"), *[NewJob("c.hangs")] * 2])
+    async with worker(db.conninfo, concurrency=1, prefetch=100):
+        await wait_until_async(lambda: db.value("select count(*) from supervisor.gated") == 1)
+
+
+async def test_a_low_backlog_ends_the_batching_for_a_claim(db: Database, monkeypatch):
+    monkeypatch.setattr(claim_loop, "_COUNT_S", 3600)
+    monkeypatch.setattr(Capacity, "_prefetch_now", lambda _: 8)
+    claims: list[int] = []
+    limited_room = Executor.limited_room
+    monkeypatch.setattr(Executor, "limited_room", lambda self: (claims.append(self.waiting), limited_room(self))[1])
+    enqueue_many(db.connect(), [NewJob("c.commits")] * 20)
+    async with worker(db.conninfo, concurrency=1, prefetch=8):
+        await wait_until_async(lambda: db.statuses() == {"done": 20})
+    assert 0 < claims[1] <= 4  # the backlog when the second claim was sent
