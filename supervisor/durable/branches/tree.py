@@ -161,6 +161,8 @@ class Tree:
     branch_class: ClassVar[type[Branch]] = Branch
     any_has_spawned: ClassVar[bool] = False
     """Whether any run in this process has ever had a second branch."""
+    is_probe = False
+    """Whether the tree belongs to the probe of a patch, and not to a run."""
     loop: asyncio.AbstractEventLoop | None = None
     """The event loop of the handler, if that is async."""
     loop_thread: int | None = None
@@ -213,7 +215,9 @@ class Tree:
         lineage = self.spare.pop(name) if name in self.spare else Lineage(name)
         branch = self.branch_class(self, parent, lineage, own=own)
         branch.label, branch.ordinal = label, ordinal
-        Tree.any_has_spawned, self.others[branch] = True, None
+        if not self.is_probe:
+            Tree.any_has_spawned = True
+        self.others[branch] = None
         self.has_branched = self.has_branched or own
         branch.began_at = self.moves = self.moves + 1
         return branch

@@ -51,7 +51,7 @@ def watch_locks() -> None:
 def _for_tasks(acquire: Callable[[Any], Awaitable[bool]]) -> Callable[[Any], Awaitable[bool]]:
     @wraps(acquire)
     async def in_turn(lock: Any) -> bool:
-        if (branch := _asking()) is not None and branch.task is not None:
+        if Tree.any_has_spawned and (branch := _asking()) is not None and branch.task is not None:
             tree = branch.tree
             if tree.earlier is not None and tree.earlier.unknown:
                 await tree.earlier.look()
@@ -65,7 +65,7 @@ def _for_tasks(acquire: Callable[[Any], Awaitable[bool]]) -> Callable[[Any], Awa
 def _for_threads(acquire: Callable[..., bool]) -> Callable[..., bool]:
     @wraps(acquire)
     def in_turn(lock: Any, blocking: bool = True, timeout: float | None = None) -> bool:
-        if blocking and (branch := _asking()) is not None and branch.task is None:
+        if blocking and Tree.any_has_spawned and (branch := _asking()) is not None and branch.task is None:
             tree = branch.tree
             if tree.earlier is not None and tree.earlier.unknown:
                 tree.earlier.look_in_thread()
@@ -78,7 +78,7 @@ def _for_threads(acquire: Callable[..., bool]) -> Callable[..., bool]:
 
 def _asking() -> WatchedBranch | None:
     """Return the calling branch if application code is acquiring the lock, and may have to wait for other branches."""
-    branch = outside_of_steps() if Tree.any_has_spawned else None
+    branch = outside_of_steps()
     if branch is None or branch.tree.earlier is None or not branch.own or branch.tree.alone:
         return None
     frame: FrameType | None = sys._getframe(2)

@@ -41,6 +41,8 @@ _WAKES: Final = "_set_result_unless_cancelled"
 _MOST_ALARMS: Final = 64
 _OTHER_LIMITS: Final = ("_timeout", "_on_timeout")
 """The timeout callbacks of anyio and async-timeout. The job keeps its worker for these, whoever set them."""
+_OF_STATEMENTS: Final = ("psycopg.waiting", "supervisor.db.connections.link")
+"""The modules that set a timer for every statement. These are not timeouts of a handler."""
 
 patch = Patch(__name__)
 
@@ -72,8 +74,7 @@ class _Timers:
         self._zero = zero
 
     def __call__(self, *given: Any, **options: Any) -> Any:
-        # Every statement of psycopg sets a timer, which is not a timeout.
-        if len(given) < 2 or (type(given[1]) is FunctionType and given[1].__module__ == "psycopg.waiting"):
+        if len(given) < 2 or (type(given[1]) is FunctionType and given[1].__module__ in _OF_STATEMENTS):
             return self._before(*given, **options)
         if (branch := outside_of_steps()) is None or not isinstance(given[0], int | float):
             return self._before(*given, **options)

@@ -42,7 +42,7 @@ def outside_of_steps(thread: int | None = None) -> WatchedBranch | None:
 def as_handler() -> Iterator[WatchedTree]:
     """For probes: make the patches treat this package as handler code inside the block."""
     tree, key = WatchedTree("supervisor", 0), here()
-    tree.watched, running[key] = True, tree.root
+    tree.watched, tree.is_probe, running[key] = True, True, tree.root
     tree.root.task = key if isinstance(key, asyncio.Task) else None
     try:
         yield tree
