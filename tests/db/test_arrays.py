@@ -1,8 +1,9 @@
 """The server reads from an array literal what was put into it."""
 
+import json
 import math
 
-from supervisor.db.arrays import numbers
+from supervisor.db.arrays import numbers, raw_documents
 from supervisor.db.sending import array
 
 
@@ -15,3 +16,9 @@ def test_numbers_and_texts_arrive_unchanged(db):
     ):
         [(read,)] = db.rows(f"select %s::{kind}[]", [literal(iter(values))])
         assert repr(read) == repr(values)
+
+
+def test_documents_arrive_unchanged(db):
+    for values in ([], [None], [{"item": 'a "b", {c} \\n \n\x01\x7f é'}, None, {"at": 1.5, "asked": [1, 2]}]):
+        [(read,)] = db.rows("select %s::text[]", [raw_documents(values).decode()])
+        assert [one and json.loads(one) for one in read] == values

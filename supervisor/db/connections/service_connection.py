@@ -109,13 +109,16 @@ class ServiceConnection(AsyncServerConnection):
     async def fetch(self, statement: Prepared, parameters: Mapping[str, object]) -> list[tuple[Any, ...]]:
         """Run *statement* outside of a transaction and return its rows.
 
-        Parameters are sent as text. The statement casts them, or the server infers their types. None is sent as null.
-        The caller must have the connection to itself, as within `Link.call`.
+        Parameters are sent as text. The statement casts them, or the server infers their types. None is sent as null,
+        and bytes are UTF-8 text. The caller must have the connection to itself, as within `Link.call`.
 
         Raises:
             psycopg.Error: The same errors as from `execute`.
         """
-        values = [None if (value := parameters[name]) is None else str(value).encode() for name in statement.parameters]
+        values = [
+            one if (one := parameters[name]) is None or type(one) is bytes else str(one).encode()
+            for name in statement.parameters
+        ]
         try:
             if self.prepare_threshold is None:  # behind a pooler, each transaction may run in another session
                 self.pgconn.send_query_params(statement.text, values, result_format=pq.Format.BINARY)

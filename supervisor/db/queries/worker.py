@@ -14,7 +14,7 @@ from typing import Final, TypeAlias
 from psycopg import AsyncConnection
 from pydantic_core import from_json
 
-from supervisor.db.arrays import numbers, quoted, row_places
+from supervisor.db.arrays import numbers, quoted, raw_numbers, raw_quoted, row_places
 from supervisor.db.connections.service_connection import ServiceConnection, prepared
 from supervisor.db.fetch import rows
 from supervisor.model.claims import (
@@ -79,24 +79,24 @@ async def work(
         prepared("work" if guard is None else "work_guarded", schema),
         {
             "session": session,
-            "ids": numbers(ids),
-            "claims": numbers(tokens),
-            "took": numbers(took),
+            "ids": raw_numbers(ids),
+            "claims": raw_numbers(tokens),
+            "took": raw_numbers(took),
             "keep": keep,
-            "queues": quoted(queues),
-            "priorities": numbers(priorities),
-            "mark_at": quoted(mark_at),
-            "mark_id": numbers(mark_id),
+            "queues": raw_quoted(queues),
+            "priorities": raw_numbers(priorities),
+            "mark_at": raw_quoted(mark_at),
+            "mark_id": raw_numbers(mark_id),
             "limit": limit,
             "lookback_s": lookback_s,
             "hands": limit if hands is None else hands,
             "tids": row_places(tids) if all(tids) else None,
             "slots": limit if slots is None else slots,
-            "foreign": quoted(foreign),
-            "running": None if running is None else numbers(running),
+            "foreign": raw_quoted(foreign),
+            "running": None if running is None else raw_numbers(running),
             "backlog": backlog and backlog.position + 1,
             "since": backlog and backlog.since,
-            **({} if guard is None else {"kinds": quoted(guard.kinds), "startable": guard.startable}),
+            **({} if guard is None else {"kinds": raw_quoted(guard.kinds), "startable": guard.startable}),
         },
     )
     control = from_json(found.pop()[4])

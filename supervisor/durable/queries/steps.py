@@ -13,7 +13,7 @@ from psycopg import Connection
 from pydantic_core import from_json, to_json
 
 from supervisor.adapters.operation import Operation
-from supervisor.db.arrays import numbers, quoted
+from supervisor.db.arrays import as_texts, numbers, raw_documents, raw_numbers, raw_quoted
 from supervisor.db.connections.service_connection import ServiceConnection, prepared
 from supervisor.db.fetch import FetchedRow, rows_sync
 from supervisor.db.sending import ask
@@ -146,7 +146,7 @@ class EndOfJob(NamedTuple):
 
 async def store_steps(conn: ServiceConnection, schema: str, session: int, notes: Sequence[StepNote]) -> set[int]:
     """Store *notes*, and return the indexes of those stored. The others belong to runs that have lost their leases."""
-    return _stored(await conn.fetch(prepared("store_steps", schema), noted(session, notes)))
+    return _stored(await conn.fetch(prepared("store_steps", schema), _raw_noted(session, notes)))
 
 
 def store_steps_sync(conn: Connection[Any], schema: str, session: int, notes: Sequence[StepNote]) -> set[int]:
@@ -156,37 +156,42 @@ def store_steps_sync(conn: Connection[Any], schema: str, session: int, notes: Se
 
 def noted(session: int, notes: Sequence[StepNote]) -> dict[str, object]:
     """The parameters of store_steps."""
+    return as_texts(_raw_noted(session, notes))
+
+
+def _raw_noted(session: int, notes: Sequence[StepNote]) -> dict[str, object]:
     ids, tokens, steps, errors, ran_s, pauses_s = zip(*notes, strict=True)
     names, uses, places, kinds, states, values, failures, _, seens, agains, *_ = zip(*steps, strict=True)
     return {
         "session": session,
-        "ids": numbers(ids),
-        "claims": numbers(tokens),
-        "names": quoted(names),
-        "numbers": numbers(uses),
-        "places": numbers(places),
+        "ids": raw_numbers(ids),
+        "claims": raw_numbers(tokens),
+        "names": raw_quoted(names),
+        "numbers": raw_numbers(uses),
+        "places": raw_numbers(places),
         "kinds": f"{{{','.join(kinds)}}}",
         "states": f"{{{','.join(states)}}}",
-        "vals": quoted(values if keyring() is None else [value and seal(value) for value in values]),
-        "failures": numbers(failures),
+        "vals": raw_quoted(values if keyring() is None else [value and seal(value) for value in values]),
+        "failures": raw_numbers(failures),
         "errors": _rare(errors),
-        "ran_s": numbers(ran_s),
+        "ran_s": raw_numbers(ran_s),
         **_identified(steps),
-        "seens": numbers(seens),
+        "seens": raw_numbers(seens),
         "agains": _rare(agains),
-        "pauses_s": "{}" if pauses_s.count(None) == len(notes) else numbers(pauses_s),
+        "pauses_s": b"{}" if pauses_s.count(None) == len(notes) else raw_numbers(pauses_s),
     }
 
 
-def _identified(steps: Sequence[StoredStep | Wait]) -> dict[str, str]:
+def _identified(steps: Sequence[StoredStep | Wait]) -> dict[str, bytes | str]:
     """The parameters for the origins and identities of *steps*."""
-    if keyring() is None:
-        both = [(one.origin, None if one.identity is None else to_json(one.identity).decode()) for one in steps]
+    known = [one.identity for one in steps]
+    identities: bytes | str
+    if keyring() is None or not steps:
+        origins, identities = raw_quoted([one.origin for one in steps]), raw_documents(known)
     else:
-        both = [_sealed(one.origin, one.identity) for one in steps]
-    origins, identities = zip(*both, strict=True) if both else ((), ())
-    items = [None if one.identity is None else one.identity.get("item_path") for one in steps]
-    return {"origins": quoted(origins), "identities": quoted(identities), "items": _rare(items)}
+        origins, identities = map(raw_quoted, zip(*[_sealed(one.origin, one.identity) for one in steps], strict=True))
+    items = [one["item_path"] if one and "item_path" in one else None for one in known]
+    return {"origins": origins, "identities": identities, "items": _rare(items)}
 
 
 def _sealed(origin: str | None, identity: Identity | None) -> tuple[str | None, str | None]:
@@ -210,9 +215,9 @@ def read_step(row: Sequence[Any]) -> StoredStep:
     return readable(step)
 
 
-def _rare(values: Sequence[str | None]) -> str:
+def _rare(values: Sequence[str | None]) -> bytes | str:
     """Encode a mostly empty text array. "{}" suffices if all are missing, since out-of-range elements read as null."""
-    return quoted(values) if any(values) else "{}"
+    return raw_quoted(values) if any(values) else b"{}"
 
 
 T = TypeVar("T", StoredStep, WaitAnswer, EndOfJob)
@@ -242,7 +247,7 @@ def await_steps(
     schema: str, session: int, job_id: int, token: int, waits: Sequence[Wait]
 ) -> Operation[list[WaitAnswer] | None]:
     """Record that a run waits in exactly these steps, and return their states, or None if its lease is lost."""
-    found = yield from ask(schema, "await_steps", **_awaited(session, {(job_id, token): waits}))
+    found = yield from ask(schema, "await_steps", **as_texts(_awaited(session, {(job_id, token): waits})))
     return read_answers([row[1:] for row in found]) if found else None
 
 
@@ -262,16 +267,16 @@ def _awaited(session: int, runs: Mapping[tuple[int, int], Sequence[Wait]]) -> di
     waits = [wait for of_run in runs.values() for wait in of_run]
     return {
         "session": session,
-        "ids": numbers([job_id for job_id, _ in runs]),
-        "claims": numbers([token for _, token in runs]),
-        "jobs": numbers([job_id for (job_id, _), of_run in runs.items() for _ in of_run]),
-        "names": quoted([wait.name for wait in waits]),
-        "numbers": numbers([wait.number for wait in waits]),
-        "places": numbers([wait.place for wait in waits]),
-        "kinds": quoted([wait.kind for wait in waits]),
-        "signals": quoted([wait.signal for wait in waits]),
-        "untils": quoted([None if wait.until is None else wait.until.isoformat() for wait in waits]),
-        "fors_s": numbers([wait.for_s for wait in waits]),
+        "ids": raw_numbers([job_id for job_id, _ in runs]),
+        "claims": raw_numbers([token for _, token in runs]),
+        "jobs": raw_numbers([job_id for (job_id, _), of_run in runs.items() for _ in of_run]),
+        "names": raw_quoted([wait.name for wait in waits]),
+        "numbers": raw_numbers([wait.number for wait in waits]),
+        "places": raw_numbers([wait.place for wait in waits]),
+        "kinds": raw_quoted([wait.kind for wait in waits]),
+        "signals": raw_quoted([wait.signal for wait in waits]),
+        "untils": raw_quoted([None if wait.until is None else wait.until.isoformat() for wait in waits]),
+        "fors_s": raw_numbers([wait.for_s for wait in waits]),
         **_identified(waits),
     }
 
