@@ -30,8 +30,12 @@ If it raises, nothing is sent. It may return what has to be sent first.
 def show(watchers: list[Watcher], sending: Sending, *, reads: bool = True) -> Sending:
     """Call *watchers* for the generator *sending*, which a connection is about to run. Return what it must run."""
     frame = getattr(sending, "gi_frame", None) if reads else None
-    arguments = {} if frame is None else frame.f_locals
-    statement, parameters = arguments.get("query", arguments.get("statement")), arguments.get("params")
+    statement = parameters = None
+    if frame is not None:
+        arguments = frame.f_locals
+        if (statement := arguments.get("query")) is None:
+            statement = arguments.get("statement")
+        parameters = arguments.get("params")
     for watcher in tuple(watchers):
         if (first := watcher(statement, parameters)) is not None:
             sending = _after(first, sending)

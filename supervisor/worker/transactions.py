@@ -128,8 +128,11 @@ class HandlerTransaction:
     async def __aenter__(self) -> Any:
         pools = self._transactions.pools
         self._block = pools.connection(self._run) if isinstance(pools, HandlerPools) else _in_block(pools)
-        with self._transactions.limits.paused(self._run):
+        if self._run.renewal is None:
             self._conn = await self._block.__aenter__()
+        else:
+            with self._transactions.limits.paused(self._run):
+                self._conn = await self._block.__aenter__()
         self._run.use_connection(self._conn)
         return self._conn
 

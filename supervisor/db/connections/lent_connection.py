@@ -141,8 +141,12 @@ class _Loans:
         """Whether this is the object of a handler whose loan is over."""
         return self._own != 0 and id(self) not in (self._own, self._borrower)
 
-    def wait(self, gen: Any, *args: Any, **kwargs: Any) -> Any:
-        """Guard psycopg's `wait`, through which everything is sent, against use outside the loan's transaction."""
+    def wait(self, gen: Any, *args: Any, of_cursor: bool = True, **kwargs: Any) -> Any:
+        """Guard psycopg's `wait`, through which everything is sent, against use outside the loan's transaction.
+
+        Args:
+            of_cursor: Whether *gen* may send a statement of the handler, which the watchers have to read.
+        """
         if self._is_returned:
             raise psycopg.ProgrammingError(
                 "the connection of a job's transaction was used after the end of its block, and nothing was sent: "
@@ -153,7 +157,7 @@ class _Loans:
                 raise psycopg.ProgrammingError(
                     f"COMMIT or ROLLBACK in SQL has ended the transaction of a job early. Remove it: {_HOW_IT_ENDS}"
                 )
-            gen = statement_hook.show(self.watchers, gen, reads=self._reads)
+            gen = statement_hook.show(self.watchers, gen, reads=of_cursor and self._reads)
         return super().wait(gen, *args, **kwargs)  # type: ignore[misc]
 
     def __del__(self, *args: Any, **kwargs: Any) -> None:
@@ -339,7 +343,7 @@ class AsyncLentConnection(_Loans, AsyncServerConnection):
     async def commit_after(self, last: Prepared, parameters: Mapping[str, object], schema: str) -> None:
         """Run *last*, and commit unless it fails. Parameters are sent as in `ServiceConnection.fetch`."""
         async with self.lock:
-            await self.wait(self._committing(last, parameters, schema))
+            await self.wait(self._committing(last, parameters, schema), of_cursor=False)
 
     async def end_loan(self, *, commit: bool) -> None:
         """End the transaction, unless `commit_after` has."""
