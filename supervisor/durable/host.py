@@ -11,7 +11,7 @@ stores for tests (inline/job_services.py).
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
@@ -78,8 +78,8 @@ class Store(Protocol):
         """The event loop shared with other work, which no call may block."""
         ...
 
-    async def store(self, run: HostedRun, notes: Sequence[StepNote]) -> None:
-        """Store the step updates in *notes*, and return once they are stored."""
+    def store(self, run: HostedRun, notes: Sequence[StepNote]) -> Coroutine[Any, Any, object]:
+        """Store the step updates in *notes*. The coroutine returns once they are stored."""
         ...
 
     async def load(self, run: HostedRun) -> list[StoredStep]:

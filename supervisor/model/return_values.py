@@ -69,7 +69,7 @@ class Returned:
         """Return the JSON text of None or an integer without using pydantic, if possible. Many steps return these."""
         if type(value) not in self._as_it_is:
             return None
-        return "null" if not isinstance(value, int) else str(value) if value.bit_length() <= SIMPLE_INT_BITS else None
+        return "null" if type(value) is not int else str(value) if value.bit_length() <= SIMPLE_INT_BITS else None
 
     def encode(
         self, value: object, *, field: str, max_bytes: int, nul: bool = False, by_name: bool = False

@@ -207,9 +207,10 @@ class Scoreboard:
         """Change the deadline that `start` recorded. This is a single store, so any thread of the run may call it."""
         self._words[(HEADER + index * ENTRY + 48) >> 3] = deadline_ns
 
-    def progress(self, index: int) -> None:
-        """Record that this run has completed a step."""
-        self._bytes[HEADER + index * ENTRY + FLAGS_AT] |= PROGRESSED
+    def progress(self, *indexes: int) -> None:
+        """Record that each of these runs has completed a step."""
+        for index in indexes:
+            self._bytes[HEADER + index * ENTRY + FLAGS_AT] |= PROGRESSED
 
     def return_(
         self,

@@ -26,13 +26,14 @@ _OUTSIDE_OF_STEP: Final = (
 class WorkerRunServices:
     """The services behind the `Job` object of one run."""
 
-    __slots__ = ("_run", "_shared", "root")
+    __slots__ = ("_run", "_shared", "_steps", "root")
     in_test = False
     stands_in = False
 
     def __init__(self, run: Run, shared: SharedServices) -> None:
         self._run = run
         self._shared = shared
+        self._steps: WorkerSteps | None = None
         strict = run.handler is not None and run.handler.is_strict
         self.root = run.root = (Root if strict else InferredRoot)(run, shared)
 
@@ -86,4 +87,5 @@ class WorkerRunServices:
             raise RuntimeError(
                 "a batch handler cannot use steps: its jobs run together, so they cannot wait individually"
             )
-        return self.root.steps
+        steps = self._steps = self._steps or self.root.steps
+        return steps

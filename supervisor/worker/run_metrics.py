@@ -118,8 +118,7 @@ class RunMetrics:
     def steps_ended(self, runs: Sequence[Any], kind: str, outcome: str) -> None:
         """Do what `step_ended` does for each of *runs*, with one write to the metrics files."""
         if outcome == "done":
-            for run in runs:
-                self._board.progress(run.entry)
+            self._board.progress(*[run.entry for run in runs])
         self._steps(kind, outcome).inc(len(runs))
 
     def stored(self, run: Run, status: str, at: float) -> None:

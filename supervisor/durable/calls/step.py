@@ -76,7 +76,9 @@ class StepFunction:
     def carry_out(self) -> Any:
         """Execute the step if called in a thread. On the event loop, return a coroutine that executes it."""
         steps, call = self.steps, self.call
-        if steps.is_on_loop():
+        # `new_call` has just found the branch. While the root has a task, only that task is found to be the root.
+        by_async_handler = call.branch.parent is None and call.branch.task is not None and not call.in_series
+        if by_async_handler or steps.is_on_loop():
             return steps.unawaited.add(call, named(call, self.run()))
         steps.check_thread(call)
         self.on_loop = False
@@ -173,8 +175,16 @@ class StepFunction:
                 one.finds, call.in_doubt = False, True
                 if conductor.must_stop():
                     raise Waiting
-                calling = Invocation(self, call.kind, self.function, one)
-                value = await calling.on_loop() if self.on_loop else calling.in_thread()
+                if self._is_bare():
+                    outer = inside_step.set(call)
+                    try:
+                        value = await one.awaited(self.function(*self.args))
+                    finally:
+                        inside_step.reset(outer)
+                        self.steps.run.check_whole()
+                else:
+                    calling = Invocation(self, call.kind, self.function, one)
+                    value = await calling.on_loop() if self.on_loop else calling.in_thread()
             elif isinstance(value, Found):
                 value = value.value
         except (Exception, SystemExit) as error:
@@ -189,9 +199,9 @@ class StepFunction:
             await self._at_conductor(conductor.give_up(call))
             raise
         else:
-            self.steps.calls.ended(call.name, self.function, began)
+            ran_s = self.steps.calls.ended(call.name, self.function, began)
             try:
-                value = self.returned(value, one)
+                value = self.returned(value, one, ran_s)
             except InvalidStep as unstorable:
                 if not self.steps.may_catch():
                     await self._at_conductor(conductor.stop_at(call, unstorable, note=True))
@@ -202,6 +212,14 @@ class StepFunction:
             return value
         await self._failed(raised, one)
         return None
+
+    def _is_bare(self) -> bool:
+        """Whether the function is an `async def` that needs no `Invocation`: no thread, span, guard or time limit."""
+        steps, call, function = self.steps, self.call, self.function
+        if self.timeout_s is not None or steps.run.ends_on is not None or steps.is_traced or call.in_series:
+            return False
+        is_async_def = type(function) is FunctionType and bool(function.__code__.co_flags & inspect.CO_COROUTINE)
+        return is_async_def and self.on_loop and call.kind == "step"
 
     async def _stop_if_unsure(self, one: Try, error: BaseException) -> None:
         for work in one.stop_if_unsure(error):
@@ -225,9 +243,9 @@ class StepFunction:
         if (streams := self.steps.conductor.notes.streams) is not None:
             streams.try_ended(self.call, returned=returned)
 
-    def returned(self, value: object, one: Try) -> Any:
+    def returned(self, value: object, one: Try, ran_s: float) -> Any:
         """Set *value* as the step's result, and return it after a round trip through JSON. Raises InvalidStep."""
-        call, ran_s = self.call, time.monotonic() - one.began
+        call = self.call
         self.try_ended(returned=True)
         if one.row is not None and one.row.state == "done":
             return one.value
@@ -323,12 +341,9 @@ class Invocation:
 
     async def on_loop(self) -> Any:
         """Call the function in the task of its branch. A synchronous function runs in a thread."""
-        of, call, function = self.of, self.of.call, self.function
-        is_bare = of.timeout_s is None and of.steps.run.ends_on is None and not (of.steps.is_traced or call.in_series)
+        call, function = self.of.call, self.function
         outer = inside_step.set(call)
         try:
-            if is_bare and call.kind == "step" and _is_async_def(function):  # none of the blocks below applies
-                return await self.one.awaited(function(*of.args))
             with self.of.steps.host.span(self.what, call.name, call.stored.number):
                 async with self._guard(()):
                     if call.in_series and not call.only_asks and _is_async(function):
@@ -433,7 +448,7 @@ class Invocation:
             self.of.try_ended(returned=False)
             return
         with suppress(InvalidStep):  # the step is marked, and the run that needs the result stops there
-            self.of.returned(value, self.one)
+            self.of.returned(value, self.one, time.monotonic() - self.one.began)
         conductor.notes.add(self.of.call)
         conductor.poke()
 
@@ -454,12 +469,8 @@ def is_out_of_time() -> bool:
     return isinstance(step, Call) and step.is_overdue()
 
 
-def _is_async_def(function: Callable[..., Any]) -> bool:
-    return type(function) is FunctionType and bool(function.__code__.co_flags & inspect.CO_COROUTINE)
-
-
 def _is_async(function: Callable[..., Any]) -> bool:
-    if _is_async_def(function):
+    if type(function) is FunctionType and function.__code__.co_flags & inspect.CO_COROUTINE:
         return True  # the usual case, at a third of the cost
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
 

@@ -75,7 +75,7 @@ class Notes:
         call.ran_s = call.error_text = None
         return note
 
-    def flush(self) -> Awaitable[None]:
+    def flush(self) -> Awaitable[object]:
         """Store all buffered updates in one transaction. Await the result at once. It raises like `Store.store`."""
         calls, self._calls, self._urgent = self._calls, {}, False
         if not calls or self._run.finished:

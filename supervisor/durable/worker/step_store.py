@@ -20,7 +20,7 @@ import asyncio
 import math
 import time
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, Literal, TypeVar
@@ -68,11 +68,17 @@ class _Request:
     rows: asyncio.Future[Sequence[Any]]
     answered: bool = False
 
-    def answer(self, rows: Sequence[Any] | Exception) -> None:
-        """Complete the call with *rows*, or with an exception."""
+    def answer(self, rows: Sequence[Any]) -> None:
+        """Complete the call with *rows*."""
         self.answered = True
         if not self.rows.done():
-            self.rows.set_exception(rows) if isinstance(rows, Exception) else self.rows.set_result(rows)
+            self.rows.set_result(rows)
+
+    def fail(self, error: Exception) -> None:
+        """Make the call raise *error*."""
+        self.answered = True
+        if not self.rows.done():
+            self.rows.set_exception(error)
 
     def refusal(self, error: Exception) -> InvalidStep:
         """The exception for the run if the database permanently rejects this request."""
@@ -129,15 +135,15 @@ class StepStore:
         """Whether the worker certainly holds its leases."""
         return time.monotonic() < self._lease_until()
 
-    async def store(self, run: HostedRun, notes: Sequence[StepNote]) -> None:
-        """Store *notes*, and return when they are stored.
+    def store(self, run: HostedRun, notes: Sequence[StepNote]) -> Coroutine[Any, Any, object]:
+        """Store *notes*. The coroutine returns when they are stored.
 
         Raises:
             LeaseLost: The run has lost its lease.
             DatabaseUnavailable: The run was asked to stop before the database had answered.
             InvalidStep: The database has permanently rejected them.
         """
-        await self._shared(_Request("store", run, notes, self.loop.create_future()))
+        return self._shared(_Request("store", run, notes, self.loop.create_future()))
 
     async def load(self, run: HostedRun) -> list[StoredStep]:
         """Read the job's recorded steps. Raises the same errors as `store`, and CannotDecrypt."""
@@ -186,7 +192,7 @@ class StepStore:
             for one in left:
                 if not one.answered:  # a handler has cancelled all tasks of the worker
                     stopped = DatabaseUnavailable("the worker stopped while it stored a step", unsure=True)
-                    one.answer(stopped)
+                    one.fail(stopped)
 
     def _next_batch(self) -> list[_Request]:
         """Take the next batch, with at most one request per job, because a statement cannot write a row twice."""
@@ -223,14 +229,14 @@ class StepStore:
                 most = max(1, len(sent) // 2)  # the batch may be too large for the statement timeout
                 for one in (*batch, *self._waiting):
                     if one.run.stop_reason is not None:
-                        one.answer(_unavailable(error))
+                        one.fail(_unavailable(error))
                 await asyncio.sleep(_AGAIN_S)
                 continue
             for one in sent:
                 if (rows := answers.get(one.run.job.id)) is not None:
                     one.answer(rows)
                 elif self._is_lost(one.run, session):
-                    one.answer(LeaseLost(one.run.job.id))
+                    one.fail(LeaseLost(one.run.job.id))
             if sent[0].sort == "store":
                 self._count([one for one in sent if one.run.job.id in answers])
             if len(answers) < len(sent):
@@ -252,7 +258,7 @@ class StepStore:
                 await self._send_batch([one])
             return
         for one in batch:
-            one.answer(one.refusal(error))
+            one.fail(one.refusal(error))
 
     def _count(self, stored: list[_Request]) -> None:
         ends: dict[tuple[str, str], list[HostedRun]] = defaultdict(list)

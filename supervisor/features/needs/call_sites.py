@@ -43,20 +43,24 @@ class StepCalls:
 
     def ended(
         self, name: str, function: Callable[..., Any] | None, began: float, error: BaseException | None = None
-    ) -> None:
+    ) -> float:
         """Track a call that started at *began* (monotonic), with its error if it failed or was cancelled.
 
         Args:
             function: The step's function, even if its `find` was called instead. None for a transaction.
+
+        Returns:
+            How many seconds it took.
         """
-        called = (name, _name_of(function))
-        self._last = (called, time.monotonic())
+        called, now = (name, _name_of(function)), time.monotonic()
+        self._last = (called, now)
         if self._failed:
             self._failed = {one: why for one, why in self._failed.items() if _site(one) != _site(called)}
         if error is None:
             self._worked[called] = began
         else:
             self._failed[called] = _telling(error)
+        return now - began
 
     def take_worked(self) -> Iterator[tuple[str, float]]:
         """Yield and remove the sites that succeeded, each with the start time of a successful call."""
