@@ -15,7 +15,9 @@ def main() -> None:
     if has_proc() and starts_workers():
         _run_with_head_start()
     else:
-        _run()
+        from supervisor.cli import app
+
+        app.main()
 
 
 def _run_with_head_start() -> None:
@@ -24,16 +26,13 @@ def _run_with_head_start() -> None:
     try:
         head_start.begin()
         with lasting_imports():
-            import supervisor.cli.app
             import supervisor.parent.service  # noqa: F401
+            from supervisor.cli import root, service
             from supervisor.cli.common import before_leaving
         before_leaving.add(head_start.cancel_without_exit_functions)
-        _run()
+        app = root.new_app()
+        app.command()(service.run)  # importing and building the other commands would delay the first job
+        root.complete(app)
+        root.main(app)
     finally:
         head_start.cancel()
-
-
-def _run() -> None:
-    from supervisor.cli import app
-
-    app.main()

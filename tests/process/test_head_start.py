@@ -112,7 +112,9 @@ def test_a_refused_start_leaves_no_fork_server_and_no_socket(db, tmp_path, wrong
     with recording(db, tmp_path, wrong) as one:
         assert one.wait_exit(60) in (exit_codes.CONFIG, exit_codes.USAGE)
 
-    assert len(one.noise) == 1, one.noise
+    words = [sys.executable, "-c", "from supervisor.cli.app import main; main()", "run", wrong]
+    with_all_commands = subprocess.run(words, cwd=ROOT, env=one.env, capture_output=True, text=True, check=False)
+    assert [line.strip() for line in one.noise] == [with_all_commands.stderr.strip()]
     assert not (tmp_path / "imported.json").exists()
     assert not list(Path(one.env["TMPDIR"]).glob("pymp-*"))
 
@@ -161,7 +163,11 @@ NEVER = {
     ("code", "budget", "unwanted"),
     [
         ("import supervisor.cli.entry, supervisor.parent.workers.head_start", 26, LIBRARIES),
-        ("import supervisor.cli.entry, supervisor.cli.app, supervisor.parent.service", 340, {"supervisor.worker.main"}),
+        (
+            "import supervisor.cli.root, supervisor.cli.service, supervisor.parent.service",
+            290,
+            {"supervisor.worker.main"},
+        ),
         ("import supervisor.worker.starting.preload", 295, {"typer", "supervisor.parent", "supervisor.cli"}),
     ],
     ids=["before the fork server starts", "parent", "plain worker"],

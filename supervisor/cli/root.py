@@ -1,0 +1,130 @@
+"""The command line without its commands: the root of the parser, and errors and exit codes for all commands.
+
+Always true: an expected failure prints one line on stderr and sets its exit code (runtime/exit_codes.py). It never
+prints a traceback.
+
+Elsewhere: adding all commands (app.py), or only `run` (entry.py).
+"""
+
+import inspect
+import io
+import sys
+from collections.abc import Callable, Sequence
+from typing import Annotated, Any
+
+import typer
+
+from supervisor.cli.env_files import CommandWithEnvFile, GroupWithEnvFile
+from supervisor.cli.error_report import report, report_fault, say
+from supervisor.errors import SupervisorError
+from supervisor.runtime import exit_codes
+from supervisor.runtime.secrets import mask
+
+_SECTIONS = {
+    "Run jobs": ("run", "enqueue", "try", "demo"),
+    "Inspect jobs": ("status", "jobs", "dashboard", "doctor", "mcp"),
+    "Control jobs": ("queues", "schedules", "needs", "signal", "slots", "drain"),
+    "Events and brokers": ("outbox", "relay", "consume"),
+    "Database and installation": ("check", "migrate", "database", "keys", "files"),
+}
+"""The commands as `--help` lists them."""
+
+
+class _CommandLine(GroupWithEnvFile):
+    def list_commands(self, ctx: Any) -> list[str]:
+        return sorted(self.commands, key=[name for names in _SECTIONS.values() for name in names].index)
+
+    def resolve_command(self, ctx: Any, args: list[str]) -> Any:
+        """Find the command. If the user has left out its group, as in `supervisor retry`, suggest the full name."""
+        name = args[0]
+        if name not in self.commands and not ctx.resilient_parsing:
+            groups = [group for group, one in self.commands.items() if name in getattr(one, "commands", ())]
+            if groups:
+                meant = " or ".join(f"'{group} {name}'" for group in groups)
+                ctx.fail(f"No such command {name!r}. Did you mean {meant}?")
+        return super().resolve_command(ctx, args)
+
+
+# The base of the parser's errors. It is click's in older releases of typer, and typer's own in newer ones.
+_ParserError: Any = [base for base in typer.BadParameter.__mro__ if hasattr(base, "format_message")][-1]
+
+
+def _version(wanted: bool) -> None:
+    if wanted:
+        from supervisor import __version__
+
+        typer.echo(f"pg-supervisor {__version__}")
+        raise typer.Exit
+
+
+def _root(
+    version: Annotated[
+        bool, typer.Option("--version", callback=_version, is_eager=True, help="Print the version.")
+    ] = False,
+) -> None:
+    """A job queue and workflow engine on PostgreSQL. Jobs commit with your data, and a supervisor runs them."""
+
+
+def new_app() -> typer.Typer:
+    """A command line without commands. Add them, and then call `complete`."""
+    app = typer.Typer(
+        name="supervisor",
+        cls=_CommandLine,
+        no_args_is_help=True,
+        pretty_exceptions_enable=False,
+        context_settings={"help_option_names": ["-h", "--help"]},
+    )
+    app.callback()(_root)
+    return app
+
+
+def _help_of(function: Callable[..., Any] | None) -> str:
+    """The docstring with each paragraph on one line. Typer would keep its line ends, also on a narrow terminal."""
+    return "\n\n".join(" ".join(paragraph.split()) for paragraph in (inspect.getdoc(function) or "").split("\n\n"))
+
+
+def complete(app: typer.Typer) -> None:
+    """Give each command its help, its section of the list of commands, and the option --env-file."""
+    section = {name: title for title, names in _SECTIONS.items() for name in names}
+    for one in app.registered_commands:
+        assert one.callback is not None
+        one.rich_help_panel = section[one.name or one.callback.__name__]
+        one.cls, one.help = CommandWithEnvFile, _help_of(one.callback)
+    for group in app.registered_groups:
+        assert group.typer_instance is not None
+        group.rich_help_panel = section[str(group.typer_instance.info.name)]
+        group.cls = GroupWithEnvFile
+        for one in group.typer_instance.registered_commands:
+            one.cls, one.help = CommandWithEnvFile, _help_of(one.callback)
+
+
+def main(app: typer.Typer, words: Sequence[str] | None = None, program: str = "supervisor") -> None:
+    """Run the command of *app* that *words* name, and exit. *program* is what the user has typed before them."""
+    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
+        sys.stdout.reconfigure(errors="backslashreplace")  # a pipe on Windows has a code page with few characters
+    sys.exit(run(app, words, program))
+
+
+def run(app: typer.Typer, words: Sequence[str] | None, program: str) -> int:
+    """Run one command and return its exit code. See `main`."""
+    try:
+        # On Windows, typer would replace $NAME, %NAME%, ~ and * in each word, even in a payload.
+        code = app(args=words, prog_name=program, standalone_mode=False, windows_expand_args=False)
+        sys.stdout.flush()
+        return code if isinstance(code, int) else exit_codes.OK
+    except _ParserError as error:
+        if type(error).__name__ == "NoArgsIsHelpError":  # the help has been printed
+            return exit_codes.USAGE
+        command = getattr(getattr(error, "ctx", None), "command_path", program)
+        text = " ".join(error.format_message().replace("Value error, ", "").split())
+        say(f"{mask(text)} (see `{command} --help`)")
+        return exit_codes.USAGE
+    except typer.Abort:
+        say("nothing was done")
+        return exit_codes.FAILED
+    except KeyboardInterrupt:
+        return exit_codes.INTERRUPTED
+    except SupervisorError as error:
+        return report(error)
+    except Exception:
+        return report_fault()
