@@ -44,8 +44,8 @@ The manual
   make docs           regenerate the reference pages from the source
   make site           build the site into build/site; fails on a dead link
   make pictures       regenerate docs/pictures from the running product (needs Chromium)
-  make bench          measure the README's figures (about 15 minutes); ARGS='--only pinned' runs other benchmarks
-  make bench-all      run all benchmarks (two hours); both targets update docs/benchmarks.md
+  make bench          measure the README's main figures (about 15 minutes), and write build/benchmarks.md
+  make bench-all      rewrite docs/benchmarks.md and the README's figures (two hours); ARGS='--only drain' for less
   make words          count the words of each written page
   make chat           serve the chat example on http://127.0.0.1:8000
 
@@ -169,7 +169,7 @@ mixer:
 
 bench:
 	@sh scripts/venv.sh dev
-	@.venv/bin/python -m bench all --headlines --readme README.md $(ARGS)
+	@.venv/bin/python -m bench all --headlines --peers graphile-worker,pg-boss,pgqueuer,dbos --out build/benchmarks.md $(ARGS)
 
 .PHONY: bench-all
 bench-all:

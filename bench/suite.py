@@ -5,7 +5,7 @@ the template benchmarks.md.in. suite.toml supplies each section's introduction, 
 Everything else on the page is generated. Targets are printed, and stay off the page.
 
 Each section names its own commit and machine. So `--only` replaces some sections, and their rows in the overview, and
-keeps the others. `--headlines` does that for the benches that the overview and the README show.
+keeps the others. `--headlines` measures only the main rows of the overview, which is meant for a page of its own.
 
 Always true: a bench that fails is named on the page with its error, and the exit code says so. The page is written
 after each bench, so a run that is interrupted keeps what it has measured.
@@ -49,7 +49,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("--figures", type=Path, metavar="FILE", help="write all figures as JSON")
     parser.add_argument("--only", default="", metavar="NAME,...", help="these benches only; the page keeps the others")
-    parser.add_argument("--headlines", action="store_true", help="without --only: just those that the README shows")
+    parser.add_argument("--headlines", action="store_true", help="measure only the main rows of the overview")
     parser.add_argument("--peers", default="all", metavar="PEER,...", help="other queues to compare with, or none")
     parser.add_argument("--rounds", type=int, metavar="N", help="rounds of the benches that have several")
     parser.add_argument("--small", action="store_true", help="use tiny sizes, only to test the suite itself")
@@ -59,7 +59,8 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace, benches: Mapping[str, Bench], say: Say) -> int:
     """Run the benches and write the page. Return 0 if all succeeded."""
     plan = tomllib.loads((_HERE / "suite.toml").read_text())
-    names = list(filter(None, options.only.split(","))) or list(plan["headlines"] if options.headlines else plan["run"])
+    usual = plan["headlines" if options.headlines else "run"]
+    names = list(filter(None, options.only.split(","))) or list(usual)
     if unknown := [name for name in names if name not in benches]:
         raise SystemExit(f"unknown benches: {', '.join(unknown)}; there are {', '.join(benches)}")
     if unknown := [peer for peer in options.peers.split(",") if peer not in ("all", "none", *PEERS)]:
@@ -69,7 +70,7 @@ def run(options: argparse.Namespace, benches: Mapping[str, Bench], say: Say) -> 
     commands: dict[str, str] = {}
     began = time.monotonic()
     for name in names:
-        words = list(plan["small" if options.small else "run"].get(name, "").split())
+        words = list((plan["small"] if options.small else plan["run"] | usual).get(name, "").split())
         parser = argparse.ArgumentParser(prog=name)
         benches[name].arguments(parser)
         if options.rounds and "--rounds" in words:
@@ -91,6 +92,7 @@ def run(options: argparse.Namespace, benches: Mapping[str, Bench], say: Say) -> 
             say(targets(reports[name]) + reports[name].line)
         _write(options, plan, commands, reports, failed)
         say(f"\nwritten: {options.out} ({(time.monotonic() - began) / 60:.1f} minutes)")
+    say(_overview("", plan["overview"], reports, failed))
     return 1 if failed else 0
 
 
@@ -122,7 +124,7 @@ def _write(
         sections[name] = f"## {name}\n\nThe bench failed: `{error}`"
     sections = {name: sections[name] for name in (*plan["run"], *sections) if name in sections}
     template = (_HERE / "benchmarks.md.in").read_text()
-    overview = _overview(old, plan["headlines"], reports, failed)
+    overview = _overview(old, plan["overview"], reports, failed)
     page = template.replace("{{overview}}", overview).replace("{{sections}}", "\n\n".join(sections.values()))
     options.out.write_text(page)
     if options.readme:

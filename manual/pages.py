@@ -11,7 +11,7 @@ DOCS: Final = ROOT / "docs"
 README: Final = ROOT / "README.md"
 INDEX: Final = DOCS / "index.md"
 
-#: The pages that `make docs` and `make bench` write.
+#: The pages that `make docs` and `make bench-all` write.
 GENERATED: Final = (
     "api.md", "benchmarks.md", "celery-settings.md", "cli.md", "metrics.md", "patches.md", "settings.md", "sql.md",
 )  # fmt: skip

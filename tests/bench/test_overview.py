@@ -1,9 +1,12 @@
 """The overview compares with the fastest alternative, also where that one wins, and survives a partial run."""
 
 import argparse
+import tomllib
+from pathlib import Path
 from types import SimpleNamespace
 
 from bench import suite
+from bench.__main__ import BENCHES
 from bench.tools.report import Comparison, Report
 
 BACKLOG = Comparison.of_rates("Backlog", [100, 90, 120], {"slow": [10, 10, 10], "fast": [200, 100, 200]})
@@ -40,6 +43,15 @@ def test_the_page_and_the_readme_show_the_same_rows(tmp_path):
     on_page, in_readme = rows_after(tmp_path, latency=PICKUP, drain=BACKLOG)
     assert on_page == [BACKLOG_ROW, PICKUP_ROW]
     assert in_readme == [row.replace("](#", "](docs/benchmarks.md#") for row in on_page]
+
+
+def test_the_headlines_name_benches_and_options_that_exist():
+    plan = tomllib.loads(Path(suite.__file__).with_suffix(".toml").read_text())
+    assert list(plan["headlines"]) == plan["overview"]
+    for name, words in plan["headlines"].items():
+        parser = argparse.ArgumentParser()
+        BENCHES[name].arguments(parser)
+        assert parser.parse_args(words.split()).rounds == 3
 
 
 def test_a_bench_that_did_not_run_keeps_its_rows(tmp_path):
