@@ -3,13 +3,12 @@
     with counting(url, port) as worker:
         worker.in_backlog("step"), worker.alone("step")
 
-The costs of a job *alone* are the median of jobs that run one at a time on an idle worker. They hardly depend on the
+The costs of a job *alone* are the lowest of several jobs that run one at a time on an idle worker. They hardly depend on the
 machine. In a *backlog*, jobs share round trips, so their costs also depend on how large the batches happen to be.
 """
 
 import json
 import socket
-import statistics
 import tempfile
 from collections import Counter
 from collections.abc import Iterator
@@ -89,7 +88,7 @@ class CountedWorker:
         return self._measure(kind, rounds=1, jobs=jobs or BACKLOGS[kind])
 
     def alone(self, kind: str) -> Cost:
-        """The median cost of a single job. The median leaves out the worker's regular tick and the parent's polls."""
+        """The lowest cost of a single job. That leaves out the worker's regular tick and the parent's polls."""
         self._producer.run(kind, _WARM)
         return self._measure(kind, rounds=_SINGLES, jobs=1)
 
@@ -102,7 +101,7 @@ class CountedWorker:
             costs.append([(now - then) / jobs for now, then in zip(after, before, strict=True)])
             before = after
         self.by_function = {name: times / jobs / rounds for name, times in (last - first).most_common()}
-        return Cost(*map(statistics.median, zip(*costs, strict=True)))
+        return Cost(*map(min, zip(*costs, strict=True)))
 
     def _when_quiet(self) -> tuple[Counter[str], Cost]:
         """The totals so far, once two readings agree. A worker still has work to do after a job has left the queue."""
