@@ -3,8 +3,8 @@
     with counting(url, port) as worker:
         worker.in_backlog("step"), worker.alone("step")
 
-The costs of a job *alone* are the lowest of several jobs that run one at a time on an idle worker. They hardly depend on the
-machine. In a *backlog*, jobs share round trips, so their costs also depend on how large the batches happen to be.
+The costs of a job *alone* are the lowest of several jobs that run one at a time on an idle worker. They hardly depend
+on the machine. In a *backlog*, jobs share round trips, so their costs also depend on how large the batches are.
 """
 
 import json
