@@ -74,7 +74,6 @@ class Fields(BaseSettings):
         hide_input_in_errors=True,
         validate_default=False,
         populate_by_name=True,
-        defer_build=True,  # a worker only unpickles its settings, and needs no validator
     )
 
     @classmethod

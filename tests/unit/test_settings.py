@@ -1,6 +1,8 @@
 """Settings: all problems are reported together, with helpful messages that never show a secret."""
 
 import pickle
+import subprocess
+import sys
 from pathlib import Path
 from typing import Any
 from urllib.parse import quote
@@ -436,3 +438,9 @@ def test_the_page_of_settings_is_current() -> None:
 def test_schema_names_of_the_server_are_refused_at_the_start(schema: str) -> None:
     with pytest.raises(SettingsInvalid, match="PostgreSQL reserves"):
         Settings.load(schema=schema, database_url="postgresql://u@h/d")
+
+
+def test_the_signature_lists_the_settings_before_any_are_created():
+    program = "import inspect; from supervisor.settings import Settings; print(*inspect.signature(Settings).parameters)"
+    said = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
+    assert {"processes", "concurrency"} <= set(said.stdout.split())
