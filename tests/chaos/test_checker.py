@@ -117,7 +117,8 @@ def test_a_real_run_that_moved_and_lost_its_lease_later_breaks_no_promise(
     job = add(told, "c.sync", {"seconds": 3.0})
     told.wait_for("select count(*) from chaos_run where note = 'begin'", 1, 10)
     proxy.lose_next("work")
-    add(told, "c.fast", {})
+    with told.connect(autocommit=False) as conn:
+        load.ask(conn, "c.fast", [{}, {}])  # a single job would be claimed by its id, without `work`
     first.wait_event("session.moved", 10)
     pids = freeze(first)
     service(**{**settings, "lease_s": 30.0})
