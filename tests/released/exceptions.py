@@ -253,6 +253,11 @@ EDITS = {
         *("max_running or rate_limit", "max_running, max_per_worker or rate_limit"),
         *('"paused": True, "max_running": None,', '"paused": True, "max_running": None, "max_per_worker": None,'),
     ),
+    # A lease that expired while no supervisor was checking is extended by its length, which is an hour in this test.
+    "1 doctor/test_jobs.py": (
+        "session set expires_at = now() - interval '1 hour' where id = %s\", [holder.session]",
+        "session set expires_at = now() - interval '1 hour', lease_s = 1 where id = %s\", [holder.session]",
+    ),
     # `max_crashes` may now be 0.
     "1 db/test_bounds.py": ('("max_crashes", 0)', '("max_crashes", -1)'),
     # In an upgraded database, a note lists the behaviour that is kept.
