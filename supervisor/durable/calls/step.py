@@ -215,11 +215,10 @@ class StepFunction:
 
     def _is_bare(self) -> bool:
         """Whether the function is an `async def` that needs no `Invocation`: no thread, span, guard or time limit."""
-        steps, call, function = self.steps, self.call, self.function
+        steps, call = self.steps, self.call
         if self.timeout_s is not None or steps.run.ends_on is not None or steps.is_traced or call.in_series:
             return False
-        is_async_def = type(function) is FunctionType and bool(function.__code__.co_flags & inspect.CO_COROUTINE)
-        return is_async_def and self.on_loop and call.kind == "step"
+        return _is_async_def(self.function) and self.on_loop and call.kind == "step"
 
     async def _stop_if_unsure(self, one: Try, error: BaseException) -> None:
         for work in one.stop_if_unsure(error):
@@ -469,8 +468,12 @@ def is_out_of_time() -> bool:
     return isinstance(step, Call) and step.is_overdue()
 
 
+def _is_async_def(function: Callable[..., Any]) -> bool:
+    return type(function) is FunctionType and bool(function.__code__.co_flags & inspect.CO_COROUTINE)
+
+
 def _is_async(function: Callable[..., Any]) -> bool:
-    if type(function) is FunctionType and function.__code__.co_flags & inspect.CO_COROUTINE:
+    if _is_async_def(function):
         return True  # the usual case, at a third of the cost
     return inspect.iscoroutinefunction(function) or inspect.iscoroutinefunction(type(function).__call__)
 
