@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import math
+from functools import partial
 from typing import Final
 
-from supervisor.celery import store
+from supervisor.celery import database
+from supervisor.celery.transactions import adapter_of
+from supervisor.db.queries.job_commands import beside_claims
+from supervisor.db.sending import ask_often
 
 BATCH: Final = 1000
 _MOST_COUNTED: Final = 100_000
@@ -18,13 +22,23 @@ def length(queue: str) -> int:
 
 def purge(queue: str) -> int:
     """Cancel the queued tasks of *queue*, and return their number. As in Celery, their states do not change."""
-    return _walk(queue, purge=True, most=math.inf)
+    # A task that stops waiting, as for its rate limit, moves to the front and can pass the first walk.
+    return sum(_walk(queue, purge=True, most=math.inf) for _ in range(2))
 
 
 def _walk(queue: str, *, purge: bool, most: float) -> int:
     count, read, after = 0, 0, None
     while True:
-        [(tasks, after)] = store.ask("celery_backlog", queue=queue, purge=purge, cursor=after, most=BATCH)
-        count, read = count + int(tasks), read + BATCH
+        tasks, after = _batch(queue, purge, after)
+        count, read = count + tasks, read + BATCH
         if after is None or read >= most:
             return count
+
+
+def _batch(queue: str, purge: bool, after: object) -> tuple[int, object]:
+    """The number of tasks in the batch that follows the position *after*, and the next position."""
+    statement = partial(
+        ask_often, database.schema(), "celery_backlog", queue=queue, purge=purge, cursor=after, most=BATCH
+    )
+    [(tasks, after)] = database.repeated(lambda conn: adapter_of(conn).run(beside_claims(statement)))
+    return int(tasks), after

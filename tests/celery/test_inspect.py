@@ -3,6 +3,8 @@
 import subprocess
 import sys
 import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from datetime import UTC, datetime
 
 import pytest
@@ -120,6 +122,39 @@ def test_a_purge_cancels_only_queued_tasks(db, service, monkeypatch):
     retry_jobs(conn, [job_of(db, purged[0], "cancelled")[0]])
     purged[0].revoke()
     assert db.value("select count(*) from supervisor.job where kind = 'celery.ended.celery'") == 3
+
+
+def test_a_purge_waits_for_a_task_that_is_locked(db, service):
+    service(celery=APP, handlers="", processes=1, queues="mail")
+    shop.add.apply_async((1, 1))
+    holder = db.connect(autocommit=False)
+    holder.execute("select from supervisor.job for no key update")  # as a supervisor does to check a rate limit
+
+    with ThreadPoolExecutor() as pool, closing(holder):
+        purged = pool.submit(queues.purge, "celery")
+        waiting = (
+            "select count(*) from pg_stat_activity where datname = current_database() and wait_event_type = 'Lock'"
+        )
+        wait_until(lambda: purged.done() or db.value(waiting), PATIENCE_S)
+
+    assert (purged.result(), db.value("select count(*) from supervisor.job")) == (1, 0)
+
+
+def test_a_purge_finds_a_task_that_becomes_due_meanwhile(db, service, monkeypatch):
+    service(celery=APP, handlers="", processes=1, queues="mail")
+    enqueue(db.connect(), "native", queue="celery")
+    shop.add.apply_async((1, 1), eta=LATER)
+    read = queues._batch
+
+    def read_then_move_the_task_to_the_front(*args):
+        batch = read(*args)
+        db.execute("update supervisor.job set run_at = '2000-01-01' where kind = 'add'")
+        return batch
+
+    monkeypatch.setattr(queues, "BATCH", 1)
+    monkeypatch.setattr(queues, "_batch", read_then_move_the_task_to_the_front)
+
+    assert (queues.purge("celery"), db.rows("select kind from supervisor.job")) == (1, [("native",)])
 
 
 def test_old_workers_answer_too_and_their_queues_are_purged_at_the_old_broker(db, service):

@@ -42,11 +42,11 @@ def cancel(schema: str, ids: Sequence[int], *, kill_s: float | None = None) -> O
     An id is missing in the answer if the job was neither queued nor running. If a handler still runs after *kill_s*
     seconds, its worker is killed. None: it is never killed.
     """
-    rows = yield from _beside_claims(lambda: ask(schema, "cancel_job", ids=numbers(ids), kill_after_s=kill_s))
+    rows = yield from beside_claims(lambda: ask(schema, "cancel_job", ids=numbers(ids), kill_after_s=kill_s))
     return {row[0]: row[1] for row in rows}
 
 
-def _beside_claims(statement: Callable[[], Operation[Rows]]) -> Operation[Rows]:
+def beside_claims(statement: Callable[[], Operation[Rows]]) -> Operation[Rows]:
     """Run a statement that locks queued jobs, and retry it if it deadlocks with concurrent claims."""
     tries = 0
     while True:
@@ -145,7 +145,7 @@ def _of_step(operation: Operation[T]) -> Operation[T]:
 
 def call(schema: str, function: LiteralString, ids: Sequence[int]) -> Operation[Rows]:
     """Call the SQL *function* of a command that takes only *ids*, and return its rows."""
-    return _beside_claims(lambda: ask(schema, function, ids=numbers(ids)))
+    return beside_claims(lambda: ask(schema, function, ids=numbers(ids)))
 
 
 class Moved(NamedTuple):
@@ -171,5 +171,5 @@ def reschedule(
         The new time of each job. An id is missing if the job was not queued: it runs, has ended, or never existed.
     """
     when = None if at is None else at.isoformat()
-    rows = yield from _beside_claims(lambda: ask(schema, "reschedule_job", ids=numbers(ids), at=when, delay_s=delay_s))
+    rows = yield from beside_claims(lambda: ask(schema, "reschedule_job", ids=numbers(ids), at=when, delay_s=delay_s))
     return {row[0]: Moved(datetime.fromisoformat(row[1]), row[2]) for row in rows}
