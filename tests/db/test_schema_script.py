@@ -154,6 +154,11 @@ def test_it_leaves_the_functions_of_a_newer_release_as_migrate_does(db: Database
             by_psql(db, script("supervisor", known_version(), "unmade"))
 
 
+def test_sqlalchemy_finds_no_parameter_in_it() -> None:
+    """An array slice such as `[:name]` would be one, so write `[1:name]`."""
+    assert sqlalchemy.text(script("supervisor", 0)).compile().params == {}
+
+
 def test_sql_compares_versions_as_python_does(db: Database) -> None:
     versions = ["0.2", "0.2.0", "0.2.1.dev3", "0.2.1a1", "0.2.1rc", "0.2.1rc2", "0.2.1+local", "0.10.0", "0+source"]
     for one in versions:

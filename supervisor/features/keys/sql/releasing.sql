@@ -79,7 +79,7 @@ begin
         with noted as (
             {core.add_timer_at(v_at + case when k.shared then c_delay else interval '0' end, {concurrency_gate}, k.key)}
               from (select u.key, exists (select from {schema}.gated g where g.concurrency_key = u.key and g.gate is null offset 0) as shared
-                      from unnest(v_keys[:v_tried]) as u (key) where u.key <> all (v_mine)) k
+                      from unnest(v_keys[1:v_tried]) as u (key) where u.key <> all (v_mine)) k
             returning at)
         select min(n.at) into v_at from noted n;
         perform {schema}.announce_timer(v_at);
