@@ -4,6 +4,7 @@ import copy
 import math
 import re
 import shutil
+import subprocess
 import tomllib
 from pathlib import Path
 
@@ -15,6 +16,7 @@ from supervisor.runtime.stop_budget import needed_s
 from tests.deploy import shipped
 from tests.deploy.shipped import CHART, ROOT, VARIANTS, Manifest, chart, full_chart, kustomized, of_kind, tool
 from tests.support.pages import examples
+from tests.upgrade.releases import COMMITS
 
 MIGRATE = "supervisor-migrate"
 ONLY_HELM = ("helm.sh/", "app.kubernetes.io/instance", "app.kubernetes.io/managed-by", "checksum/settings")
@@ -302,3 +304,14 @@ def test_the_values_on_the_page_of_the_chart_render() -> None:
     default = chart()
     for example in [*examples("helm.md", __file__), *examples("fleet.md", __file__)]:
         assert chart(**yaml.safe_load(example.code)) != default
+
+
+@pytest.mark.parametrize("release", list(COMMITS)[1:])
+def test_it_renders_with_the_values_of_an_earlier_release(release: str, tmp_path: Path) -> None:
+    """`helm upgrade --reuse-values` ignores the new chart's defaults."""
+    place = shutil.copytree(CHART, tmp_path / "chart")
+    old = f"{COMMITS[release]}:{CHART.relative_to(ROOT)}/values.yaml"
+    (place / "values.yaml").write_bytes(subprocess.check_output(["git", "show", old], cwd=ROOT))
+    switches = [f"--set={switch}" for switch in generate.SWITCHES.values()]
+
+    assert pods(chart(*switches, place=place)).keys() == pods(chart(*switches)).keys()

@@ -77,7 +77,7 @@ env:
 {{/* The containers and volumes of a migration's pod. Optional: "flags", with one for "check" and one for "migrate". */}}
 {{- define "pg-supervisor.migrationContainers" -}}
 {{- $values := .root.Values -}}
-{{- if $values.check.enabled -}}
+{{- if ($values.check).enabled -}}
 {{- $own := merge (dict "database" $values.migration.database) $values.check -}}
 {{- $check := merge (dict "own" $own "mountsOnly" true "flag" (.flags).check) (omit . "own") -}}
 initContainers:

@@ -70,7 +70,7 @@
 {{- end }}
 {{- end }}
 
-{{- if and .Values.check.enabled (not .Values.migration.enabled) }}
+{{- if and (.Values.check).enabled (not .Values.migration.enabled) }}
 {{- fail "check.enabled needs migration.enabled: the check runs in the pod of the migration" }}
 {{- end }}
 
