@@ -23,6 +23,8 @@ RUN --mount=type=secret,id=pip.conf,target=/etc/pip.conf,required=false \
     python scripts/requirements.py "$EXTRAS" > requirements.txt \
     && python -m pip --python /opt/supervisor/bin/python install --quiet --only-binary :all: \
        --constraint constraints.txt --requirement requirements.txt
+# Your requirements cannot change these packages. They may have any version of others, including our test tools.
+RUN python -m pip --python /opt/supervisor/bin/python freeze > /opt/supervisor/constraints.txt
 COPY CHANGELOG.md CONTRIBUTING.md README.md SECURITY.md LICENSE ./
 COPY docs/ docs/
 # For `supervisor demo`, unless you have removed it.
@@ -34,7 +36,7 @@ RUN --mount=type=secret,id=pip.conf,target=/etc/pip.conf,required=false \
     mkdir -p handlers \
     && python -m pip --python /opt/supervisor/bin/python install --quiet --no-deps . \
     && echo "$EXTRAS" > /opt/supervisor/image-extras \
-    && cp constraints.txt deploy/docker/livez.py /opt/supervisor/
+    && cp deploy/docker/livez.py /opt/supervisor/
 
 FROM python:3.13-slim AS runtime
 ARG VERSION=0.5.0

@@ -278,14 +278,19 @@ async def test_events_go_to_the_broker_and_come_back_as_jobs(stack: Stack, prome
 def test_an_image_derived_as_the_containers_page_says_has_its_handlers(stack: Stack, tmp_path: Path) -> None:
     [recipe] = examples("containers.md", __file__)
     (tmp_path / "Dockerfile").write_text(recipe.code)
-    (tmp_path / "requirements.txt").write_text("iniconfig\n")
+    (tmp_path / "requirements.txt").write_text("iniconfig==2.0.0\n")  # our own tests pin another version
     (tmp_path / "handlers").mkdir()
     (tmp_path / "handlers" / "__init__.py").write_text("import iniconfig\n")
     stack.docker("build", "--quiet", "--target", "runtime", "--tag", "pg-supervisor:runtime", ".", timeout_s=300)
     stack.docker("build", "--quiet", "--tag", "pg-supervisor:derived", str(tmp_path), timeout_s=300)
     look = "import handlers; from importlib.metadata import version; print(version('iniconfig'))"
     found = stack.docker("run", "--rm", "--entrypoint", "python", "pg-supervisor:derived", "-c", look).strip()
-    assert f"iniconfig=={found}\n" in (ROOT / "constraints.txt").read_text()
+    assert found == "2.0.0"
+    pins = stack.docker(
+        "run", "--rm", "--entrypoint", "cat", "pg-supervisor:derived", "/opt/supervisor/constraints.txt"
+    )
+    [tested] = [line for line in (ROOT / "constraints.txt").read_text().splitlines() if line.startswith("psycopg==")]
+    assert tested in pins.splitlines()
 
 
 def test_a_project_of_your_own_is_one_line_in_the_settings(stack: Stack, tmp_path: Path) -> None:
