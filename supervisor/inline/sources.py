@@ -7,6 +7,7 @@ from types import FunctionType, ModuleType
 from typing import Any, Final
 
 from supervisor.durable.inferred.libraries import is_library
+from supervisor.durable.inferred.syntax_trees import parse
 
 JOB_TYPES: Final = ("Job", "AsyncJob", "SyncJob")
 
@@ -28,7 +29,7 @@ def sources_of(function: Callable[..., Any]) -> Iterator[tuple[FunctionType, ast
         try:
             lines, first = inspect.getsourcelines(one)
             indented = lines[0][0].isspace()
-            tree = ast.increment_lineno(ast.parse("if True:\n" * indented + "".join(lines)), first - 1 - indented)
+            tree = ast.increment_lineno(parse("if True:\n" * indented + "".join(lines)), first - 1 - indented)
         except (OSError, SyntaxError):  # it has no file, or is a lambda in the middle of a statement
             continue
         yield one, tree

@@ -30,6 +30,7 @@ from typing import Any
 
 from supervisor.durable.inferred.digests import text_of
 from supervisor.durable.inferred.libraries import is_library
+from supervisor.durable.inferred.syntax_trees import parse
 from supervisor.durable.journal.origin import OUT_OF_TURN, hash_of
 from supervisor.patches import Patch
 
@@ -70,7 +71,7 @@ def code_of(handler: Callable[..., Any]) -> str:
 def _statements(source: bytes) -> str:
     """Return a digest of the statements in *source*, ignoring comments, docstrings and formatting."""
     try:
-        tree = ast.parse(source)
+        tree = parse(source)
     except (SyntaxError, ValueError):  # the file is being edited, and is not what was loaded
         return hash_of(source.decode("latin-1"))
     for node in ast.walk(tree):
@@ -119,7 +120,7 @@ def _source(path: str | None) -> bytes:
 def _imports(source: bytes, package: str | None) -> list[str]:
     """Return the names that *source* imports, including inside functions. Not all of them are modules."""
     try:
-        nodes = list(ast.walk(ast.parse(source)))
+        nodes = list(ast.walk(parse(source)))
     except (SyntaxError, ValueError):  # the file is being edited, and is not what was loaded
         return []
     found = [one.name for node in nodes if isinstance(node, ast.Import) for one in node.names]

@@ -20,7 +20,6 @@ import asyncio
 import io
 import linecache
 import queue
-import threading
 from collections import deque
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
@@ -31,6 +30,7 @@ from typing import Any, Final, NamedTuple
 
 from supervisor.durable.inferred.block_exits import has_jumped, read_after, used_since
 from supervisor.durable.inferred.digests import state_of
+from supervisor.durable.inferred.syntax_trees import parse
 
 JUMP: Final = "return"
 """Represents a jump in a list of variable names. It is a keyword, so no variable has this name."""
@@ -39,9 +39,6 @@ _SCOPES: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 _LOOPS: Final = (ast.For, ast.AsyncFor, ast.While)
 _COMPREHENSIONS: Final = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
 _ENTERS: Final = ("__enter__", "__aenter__")
-
-_parsing: Final = threading.Lock()
-"""Python 3.11 raises SystemError if two threads parse at once."""
 
 
 class _Source(NamedTuple):
@@ -155,8 +152,7 @@ def _wraps(frame: FrameType) -> bool:
 @lru_cache(256)
 def _source(code: CodeType, line: int) -> _Source:
     try:
-        with _parsing:
-            module = ast.parse("".join(linecache.getlines(code.co_filename)))
+        module = parse("".join(linecache.getlines(code.co_filename)))
     except (SyntaxError, ValueError):
         return _Source()
     around = [
