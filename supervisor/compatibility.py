@@ -145,6 +145,12 @@ POINTS: Final[Mapping[str, Point]] = {
         since="0.4",
         forced_by_0_4=True,
     ),
+    "prepared_statement": Point(
+        "a transaction block executes `PREPARE` as SQL",
+        "the statement stays on that connection, for later blocks and jobs",
+        "the statement is deallocated when the block ends",
+        since="0.5",
+    ),
     "expected_error": Point(
         "a Celery task raises an exception that is listed in its `throws`",
         "the job is dead",

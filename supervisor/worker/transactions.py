@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 from supervisor.adapters.psycopg import async_transaction
 from supervisor.db.connections.handler_pools import HandlerPools
+from supervisor.db.connections.lasting import explain_failure
 from supervisor.db.queries.last_statement import LastStatement, commits_too, send_last, send_last_sync
 from supervisor.db.queries.run_ends import Cost, finishing, note_spent, note_spent_sync
 from supervisor.errors import LeaseLost
@@ -143,6 +144,7 @@ class HandlerTransaction:
         self._ending(error is None)
         try:
             if error is not None:
+                explain_failure(self._run, error)
                 return bool(await self._block.__aexit__(kind, error, trace))
             try:
                 of, last = self._transactions, self._checked_last()
@@ -187,6 +189,7 @@ class HandlerTransaction:
         try:
             with self._stack.pop_all() as stack:
                 if error is not None:
+                    explain_failure(self._run, error)
                     return bool(stack.__exit__(kind, error, trace))
                 of, last = self._transactions, self._checked_last()
                 if costs := self._costs():

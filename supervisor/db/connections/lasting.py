@@ -1,4 +1,7 @@
-"""Compatibility with release 0.2.0: session state persists from one transaction block of a run to its next.
+"""Session state that outlasts its transaction block, for programs of earlier releases.
+
+    release 0.2.0            all state persists from one block of a run to its next
+    up to release 0.4.0      a statement made by PREPARE stays on its connection
 
 Always true: settings and adapters are visible only to the run that made them. Temporary tables and locks cannot be
 attributed to a run, so they persist until every run that borrowed the connection has finished.
@@ -7,10 +10,16 @@ Elsewhere: loans (lent_connection.py); the statements (session_state.py).
 """
 
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from supervisor import compatibility
+from supervisor.adapters.operation import sqlstate
 from supervisor.model.claims import ClaimedJob
+
+_PREPARED: Final = "prepared_statement"
+_NOT_PREPARED: Final = "26000"
+_PREPARED_TWICE: Final = "42P05"
+_OF_PSYCOPG: Final = "_pg3_"  # the prefix of the statements that the driver prepares
 
 
 class Borrower(Protocol):
@@ -44,6 +53,22 @@ def lasts_for_run() -> bool:
 def has_lasted(run: Borrower) -> None:
     """Record that *run* has relied on state from its previous block."""
     compatibility.keeps("session_state", run.job.kind)
+
+
+def keeps_prepared() -> bool:
+    """Whether a statement made by PREPARE stays on its connection."""
+    return compatibility.is_kept(_PREPARED)
+
+
+def explain_failure(run: Borrower, error: BaseException) -> None:
+    """Warn if *error* suggests that the handler of *run* expects the other behaviour of PREPARE."""
+    if (code := sqlstate(error)) not in (_NOT_PREPARED, _PREPARED_TWICE) or _OF_PSYCOPG in str(error):
+        return
+    if code == _PREPARED_TWICE:
+        compatibility.keeps(_PREPARED, run.job.kind)
+    else:
+        reason = "a statement made by PREPARE is deallocated when its transaction block ends"
+        compatibility.warn_of_change(_PREPARED, run.job.kind, reason)
 
 
 def going_on(left: dict[Borrower, LeftByRun]) -> dict[Borrower, LeftByRun]:

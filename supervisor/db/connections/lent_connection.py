@@ -87,6 +87,8 @@ class _Loans:
         self._left: dict[Borrower, LeftByRun] = {}
         self._reads = statement_hook.patch.on
         self._lasts = lasting.lasts_for_run()
+        self._deallocates = not lasting.keeps_prepared()
+        self._let_go = session_state.let_go(deallocate=self._deallocates)
         self._resets: dict[str, str] = {}  # by schema
         [sources] = yield from self._asking(session_state.setters(always=self._is_pooled))
         self._custom = {name for source in self._column(sources, 0) for name in custom_settings(source)}
@@ -193,7 +195,7 @@ class _Loans:
         """Begin a loan in a session that still has state from earlier blocks (lasting.py)."""
         left = self._left = lasting.going_on(self._left)
         if not left:
-            return (yield from self._asking(*session_state.LET_GO, self._opening))
+            return (yield from self._asking(*self._let_go, self._opening))
         last = left[self._last_for] if self._last_for in left else LeftByRun()
         wanted = left[run].settings if run in left else self._found
         change = () if run is self._last_for and run in left else session_state.reset(wanted, self._custom)
@@ -208,8 +210,8 @@ class _Loans:
         """Return the cleanup statements. They share the commit's round trip, as a pooler then reassigns the session."""
         self._left = self._left and lasting.going_on(self._left)
         if self._is_pooled:
-            return [*session_state.LET_GO, *session_state.restore(self._found), *session_state.DISCARD]
-        return [session_state.HAD_TABLES] if self._left else [*session_state.LET_GO]
+            return [*self._let_go, *session_state.restore(self._found), *session_state.DISCARD]
+        return [session_state.HAD_TABLES] if self._left else [*self._let_go]
 
     def _closed_by(self, results: _Results) -> None:
         """Check the results of the `_closing` statements. If one failed, close the connection to clean up instead."""
@@ -230,7 +232,9 @@ class _Loans:
         ahead = resets and bool(self.waiters)
         if resets:
             if schema not in self._resets:
-                self._resets[schema] = session_state.reset_by_function(self._found, self._custom, schema)
+                self._resets[schema] = session_state.reset_by_function(
+                    self._found, self._custom, schema, deallocate=self._deallocates
+                )
             # The reset follows the commit, at which deferred triggers may still read and change the session.
             then = ("commit and chain", self._resets[schema], "commit", *(_BEGINNING if ahead else ()))
         else:

@@ -5,9 +5,9 @@
     the caller's session    each block ends like that too, but the caller's own cursors, tables and locks stay
 
 Advisory locks and LISTEN always end with the loan, because they would block others. So does PREPARE, which survives a
-rollback and would make the next job fail.
+rollback and would make the next job fail, unless the program was written for release 0.4.0 or earlier.
 
-Elsewhere: when these statements are sent (lent_connection.py, db/queries/commits.py); programs of 0.2.0 (lasting.py);
+Elsewhere: when these statements are sent (lent_connection.py, db/queries/commits.py); older programs (lasting.py);
 the SQL function that resets a session of our own after a commit (db/schema/functions/057_reset_session.sql).
 """
 
@@ -25,7 +25,6 @@ DEALLOCATIONS: Final = (
 )
 """A query that generates a DEALLOCATE for each PREPARE. `deallocate all` would also remove psycopg's statements."""
 _DEALLOCATE: Final = f"do $$ declare one text; begin for one in {DEALLOCATIONS} loop execute one; end loop; end $$"
-LET_GO: Final = (f"{HAD_TABLES}, pg_advisory_unlock_all()", "unlisten *", _DEALLOCATE)
 DISCARD: Final = ("close all", "discard temp")
 
 LEFTOVERS: Final = """
@@ -58,6 +57,11 @@ where source = 'session' and (context = 'user' or has_parameter_privilege(sessio
 """
 
 
+def let_go(*, deallocate: bool) -> list[str]:
+    """Return the statements that end advisory locks, LISTEN and optionally PREPARE. The first answers as HAD_TABLES."""
+    return [f"{HAD_TABLES}, pg_advisory_unlock_all()", "unlisten *", *([_DEALLOCATE] if deallocate else [])]
+
+
 def setters(*, always: bool) -> str:
     """Return a query for the source of functions that may change settings: *always*, or if a login trigger exists."""
     at_login = "exists (select from pg_catalog.pg_event_trigger where evtevent = 'login')"
@@ -82,13 +86,13 @@ def reset(opened: Mapping[str, str], custom: Iterable[str]) -> list[str]:
     return ["reset session authorization", "reset role", "reset all", f"select {', '.join(calls)}"]
 
 
-def reset_by_function(opened: Mapping[str, str], custom: Iterable[str], schema: str) -> str:
-    """Return one statement that does the work of LET_GO, `reset` and DISCARD. It answers as HAD_TABLES does.
+def reset_by_function(opened: Mapping[str, str], custom: Iterable[str], schema: str, *, deallocate: bool) -> str:
+    """Return one statement that does the work of `let_go`, `reset` and DISCARD. It answers as HAD_TABLES does.
 
     The current role must have the worker's privileges on *schema*.
     """
     words = [word for setting in _to_set(opened, custom) for word in setting]
-    return f"select {render('{schema}.reset_session', schema)}({quote(words)})"
+    return f"select {render('{schema}.reset_session', schema)}({quote(words)}, {deallocate})"
 
 
 def _to_set(opened: Mapping[str, str], custom: Iterable[str]) -> list[tuple[str, str]]:

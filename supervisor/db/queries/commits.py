@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from supervisor.adapters.operation import Block, Statement
 from supervisor.db.connections import session_state
-from supervisor.db.connections.lasting import lasts_for_run
+from supervisor.db.connections.lasting import keeps_prepared, lasts_for_run
 from supervisor.db.connections.session_state import DEALLOCATIONS, LEFTOVERS, UNLOCKS
 
 if TYPE_CHECKING:
@@ -124,8 +124,9 @@ def unlock(before: BeforeBlock) -> Operation[None]:
     """Remove the advisory locks and prepared statements that a block has left. These survive a rollback."""
     if lasts_for_run():
         return
-    for one in (yield from _listed(DEALLOCATIONS)) - before.prepared:
-        yield Statement(one)
+    if not keeps_prepared():
+        for one in (yield from _listed(DEALLOCATIONS)) - before.prepared:
+            yield Statement(one)
     kept = set(before.unlocks)
     while left := (yield from _listed(UNLOCKS)) - kept:  # a lock may be held several times
         for one in left:

@@ -5,9 +5,10 @@
 -- DISCARD ALL would also remove the driver's prepared statements and all cached plans. Sent one by one, the statements
 -- below take the server more than twice as long, because it must parse and plan them for each job.
 -- Params   p_settings: the settings to restore after the reset, in order, as name, value, name, value ...
+--          p_deallocate: whether to remove the statements of PREPARE too.
 -- Returns  whether the session has had temporary tables.
 -- Rights   those of the caller. The function has no SET clause, because its changes must outlast it.
-create or replace function {schema}.reset_session(p_settings text[]) returns boolean
+create or replace function {schema}.reset_session(p_settings text[], p_deallocate boolean) returns boolean
 language plpgsql as $fn$
 declare
     v_text pg_catalog.text;
@@ -19,7 +20,7 @@ begin
     discard temp;
     unlisten *;
     v_text := pg_catalog.pg_advisory_unlock_all();
-    if exists (select from pg_catalog.pg_prepared_statement() p where p.from_sql) then
+    if p_deallocate and exists (select from pg_catalog.pg_prepared_statement() p where p.from_sql) then
         for v_text in select p.name from pg_catalog.pg_prepared_statement() p where p.from_sql loop
             execute pg_catalog.format('deallocate %I', v_text);
         end loop;
