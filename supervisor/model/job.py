@@ -140,6 +140,7 @@ class Job:
         that every block needs, such as `app.tenant`, in the `options` of the connection string. Behind a pooler, a
         custom setting whose name is computed in SQL cannot be reset for you, so set it with `SET LOCAL`. Without a
         pooler, `statement_timeout` and `lock_timeout` are 0, because the job's `timeout` already limits the block.
+        In a database that was upgraded from 0.4.0 or earlier, prepared statements stay (docs/upgrades.md).
 
         Raises:
             LeaseLost: At the end of the block, if this run no longer owns the job. The whole transaction is rolled
