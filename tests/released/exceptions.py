@@ -35,6 +35,7 @@ CORRECTED = {
 ADDED = {
     "4 celery/test_sending.py::test_what_cannot_work_is_refused": "`inspect` and `purge` now work",
     "123 e2e/test_cli.py::test_version_completion": "there are more commands",
+    "3 db/test_roles.py::test_the_page_gives_a_role_to_every_command": "there are more commands",
     "12 process/test_cron.py::test_orders_count_at_once": "a run by hand has the header `tick` too",
     "1 testing/test_drain.py::test_an_async_handler_on_a_sync_connection": "that now works",
     "1 db/test_enqueue_sql.py::test_what_is_wrong_with_a_job_is_said_in_words_that_quote_no_payload"
@@ -119,6 +120,7 @@ NOT_RUN = {
     "34 pictures/": ("it tests the pictures of the release's manual", "pictures"),
     "1234 chaos/": ("it tests the release's chaos run", "tests.chaos"),
     "34 mixer/": ("it tests the release's mixer", "tests.mixer"),
+    "34 durable/test_programs.py::test_programs_find_the_faults": ("it runs the code of 0.2.0", "--previous"),
     "234 debezium/": ("it needs a download of Debezium", "debezium"),
     "34 unit/test_circles.py": ("it checks the source", "grimp"),
     "234 unit/test_names.py": ("it checks the source", 'rglob("*.py")'),
