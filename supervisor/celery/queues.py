@@ -8,8 +8,7 @@ from typing import Final
 
 from supervisor.celery import database
 from supervisor.celery.transactions import adapter_of
-from supervisor.db.queries.job_commands import beside_claims
-from supervisor.db.sending import ask_often
+from supervisor.db.sending import ask_often, beside_claims
 
 BATCH: Final = 1000
 _MOST_COUNTED: Final = 100_000

@@ -15,18 +15,20 @@ from datetime import datetime
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final
 
-from supervisor.adapters.operation import Copy, Statement, sqlstate
+from supervisor.adapters.operation import Block, Copy, Statement, sqlstate
 from supervisor.db.arrays import quoted
 from supervisor.db.statements import render, statement
 from supervisor.errors import SchemaMissing
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from supervisor.adapters.operation import Operation, Rows
 
 #: invalid_schema_name, undefined_function, undefined_table
 _NO_SCHEMA: Final = frozenset({"3F000", "42883", "42P01"})
+_DEADLOCK: Final = "40P01"
+_TRIES: Final = 3
 _NAMED: Final = re.compile(r"%\((\w+)\)s")
 
 
@@ -45,6 +47,19 @@ def ask_often(schema: str, name: str, /, **arguments: Any) -> Operation[Rows]:
 def send(schema: str, text: str, /, *args: Any, often: bool = False) -> Operation[Rows]:
     """Send *text*, with its placeholders replaced for *schema*, and return its rows."""
     return _sent(schema, Statement(render(text, schema), args, often))
+
+
+def beside_claims(statement: Callable[[], Operation[Rows]]) -> Operation[Rows]:
+    """Run a statement that locks queued jobs, and retry it if it deadlocks with concurrent claims."""
+    tries = 0
+    while True:
+        try:
+            rows: Rows = yield Block(statement())
+            return rows
+        except Exception as error:
+            tries += 1
+            if sqlstate(error) != _DEADLOCK or tries == _TRIES:
+                raise
 
 
 def copy(schema: str, text: str, pieces: Iterable[str]) -> Operation[None]:

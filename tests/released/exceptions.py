@@ -36,6 +36,7 @@ ADDED = {
     "4 celery/test_sending.py::test_what_cannot_work_is_refused": "`inspect` and `purge` now work",
     "123 e2e/test_cli.py::test_version_completion": "there are more commands",
     "3 db/test_roles.py::test_the_page_gives_a_role_to_every_command": "there are more commands",
+    "1234 doctor/test_command.py::test_the_page_names_every_check": "there are more checks",
     "12 process/test_cron.py::test_orders_count_at_once": "a run by hand has the header `tick` too",
     "1 testing/test_drain.py::test_an_async_handler_on_a_sync_connection": "that now works",
     "1 db/test_enqueue_sql.py::test_what_is_wrong_with_a_job_is_said_in_words_that_quote_no_payload"

@@ -6,21 +6,19 @@ only caller (control/).
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Final, LiteralString, NamedTuple, TypeVar
 
 from supervisor.adapters.operation import Block, refusal, sqlstate
 from supervisor.db.arrays import numbers
-from supervisor.db.sending import ask, send
+from supervisor.db.sending import ask, beside_claims, send
 from supervisor.errors import InvalidJob
 from supervisor.runtime.encryption import seal
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Rows
 
-_TRIES: Final = 3
-_DEADLOCK: Final = "40P01"
 _KEY_TAKEN: Final = "23505"
 _NO_STEP: Final = "22023"
 
@@ -44,19 +42,6 @@ def cancel(schema: str, ids: Sequence[int], *, kill_s: float | None = None) -> O
     """
     rows = yield from beside_claims(lambda: ask(schema, "cancel_job", ids=numbers(ids), kill_after_s=kill_s))
     return {row[0]: row[1] for row in rows}
-
-
-def beside_claims(statement: Callable[[], Operation[Rows]]) -> Operation[Rows]:
-    """Run a statement that locks queued jobs, and retry it if it deadlocks with concurrent claims."""
-    tries = 0
-    while True:
-        try:
-            rows: Rows = yield Block(statement())
-            return rows
-        except Exception as error:
-            tries += 1
-            if sqlstate(error) != _DEADLOCK or tries == _TRIES:
-                raise
 
 
 class Start(NamedTuple):
