@@ -37,6 +37,10 @@ ADDED = {
     "123 e2e/test_cli.py::test_version_completion": "there are more commands",
     "3 db/test_roles.py::test_the_page_gives_a_role_to_every_command": "there are more commands",
     "1234 doctor/test_command.py::test_the_page_names_every_check": "there are more checks",
+    "123 unit/test_cron.py::test_an_entry_has_what_its_handler_has": "an entry has `jitter` too",
+    "23 unit/test_settings.py::test_every_list_is_taken": "there are more settings with lists",
+    "3 unit/test_encryption.py::test_a_producer_refuses_the_keys_that_a_service_refuses"
+    "[-None": "an empty variable gives a warning, because it worked in 0.2.0",
     "12 process/test_cron.py::test_orders_count_at_once": "a run by hand has the header `tick` too",
     "1 testing/test_drain.py::test_an_async_handler_on_a_sync_connection": "that now works",
     "1 db/test_enqueue_sql.py::test_what_is_wrong_with_a_job_is_said_in_words_that_quote_no_payload"
@@ -102,6 +106,7 @@ INTERNAL = {
     # They hold a call by the locks that the release's own migration script takes.
     "3 upgrade/test_calls_under_way.py::test_a_check_of_the_gates": "wait_event = 'relation'",
     "3 upgrade/test_calls_under_way.py::test_the_script_and_a_transaction": "wait_event = 'relation'",
+    "123 unit/test_metrics.py::test_real_fork_server_hands": "metrics.setup_fork_server()",
     "1 db/test_roles.py::test_public_has_nothing": "TRIGGERS",  # a list of internal functions
     **{f"1 adapters/test_{name}.py::test_a_bulk_goes_in": "PART_BYTES" for name in ("asyncpg", "django", "sqlalchemy")},
     "1 adapters/test_asyncpg.py::test_a_part_that_fails": "PART_BYTES",
@@ -122,6 +127,9 @@ NOT_RUN = {
     "1234 chaos/": ("it tests the release's chaos run", "tests.chaos"),
     "34 mixer/": ("it tests the release's mixer", "tests.mixer"),
     "34 durable/test_programs.py::test_programs_find_the_faults": ("it runs the code of 0.2.0", "--previous"),
+    "34 faults/test_pooled_sessions.py::test_only_modules_that": ("it checks the source", "FOR_A_SESSION.search"),
+    "4 upgrade/test_compatibility.py::test_the_manual_has": ("it tests the release's manual", "docs/upgrades.md"),
+    "4 upgrade/test_compatibility.py::test_the_changelog_asks": ("it tests the release's changelog", "CHANGELOG.md"),
     "234 debezium/": ("it needs a download of Debezium", "debezium"),
     "34 unit/test_circles.py": ("it checks the source", "grimp"),
     "234 unit/test_names.py": ("it checks the source", 'rglob("*.py")'),
