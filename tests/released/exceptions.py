@@ -84,7 +84,6 @@ WORDING = {
     "234 process/test_steps.py::test_a_dead_job_begins_again_where_it_is_told_to": "the suggested retry has --dry-run",
     "34 durable/test_agents.py::test_wrong_answers_end_the_job_at_once": "the suggested retry has --dry-run",
     "34 durable/test_repair.py::test_an_answer_can_be_corrected": "the suggested retry has --dry-run",
-    "34 unit/test_handlers_agent.py::test_a_model_without_an_end": "the suggested retry has --dry-run",
     "1 doctor/test_gates.py::test_keys_that_dead_jobs_hold": "'none waits' is now 'no job waits'",
     "1 doctor/test_gates.py::test_keys_without_a_job_and": "'wait for nothing' is now 'wait without a reason'",
     "1 doctor/test_jobs.py::test_wishes_for_wake_ups": "'wishes for wake-ups' is now 'registered for notifications'",
