@@ -180,6 +180,8 @@ EDITS = {
         *('{"seconds": 4.0}, count=4', '{"seconds": 600}, count=4'),
         *(_STOP, f"db.execute({_NO_SLEEP!r}); {_STOP}"),
     ),
+    # On a slow machine its relays need longer to start. The test of 0.3.0 has this deadline too.
+    "1 outbox/test_clocks.py": ("[32, 32], 20)", "[32, 32], 40)"),
     # A job that is interrupted for its lease leaves no note of its end. The test of 0.3.0 has this lease too.
     "1 process/test_gates.py": (f"**QUICK{_PRODUCING}", f'**QUICK | {{"lease_s": 30.0}}{_PRODUCING}'),
     # A race, which `keep_sweeps_out` explains.
