@@ -252,6 +252,11 @@ EDITS = {
         '    **dict.fromkeys("as_release keep_history_by keep_dead_by celery patches_off".split(), (None, None)), '
         '"direct_hosts": (None, ',
     ),
+    "2 process/test_settings.py": (
+        '    "run_dir": (None, ',
+        '    **dict.fromkeys("databases listen_databases database_name direct_hosts celery celery_threads patches_off '
+        'keep_history_by keep_dead_by as_release".split(), (None, None)), "run_dir": (None, ',
+    ),
     # There is a newer kind of step.
     "2 observe/test_numbers.py": (
         *('"signal", "jobs")', '"signal", "jobs", "message")'),
