@@ -107,7 +107,7 @@ class Run:
             )
             lines += [f"passed only when repeated: {case}" for case in self._own(results.unsteady(mode))]
             explained = results.unexpected(mode) - results.open_failures(mode)
-            lines += [f"passed only with {VARIABLE}: {case}" for case in self._own(explained)]
+            lines += [f"failed twice, then passed with {VARIABLE}: {case}" for case in self._own(explained)]
         return [f"  {line}" for line in lines]
 
     def _share(self) -> float:
