@@ -39,7 +39,13 @@ _ROOT: Final = Path(__file__).resolve().parents[1]
 _HERE: Final = "this tree"
 _SERVE: Final = "--serve"
 _JOBS: Final = {"drain": 50_000, "latency": 150, "enqueue": 2_000, "steps": 2_000}
-_WHOLE: Final = {"options": "--rounds 1 --no-trips", "pinned": "", "crash": "--kills 10", "idle": "--waiting 0"}
+_WHOLE: Final = {
+    "options": "--rounds 1 --no-trips",
+    "pinned": "",
+    "crash": "--kills 10",
+    "idle": "--waiting 0",
+    "arrivals": "--rounds 1 --seconds 3",
+}
 """A round of these is a whole run with such arguments. That takes long, so they run only if they are named."""
 _NEW_SERVICE: Final = {"startup": 1, "memory": 2}
 """The workers of these benches. They also run only if they are named, once for each of the modules below."""
@@ -195,6 +201,8 @@ def _whole(bench: str, jobs: int, processes: int) -> dict[str, float]:
         return {"jobs/s": found["looks"][-1]["rate"], "claim p50 ms": found["looks"][-1]["p50_ms"]}
     if bench == "crash":
         return {f"{name} ms": 1000 * found[f"{name}_s"]["median"] for name in ("requeued", "claiming")}
+    if bench == "arrivals":
+        return {f"{row['asked']}/s, {name} ms": row[name] for row in found["rows"] for name in ("p50", "p99", "cpu")}
     return {"queries/s": found["queries_per_s"], "% of a core": 100 * sum(found["cpu_share"].values())}
 
 

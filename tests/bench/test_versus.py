@@ -24,7 +24,7 @@ def versus(*words):
     )
 
 
-@pytest.mark.parametrize("bench", ["drain", "latency", "enqueue", "steps", "crash"] if FULL else ["drain"])
+@pytest.mark.parametrize("bench", ["drain", "latency", "enqueue", "steps", "crash", "arrivals"] if FULL else ["drain"])
 def test_this_tree_and_the_published_release_are_measured(bench):
     done = versus(PUBLISHED, "--only", bench, "--rounds", "2", "--jobs", "400", "--processes", "4" if FULL else "1")
     assert done.returncode == 0, done.stderr
