@@ -42,6 +42,7 @@ ADDED = {
     "3 unit/test_encryption.py::test_a_producer_refuses_the_keys_that_a_service_refuses"
     "[-None": "an empty variable gives a warning, because it worked in 0.2.0",
     "12 process/test_cron.py::test_orders_count_at_once": "a run by hand has the header `tick` too",
+    "12 unit/test_client_validation.py::test_the_namesake_on_pypi": "it can be installed together with supervisord",
     "1 testing/test_drain.py::test_an_async_handler_on_a_sync_connection": "that now works",
     "1 db/test_enqueue_sql.py::test_what_is_wrong_with_a_job_is_said_in_words_that_quote_no_payload"
     "[pg18-max_crashes is 0": "`max_crashes` may be 0",
@@ -156,6 +157,7 @@ _NO_SWEEPS = (
 )
 _PAUSE = "threading.Event().wait(rng.uniform(0, 0.03))"
 _HAS_COMMITTED = '"select exists (select from business where id = %s)", True, 30, [number * 1_000_000]'
+_RENEWED = '{}/functions/999_renewed.sql").write_text(_FUNCTION)\n    return {}'
 _AWAIT_READY = (
     '"a worker is back")',
     """"a worker is back"); wait_until(lambda: json.loads(one.get("/readyz")[1])["workers"]["ready"], 30)""",
@@ -232,6 +234,14 @@ EDITS = {
     "2 doctor/test_gates.py": (
         *('"jobs", jobs=(later, dead)),', '"jobs"),'),
         *("wait(jobs[job_id], wait)", 'wait(jobs[job_id], wait, (later, dead) if wait.kind == "jobs" else None)'),
+    ),
+    # It edits a copy of the package, whose files have moved.
+    "1 upgrade/releases.py": (
+        *('"supervisor/db/migrations").glob', '"supervisor/db/schema/migrations").glob'),
+        *('f"supervisor/db/migrations/{', 'f"supervisor/db/schema/migrations/{'),
+        *(_RENEWED.format("db", "Release"), _RENEWED.format("db/schema", "Release")),
+        *(_RENEWED.format("db", "release"), _RENEWED.format("db/schema", "release")),
+        *("supervisor/release.py", "supervisor/runtime/version.py"),
     ),
     # It compares an upgraded database with a new one, including the record of which release ran each migration.
     "234 db/test_schema_script.py": (
