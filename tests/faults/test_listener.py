@@ -117,6 +117,32 @@ def test_jobs_added_while_nobody_listens_do_not_wait_for_the_poll(db: Database, 
     assert one.stop() == 0
 
 
+SLOW_DISCOVERY = """
+alter function supervisor.discover rename to discover_quickly;
+create function supervisor.discover() returns integer language sql security definer as $$
+    select pg_sleep(2);
+    insert into public.effects (job_id, kind, attempt, pid, note) values (0, '', 0, 0, 'discovered');
+    select supervisor.discover_quickly()
+$$;
+grant execute on function supervisor.discover to public
+"""
+
+
+def test_the_first_job_of_a_queue_is_found_after_a_reconnect_although_searches_are_slow(db, service):
+    """After a search for new queues that took 2 s, the next regular one is 100 s away."""
+    one = service(handlers=MODULES, processes=1, poll_every_s=60, poll_without_listen_s=60)
+    wait_until(lambda: listening(one), 30, "it listens")
+    db.execute(SLOW_DISCOVERY)
+    db.wait_for("select count(*) from effects where note = 'discovered'", 1, 60)
+    # A plain insert sends no notification, like a job that is enqueued while nobody listens.
+    job = db.value("insert into supervisor.job (kind, queue) values ('t.effect', 'new') returning id")
+
+    assert db.terminate_sessions(LISTEN) == 1
+
+    db.wait_for("select count(*) from effects where job_id = %s", 1, 30, [job])
+    assert one.stop() == 0
+
+
 @pytest.mark.timeout(1200 if FULL else 200)
 def test_a_job_added_while_a_claim_comes_back_empty_starts_at_once(db: Database, service: Start) -> None:
     """B25: the wake-up arrives while the only worker ends a claim that saw nothing; it must look again."""

@@ -50,6 +50,8 @@ class Dispatch:
         """Called with a worker that became ready, before it is told to claim jobs."""
         self.on_listening_lost: Callbacks[[]] = Callbacks()
         """Called when notifications stop arriving."""
+        self.on_listening_again: Callbacks[[]] = Callbacks()
+        """Called when notifications begin to arrive. Earlier ones may have been missed."""
         self.waker = Waker(workers=self._claimants, clock=common.clock)
         self.lanes = KnownLanes(workers=workers.fleet.living, kinds=common.kinds)
         self._own_marks = OwnMarks(links, common.schema, kinds=common.kinds)
@@ -235,3 +237,4 @@ class Dispatch:
         self._common.idle.work()
         self.heartbeat.beat_now()
         self.poller.look_now()
+        self.on_listening_again()

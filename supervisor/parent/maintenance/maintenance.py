@@ -63,6 +63,7 @@ class Maintenance:
         builder = partial(common.new_link, "pg-supervisor index", statement_timeout_s=TIMEOUT_S)
         self._index_days = partial(history_indexes.run, links, builder, settings, periodic)
         self._reindexer = Reindexer(links, settings, common.database_url, periodic=periodic, idle=idle)
+        dispatch.on_listening_again.add(self._sweeper.discover_soon)  # a lost notification may have named a new lane
         dispatch.notifications.on_gates.add(self.timers.heard)
         dispatch.notifications.on_waits.add(self.timers.heard_of_wait)
         self.timers.on_admitted.add(dispatch.jobs_admitted)

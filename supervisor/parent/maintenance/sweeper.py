@@ -135,7 +135,12 @@ class Sweeper:
         self._piece = _PIECE
         self._full_took = 0.0
         self._next_discover = 0.0
+        self._must_discover = False
         self._next_full = 0.0
+
+    def discover_soon(self) -> None:
+        """Look for new lanes in the next tick, even if the last search was slow."""
+        self._must_discover = True
 
     async def tick(self) -> TickReport:
         """Run one tick. Raises DatabaseUnavailable or DatabaseError; the next tick then starts over."""
@@ -180,7 +185,8 @@ class Sweeper:
             report.reaped = [name for _, name in reaped]
         if report.reaped:
             self._next_full, self._unswept = 0.0, {}
-        if now >= self._next_discover:
+        if self._must_discover or now >= self._next_discover:
+            self._must_discover = False
             await parent_sql.discover(conn, schema)
             self._next_discover = time.monotonic() + max(1.0, _DUTY * (time.monotonic() - now))
         report.lanes = await parent_sql.lanes(conn, schema)
