@@ -107,6 +107,17 @@ def test_a_waiting_fork_server_ends_quietly_with_its_parent(db, unstarted, tmp_p
     assert unstarted.noise == []
 
 
+def test_a_hangup_of_the_group_before_the_first_worker_kills_no_helper(db, unstarted):
+    with held_at_schema_check(db, unstarted):
+        [tracker] = [one.pid for one in proc.children(unstarted.parent_pid) if "tracker" in proc.command_line(one.pid)]
+        os.killpg(unstarted.parent_pid, signal.SIGHUP)
+    unstarted.wait_ready()
+
+    assert tracker in [one.pid for one in unstarted.processes()]
+    assert unstarted.stop() == exit_codes.OK
+    assert unstarted.noise == []
+
+
 @pytest.mark.parametrize("wrong", ["--processes=-1", "--no-such-option"])
 def test_a_refused_start_leaves_no_fork_server_and_no_socket(db, tmp_path, wrong):
     with recording(db, tmp_path, wrong) as one:

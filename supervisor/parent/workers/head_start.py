@@ -24,7 +24,7 @@ from supervisor.patches.worker_processes import fork_server_pid
 from supervisor.runtime.platform import has_proc, this_process
 from supervisor.worker.starting import go_ahead as message
 from supervisor.worker.starting.fork_hazards import breaks_fork_server
-from supervisor.worker.starting.preload_names import PRELOAD
+from supervisor.worker.starting.preload_names import HELD_SIGNALS, PRELOAD
 
 
 class _Waiting(NamedTuple):
@@ -47,10 +47,19 @@ def python_path() -> str:
     return os.pathsep.join(entry or os.getcwd() for entry in sys.path)
 
 
+def start_resource_tracker() -> None:
+    """Start the resource tracker of `multiprocessing` so that signals to the whole process group do not kill it."""
+    mask = signal.pthread_sigmask(signal.SIG_BLOCK, HELD_SIGNALS)
+    try:
+        resource_tracker.ensure_running()  # this unblocks SIGINT and SIGTERM here
+    finally:
+        signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+
+
 def begin() -> None:
     """Start a fork server that waits. This changes the environment for a moment, so there must be no other thread."""
     global _waiting
-    if sys.__stdin__ is None or not can_fork():
+    if not can_fork():
         return
     with contextlib.suppress(OSError):  # such as no temporary directory, which the parent may still find a way around
         _waiting = _start()
@@ -58,7 +67,7 @@ def begin() -> None:
 
 def _start() -> _Waiting:
     this_process.allow_usual_open_files()
-    resource_tracker.ensure_running()  # its start unblocks signals
+    start_resource_tracker()
     forkserver.set_forkserver_preload([PRELOAD])
     path = python_path()
     if os.getcwd() not in sys.path:  # cli/common.py adds it for the handlers

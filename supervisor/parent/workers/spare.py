@@ -14,7 +14,6 @@ Elsewhere: the code that runs in the spare (worker/starting/from_spare.py); the 
 import contextlib
 import multiprocessing
 import signal
-from multiprocessing import resource_tracker
 from multiprocessing.connection import Connection
 from typing import NamedTuple
 
@@ -70,7 +69,6 @@ class Spare(Spawner):
 
 def _start(entries: int) -> _Waiting:
     context = multiprocessing.get_context("spawn")
-    resource_tracker.ensure_running()  # its start unblocks signals
     theirs, ours = context.Pipe(duplex=False)
     # The new interpreter inherits this. Otherwise a signal to the whole group would kill it during its imports.
     before = signal.pthread_sigmask(signal.SIG_BLOCK, HELD_SIGNALS)

@@ -19,7 +19,7 @@ from multiprocessing.process import BaseProcess
 from typing import Any, ClassVar, Final
 
 from supervisor import patches
-from supervisor.parent.workers.head_start import python_path
+from supervisor.parent.workers.head_start import python_path, start_resource_tracker
 from supervisor.patches import worker_processes
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform import this_process
@@ -204,6 +204,7 @@ def start(
     Args:
         child: Whether it is a child of this process, and not of a fork server.
     """
+    start_resource_tracker()
     board = Scoreboard.create(entries)
     ours, theirs = open_pair()
     asking, asked = socket.socketpair()
