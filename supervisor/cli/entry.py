@@ -6,13 +6,15 @@ Elsewhere: the commands (app.py); the head start (parent/workers/head_start.py).
 from supervisor.cli.addresses import hide_addresses
 from supervisor.runtime.lasting_imports import lasting_imports
 from supervisor.runtime.platform import has_proc
+from supervisor.runtime.platform.this_process import open_standard_streams
 from supervisor.runtime.platform.windows import is_windows
 from supervisor.runtime.this_command import starts_workers
 
 
 def main() -> None:
     """Run the command of this process, and exit."""
-    hide_addresses()  # first, because it may start this program again
+    open_standard_streams()
+    hide_addresses()  # early, because it may start this program again
     if has_proc() and not is_windows() and starts_workers():
         _run_with_head_start()
     else:

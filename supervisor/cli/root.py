@@ -18,6 +18,7 @@ from supervisor.cli.env_files import CommandWithEnvFile, GroupWithEnvFile
 from supervisor.cli.error_report import report, report_fault, say
 from supervisor.errors import SupervisorError
 from supervisor.runtime import exit_codes
+from supervisor.runtime.platform.this_process import open_standard_streams
 from supervisor.runtime.secrets import mask
 
 _SECTIONS = {
@@ -100,6 +101,7 @@ def complete(app: typer.Typer) -> None:
 
 def main(app: typer.Typer, words: Sequence[str] | None = None, program: str = "supervisor") -> None:
     """Run the command of *app* that *words* name, and exit. *program* is what the user has typed before them."""
+    open_standard_streams()  # manage.py does not pass through entry.py
     if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
         sys.stdout.reconfigure(errors="backslashreplace")  # a pipe on Windows has a code page with few characters
     sys.exit(run(app, words, program))

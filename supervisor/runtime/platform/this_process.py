@@ -10,6 +10,7 @@ from typing import Final
 from supervisor.runtime.platform import has_proc
 
 _USUAL_OPEN_FILES: Final = 1024  # also the most that `select` can watch
+_STDERR: Final = 2
 _MOST_TRIED: Final = 4096
 _PATH_BYTES: Final = 1024
 
@@ -61,6 +62,19 @@ def allow_usual_open_files() -> None:
     wanted = _USUAL_OPEN_FILES if hard == resource.RLIM_INFINITY else min(hard, _USUAL_OPEN_FILES)
     if 0 <= soft < wanted:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+
+
+def open_standard_streams() -> None:
+    """Open the null device in place of each closed standard stream, as after `supervisor run <&- >&-`.
+
+    Otherwise the next socket or file gets that number: `print` writes into it, and libuv aborts when it is closed.
+    """
+    while (fd := os.open(os.devnull, os.O_RDWR)) <= _STDERR:
+        os.set_inheritable(fd, True)
+    os.close(fd)
+    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+        if getattr(sys, name) is None:
+            setattr(sys, name, open(os.devnull, mode, encoding="utf-8"))  # noqa: SIM115 - it stays open
 
 
 def descriptors() -> dict[int, os.stat_result]:
