@@ -69,16 +69,43 @@ def adopt_root_logger(write: Write, least: int) -> None:
             _install(logger, _take_terminals(logger, write), least)
 
 
-def root_level() -> int:
-    """The lowest level that passes from the root logger into our log. Call this after `adopt_root_logger`."""
-    return max(logging.root.level, min((one.level for one in _root_terminals()), default=logging.NOTSET))
+def stricter_setting(least: int) -> str | None:
+    """Describe a setting of the application that hides lines of the level *least*. Call this after adoption."""
+    terminals = _root_terminals()
+    if terminals and all(map(_debug_only_filters, terminals)):
+        return "has the filter RequireDebugTrue on its console handler, and DEBUG is off"
+    if (level := max(logging.root.level, min((one.level for one in terminals), default=logging.NOTSET))) > least:
+        return f"has set the root logger or its console handler to {logging.getLevelName(level)}"
+    if (level := _structlog_level()) > least:
+        return f"has set the level of structlog to {logging.getLevelName(level)}"
+    return None
 
 
-def lower_root_level(least: int) -> None:
-    """Let the root logger and its handlers for stdout and stderr pass records from the level *least* on."""
+def lower_levels(least: int) -> None:
+    """Override each setting that `stricter_setting` would report. Other filters stay, because they may hide secrets."""
     logging.root.setLevel(min(logging.root.level, least))
-    for handler in _root_terminals():
+    terminals = _root_terminals()
+    if terminals and all(map(_debug_only_filters, terminals)):
+        for one in _debug_only_filters(terminals[0]):
+            terminals[0].removeFilter(one)
+    for handler in terminals:
         handler.setLevel(min(handler.level, least))
+    if _structlog_level() > least:
+        structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(least))
+
+
+def _debug_only_filters(handler: logging.Handler) -> list[Any]:
+    """The filters with which Django turns *handler* off, because DEBUG is off."""
+    if (django_log := sys.modules.get("django.utils.log")) is None:
+        return []
+    filters: list[Any] = handler.filters
+    return [one for one in filters if isinstance(one, django_log.RequireDebugTrue) and not one.filter(None)]
+
+
+def _structlog_level() -> int:
+    wrapper = structlog.get_config()["wrapper_class"]
+    levels = (logging.INFO, logging.WARNING, logging.ERROR, logging.CRITICAL)
+    return next((one for one in levels if wrapper is structlog.make_filtering_bound_logger(one)), logging.NOTSET)
 
 
 def _root_terminals() -> list[logging.Handler]:

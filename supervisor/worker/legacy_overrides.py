@@ -16,21 +16,22 @@ _POINT: Final = "worker_process"
 _warned_of_level = False
 
 
-def adopt_logging(settings: Settings) -> None:
+def adopt_logging(settings: Settings, *, after_start_hooks: bool = False) -> None:
     """Route the application's logging to the worker's log. Warn if its levels hide lines that the settings ask for."""
     global _warned_of_level
     log.adopt_logging()
-    if (level := application_log.root_level()) <= (wanted := getattr(logging, settings.log_level.upper())):
+    if (stricter := application_log.stricter_setting(wanted := getattr(logging, settings.log_level.upper()))) is None:
         return
     if _is_kept():
-        application_log.lower_root_level(wanted)
+        if not after_start_hooks:  # release 0.3.0 overrode only what an import had set
+            application_log.lower_levels(wanted)
     elif ("log_level" in settings.model_fields_set or _is_unknown()) and not _warned_of_level:
-        _warned_of_level, name = True, logging.getLevelName(level)
+        _warned_of_level = True
         log.get_logger("worker").warning(
             "log.level_overridden",
-            reason=f"SUPERVISOR_LOG_LEVEL is {settings.log_level}, but the application has set the root logger or its "
-            f"console handler to {name}. Lines below {name} may be missing from the log and from `jobs logs`",
-            remedy="lower that level in the application's logging settings, or raise SUPERVISOR_LOG_LEVEL. "
+            reason=f"SUPERVISOR_LOG_LEVEL is {settings.log_level}, but the application {stricter}. "
+            "Lines may be missing from the log and from `jobs logs`",
+            remedy="change that in the application's logging settings, or raise SUPERVISOR_LOG_LEVEL. "
             f"With {compatibility.VARIABLE}=0.3, SUPERVISOR_LOG_LEVEL overrides the application, as in release 0.3",
         )
 

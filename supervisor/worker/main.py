@@ -222,7 +222,7 @@ class Worker:
             self._drain(self._default_deadline(), leaves)
         if hooks().life:
             self._executor.adopt_context()
-            legacy_overrides.adopt_logging(settings)
+            legacy_overrides.adopt_logging(settings, after_start_hooks=True)
         self._features.start(self._stack_socket, self._executor.running)
         await probe_patches()
         await celery_companion.wait_until_ready(config.metrics_dir, self._channel.send, self._draining)

@@ -253,6 +253,54 @@ def test_levels_of_the_application_hide_lines_with_a_warning_or_not_at_all(look,
     assert (len(one.events("imported")), len(one.events("log.level_overridden"))) == (lines, warnings)
 
 
+HIDING_SETUPS = {
+    "RequireDebugTrue": """
+        import django, logging
+        from django.conf import settings
+
+        settings.configure(LOGGING={
+            "version": 1,
+            "filters": {"debug": {"()": "django.utils.log.RequireDebugTrue"}},
+            "handlers": {"console": {"class": "logging.StreamHandler", "filters": ["debug"]}},
+            "root": {"handlers": ["console"], "level": "INFO"},
+        })
+        django.setup()
+        look = lambda: logging.getLogger("shop").error("imported")
+    """,
+    "structlog": """
+        import logging, structlog
+
+        structlog.configure(wrapper_class=structlog.make_filtering_bound_logger(logging.WARNING))
+        look = lambda: structlog.get_logger("shop").info("imported")
+    """,
+}
+
+
+@pytest.mark.parametrize("setup", HIDING_SETUPS)
+@pytest.mark.parametrize("release", ["0.3", ""])
+def test_other_settings_that_hide_lines_are_treated_like_levels(look, setup, release):
+    one, _ = look(HIDING_SETUPS[setup], env={"SUPERVISOR_AS_RELEASE": release})
+    assert one.stop() == exit_codes.OK
+    warnings = [setup in event["reason"] for event in one.events("log.level_overridden")]
+    assert (len(one.events("imported")), warnings) == ((1, []) if release else (0, [True]))
+
+
+def test_a_level_that_a_start_hook_sets_applies_to_programs_of_0_3(look):
+    code = """
+        import logging
+        from supervisor import on_worker_start
+
+        @on_worker_start
+        def quiet():
+            logging.basicConfig(level="WARNING", force=True)
+
+        look = lambda: [logging.getLogger("shop").log(level, "line") for level in (logging.INFO, logging.ERROR)]
+    """
+    one, _ = look(code, env={"SUPERVISOR_AS_RELEASE": "0.3"})
+    assert one.stop() == exit_codes.OK
+    assert [event["level"] for event in one.events("line")] == ["error"]
+
+
 def test_gevent_may_patch_in_the_views_of_django(look, tmp_path):
     (tmp_path / "urls.py").write_text("from gevent import monkey\nmonkey.patch_all()\nurlpatterns = []")
     _, seen = look("""
