@@ -8,11 +8,23 @@ from itertools import count
 import pytest
 from structlog.testing import capture_logs
 
-from supervisor import Cancel, Ended, Job, cancel_jobs, compatibility, delete_jobs, handler, list_jobs, middleware
+from supervisor import (
+    Cancel,
+    Ended,
+    Job,
+    cancel_jobs,
+    compatibility,
+    delete_jobs,
+    handler,
+    list_jobs,
+    middleware,
+    signal,
+)
 from supervisor.db.schema import expected_release
 from supervisor.db.schema.migrate import migrate
 from supervisor.db.statements import render
 from supervisor.model.hooks import hooks
+from supervisor.testing import drain
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, shared_dbs, stage  # noqa: F401
 from tests.upgrade.releases import restore
@@ -66,7 +78,7 @@ def test_a_database_that_0_4_has_migrated_keeps_its_behaviour_until_the_owner_ch
     migrate(blank_db.conninfo, as_release="0.3")
     assert kept() == (True, True, True)
     assert blank_db.rows("select max(as_release) from supervisor.migration") == [("0.3",)], "what 0.4.0 reads"
-    migrate(blank_db.conninfo, as_release="0.3-via-0.4")
+    assert migrate(blank_db.conninfo, as_release="0.3-via-0.4").as_release == "0.3-via-0.4"
     assert kept() == (False, False, True)
 
 
@@ -103,7 +115,25 @@ def test_child_jobs_of_0_3_go_on_without_the_tags_of_their_dead_parent(stage, as
     assert [one.status for one in list_jobs(conn, kind=parts.kind)] == ["queued" if as_0_3 else "cancelled"]
     assert len(list(list_jobs(conn, tags="customer:7"))) == (1 if as_0_3 else 3)
     delete_jobs(conn, tags="customer:7")
-    assert list(list_jobs(conn)) == []
+    assert [(one.queue, one.status) for one in list_jobs(conn)] == [("alerts", "queued")] * as_0_3
+
+
+@pytest.mark.parametrize("has_run", [False, True])
+def test_a_delete_by_tag_leaves_a_follow_up_of_0_3_that_has_yet_to_run(stage, has_run):
+    def refund(job: Job, ended: Ended):
+        job.wait_for("bank")
+        stage.do("refunded")
+
+    expect(stage, "0.3")
+    stage.start(fail, when_dead=declared(refund), tags=["customer:7"])
+    if has_run:
+        stage.signal("bank")
+
+    assert [delete_jobs(stage.conn, tags="customer:7") for _ in range(2)] == [(1 + has_run, 0), (0, 0)]
+
+    signal(stage.conn, "bank")
+    drain(stage.conn)
+    assert stage.effects == ["refunded"]
 
 
 def test_a_cancel_by_filter_reaches_a_follow_up_of_0_3(stage, as_0_3):

@@ -213,7 +213,7 @@ def migrate(
         if unfinished:
             _build_indexes(conn, made, schema, lock_timeout_s)
     if as_release or (report.applied and kept_by(release)):
-        return replace(report, as_release=release.removesuffix(VIA_0_4))
+        return replace(report, as_release=release if as_release else release.removesuffix(VIA_0_4))
     return report
 
 

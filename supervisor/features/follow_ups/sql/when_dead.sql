@@ -166,6 +166,8 @@ $fn$;
 
 -- bequeath_tags: copy the tags of jobs being deleted to their failure handlers and own child jobs, so that deleting by
 -- tag still finds those. Under the rules of release 0.3.0 they do not inherit tags. Internal.
+--
+-- With those rules, an unfinished failure handler is left out. Deleting it could lose a refund that 0.3.0 would make.
 create or replace function {schema}.bequeath_tags(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 declare
@@ -173,16 +175,19 @@ declare
     v_heirs bigint[];
 begin
     for r in
-        select x.id, x.tags, f.id as follow_up,
+        select x.id, x.kind, x.tags, f.id as follow_up,
                array(select unnest(s.jobs) from {schema}.step s where s.job_id = x.id
                       union select unnest(s.jobs) from {schema}.past_step s where s.job_id = x.id
                       union select unnest(e.jobs) from json_to_recordset(x.steps) as e (jobs bigint[])) as members
-          from (select j.id, j.tags, j.headers, null::json as steps from {schema}.job j where j.id = any (p_ids)
-                 union all select d.id, d.tags, d.headers, null from {schema}.dead_letter d where d.id = any (p_ids)
-                 union all select h.id, h.tags, h.headers, h.steps from {schema}.done_jobs(p_ids) h) x
+          from (select j.id, j.kind, j.tags, j.headers, null::json as steps from {schema}.job j where j.id = any (p_ids)
+                 union all select d.id, d.kind, d.tags, d.headers, null from {schema}.dead_letter d where d.id = any (p_ids)
+                 union all select h.id, h.kind, h.tags, h.headers, h.steps from {schema}.done_jobs(p_ids) h) x
          cross join lateral (select substring(x.headers -> {follow_up_header} ->> 'id' from '^[0-9]{1,18}$')::bigint) as f (id)
          where x.tags <> '{}'
     loop
+        if exists (select from {schema}.job j where j.id = r.follow_up) and {schema}.keeps_follow_ups(r.kind) then
+            r.follow_up := null;
+        end if;
         continue when r.members = '{}' and r.follow_up is null;
         loop  -- a job that moves to another table meanwhile is missed once
             v_heirs := array(
