@@ -19,15 +19,15 @@ async def blocking(context: Context) -> Iterable[Verdict]:
     found = await context.db.blocking_follow_ups(older_s=context.limits.late_s, limit=context.limits.gates)
     verdicts = [
         (warning if one.is_failing else note)(
-            f"job {one.id} ({one.kind}), a when_dead handler that was enqueued {length(one.age_s)} ago, "
+            f"job {one.id} ({one.kind}), a failure handler or compensation that was enqueued {length(one.age_s)} ago, "
             f"{'keeps failing' if one.is_failing else 'has not finished'} and blocks job {one.blocked}",
-            f"`supervisor jobs show {one.id}` says why. If it only sends a notification, cancel it, and declare its "
-            "handler with on_failure= instead of when_dead=, so that it blocks nothing. For code that was written for "
-            f"release 0.3, {compatibility.VARIABLE}=0.3 does the same",
+            f"`supervisor jobs show {one.id}` says why. Let a compensation finish. If it is a when_dead handler that "
+            "only sends a notification, cancel it, and declare it with on_failure= instead, so that it blocks nothing. "
+            f"For code that was written for release 0.3, {compatibility.VARIABLE}=0.3 does the same",
         )
         for one in found[:_NAMED]
     ]
     if len(found) > _NAMED:
-        verdicts.append(note(f"{count(len(found) - _NAMED)} more when_dead handlers block other jobs"))
+        verdicts.append(note(f"{count(len(found) - _NAMED)} more failure handlers or compensations block other jobs"))
     limit = length(context.limits.late_s)
     return verdicts or [ok(f"no failure handler (when_dead) that is older than {limit} is blocking another job")]
