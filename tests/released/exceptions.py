@@ -43,6 +43,7 @@ ADDED = {
     "[-None": "an empty variable gives a warning, because it worked in 0.2.0",
     "12 process/test_cron.py::test_orders_count_at_once": "a run by hand has the header `tick` too",
     "12 unit/test_client_validation.py::test_the_namesake_on_pypi": "it can be installed together with supervisord",
+    "2 unit/test_scoreboard.py::test_events_are_the_words": "there are more events",
     "1 testing/test_drain.py::test_an_async_handler_on_a_sync_connection": "that now works",
     "1 db/test_enqueue_sql.py::test_what_is_wrong_with_a_job_is_said_in_words_that_quote_no_payload"
     "[pg18-max_crashes is 0": "`max_crashes` may be 0",
