@@ -158,6 +158,8 @@ _NO_SWEEPS = (
 )
 _PAUSE = "threading.Event().wait(rng.uniform(0, 0.03))"
 _HAS_COMMITTED = '"select exists (select from business where id = %s)", True, 30, [number * 1_000_000]'
+_TERM = "first.send(signal.SIGTERM)"
+_STOPPING = 'first.wait_event("supervisor.stopping")'
 _RENEWED = '{}/functions/999_renewed.sql").write_text(_FUNCTION)\n    return {}'
 _AWAIT_READY = (
     '"a worker is back")',
@@ -236,6 +238,12 @@ EDITS = {
         *('"jobs", jobs=(later, dead)),', '"jobs"),'),
         *("wait(jobs[job_id], wait)", 'wait(jobs[job_id], wait, (later, dead) if wait.kind == "jobs" else None)'),
     ),
+    # One of its payloads has a newer handler's argument. That job was dead, and now waits for such a handler.
+    "1 faults/test_payloads.py": ('"extra": ({"number": 1, "surplus": SECRET}, "surplus"),', ""),
+    # A worker that wakes before its parent has seen SIGTERM rightly claims again. The test of 0.3.0 has this order too.
+    "1 faults/test_lost_lease.py": (_TERM, f'{_TERM}; thaw([first.parent_pid]); {_STOPPING}; first.get("/livez")'),
+    # On a slow machine its long jobs end before its second supervisor has started.
+    "1 faults/test_outages.py": ('{"seconds": 2 + SHORT_LEASE_S}', '{"seconds": 15 + SHORT_LEASE_S}'),
     # It edits a copy of the package, whose files have moved.
     "1 upgrade/releases.py": (
         *('"supervisor/db/migrations").glob', '"supervisor/db/schema/migrations").glob'),
