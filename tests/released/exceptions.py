@@ -276,6 +276,11 @@ EDITS = {
         '    **dict.fromkeys("databases listen_databases database_name direct_hosts celery celery_threads patches_off '
         'keep_history_by keep_dead_by as_release".split(), (None, None)), "run_dir": (None, ',
     ),
+    # There is a newer warning, of schedules without a time zone.
+    "2 django/test_tasks.py": (
+        'word.startswith("(supervisor.")',
+        'word.startswith("(supervisor.") and "W003" not in word',
+    ),
     # There is a newer kind of step.
     "2 observe/test_numbers.py": (
         *('"signal", "jobs")', '"signal", "jobs", "message")'),
