@@ -160,6 +160,7 @@ _PAUSE = "threading.Event().wait(rng.uniform(0, 0.03))"
 _HAS_COMMITTED = '"select exists (select from business where id = %s)", True, 30, [number * 1_000_000]'
 _TERM = "first.send(signal.SIGTERM)"
 _STOPPING = 'first.wait_event("supervisor.stopping")'
+_AS_0_2 = "update supervisor.migration set as_release = '0.2'"
 _RENEWED = '{}/functions/999_renewed.sql").write_text(_FUNCTION)\n    return {}'
 _AWAIT_READY = (
     '"a worker is back")',
@@ -171,6 +172,7 @@ EDITS = {
     # Type checkers print the name of a subclass of Handler.
     "34 e2e/test_namesake.py": (r"Handler\[.*to: int", r"HandlerWithResult\[.*to: int"),
     # The wording of an error.
+    "1 doctor/test_command.py": ("cannot be asked: connection", "cannot be reached: connection"),
     "1 outbox/test_brokers.py": ("is no Kafka topic", "is not a valid Kafka topic"),
     "1 process/test_drain.py": (
         *("kills after 30 s", "kills the service after 30 s"),
@@ -276,6 +278,8 @@ EDITS = {
         '    **dict.fromkeys("databases listen_databases database_name direct_hosts celery celery_threads patches_off '
         'keep_history_by keep_dead_by as_release".split(), (None, None)), "run_dir": (None, ',
     ),
+    # Only the database's release decides on `sql_limits`, so a new database needs `migrate --as-release`.
+    "2 process/test_traces.py": ("deep = db.value(", f"db.execute({_AS_0_2!r}); deep = db.value("),
     # There is a newer warning, of schedules without a time zone.
     "2 django/test_tasks.py": (
         'word.startswith("(supervisor.")',
