@@ -43,6 +43,12 @@ ADDED = {
     "[-None": "an empty variable gives a warning, because it worked in 0.2.0",
     "12 process/test_cron.py::test_orders_count_at_once": "a run by hand has the header `tick` too",
     "12 unit/test_client_validation.py::test_the_namesake_on_pypi": "it can be installed together with supervisord",
+    **{
+        f"1 unit/test_settings.py::test_a_malformed_address_is_refused_without_a_word_of_it[{way}-postgresql+": (
+            "SQLAlchemy's URLs are accepted too"
+        )
+        for way in ("flag", "environment", "file")
+    },
     "2 unit/test_scoreboard.py::test_events_are_the_words": "there are more events",
     "1 testing/test_drain.py::test_an_async_handler_on_a_sync_connection": "that now works",
     "1 db/test_enqueue_sql.py::test_what_is_wrong_with_a_job_is_said_in_words_that_quote_no_payload"
@@ -161,6 +167,7 @@ _HAS_COMMITTED = '"select exists (select from business where id = %s)", True, 30
 _TERM = "first.send(signal.SIGTERM)"
 _STOPPING = 'first.wait_event("supervisor.stopping")'
 _AS_0_2 = "update supervisor.migration set as_release = '0.2'"
+_NO_SQL_LIMITS = ("deep = db.value(", f"db.execute({_AS_0_2!r}); deep = db.value(")
 _RENEWED = '{}/functions/999_renewed.sql").write_text(_FUNCTION)\n    return {}'
 _AWAIT_READY = (
     '"a worker is back")',
@@ -173,6 +180,8 @@ EDITS = {
     "34 e2e/test_namesake.py": (r"Handler\[.*to: int", r"HandlerWithResult\[.*to: int"),
     # The wording of an error.
     "1 doctor/test_command.py": ("cannot be asked: connection", "cannot be reached: connection"),
+    "1 e2e/test_cli_schedules.py": ("is no cron expression", "is not a cron expression"),
+    "1 unit/test_settings.py": ("keeps for itself", "that PostgreSQL reserves"),
     "1 outbox/test_brokers.py": ("is no Kafka topic", "is not a valid Kafka topic"),
     "1 process/test_drain.py": (
         *("kills after 30 s", "kills the service after 30 s"),
@@ -217,8 +226,6 @@ EDITS = {
         *("client.get(link)", "client.get(link, follow_redirects=True)"),
         *(_CLAIMS, f'db.wait_for("select count(*) from supervisor.history", 1); {_CLAIMS}'),  # and it reads too early
     ),
-    # It reads the headers of a job that may be done already.
-    "1 process/test_traces.py": ('"o.async", queue="post")', '"o.async", queue="post", in_=2)'),
     # On a slow machine it kills each worker before that is ready, and starts are then paused.
     "3 process/test_logs.py": _AWAIT_READY,
     "2 process/test_logs.py": (*_AWAIT_READY, "kills <= 20 else", "kills <= 20 or time.monotonic() - began > 30 else"),
@@ -228,6 +235,9 @@ EDITS = {
         f'    page.wait_json("/health", lambda data: data["doctor"], 30)\n{_COUNTS}',
     ),
     # Internal names and signatures that their set-up uses.
+    "1 e2e/test_cli.py": ("supervisor.db.embedded import", "supervisor.db.embedded.server import"),
+    "1 unit/test_handler.py": ('import_module("supervisor.handler")', 'import_module("supervisor.model.handler")'),
+    "1 unit/test_metrics.py": ('slot="w1"', 'writer="w1"', 'match="slot"', 'match="writer"'),
     "12 db/test_reschedule.py": ("drop constraint job_times_check", "drop constraint job_values_check"),
     "2 dashboard/test_gates.py": (
         '"jobs", jobs=tuple(later)))',
@@ -279,7 +289,9 @@ EDITS = {
         'keep_history_by keep_dead_by as_release".split(), (None, None)), "run_dir": (None, ',
     ),
     # Only the database's release decides on `sql_limits`, so a new database needs `migrate --as-release`.
-    "2 process/test_traces.py": ("deep = db.value(", f"db.execute({_AS_0_2!r}); deep = db.value("),
+    "2 process/test_traces.py": _NO_SQL_LIMITS,
+    # The same, and it reads the headers of a job that may be done already.
+    "1 process/test_traces.py": (*_NO_SQL_LIMITS, '"o.async", queue="post")', '"o.async", queue="post", in_=2)'),
     # There is a newer warning, of schedules without a time zone.
     "2 django/test_tasks.py": (
         'word.startswith("(supervisor.")',
