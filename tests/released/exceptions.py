@@ -49,6 +49,7 @@ ADDED = {
         )
         for way in ("flag", "environment", "file")
     },
+    "1 unit/test_board.py::test_events_are_the_words": "there are more events",
     "2 unit/test_scoreboard.py::test_events_are_the_words": "there are more events",
     "1 testing/test_drain.py::test_an_async_handler_on_a_sync_connection": "that now works",
     "1 db/test_enqueue_sql.py::test_what_is_wrong_with_a_job_is_said_in_words_that_quote_no_payload"
@@ -236,7 +237,10 @@ EDITS = {
     ),
     # Internal names and signatures that their set-up uses.
     "1 e2e/test_cli.py": ("supervisor.db.embedded import", "supervisor.db.embedded.server import"),
-    "1 unit/test_handler.py": ('import_module("supervisor.handler")', 'import_module("supervisor.model.handler")'),
+    **dict.fromkeys(
+        ("1 unit/test_handler.py", "1 unit/test_cron.py"),
+        ('import_module("supervisor.handler")', 'import_module("supervisor.model.handler")'),
+    ),
     "1 unit/test_metrics.py": ('slot="w1"', 'writer="w1"', 'match="slot"', 'match="writer"'),
     "12 db/test_reschedule.py": ("drop constraint job_times_check", "drop constraint job_values_check"),
     "2 dashboard/test_gates.py": (
