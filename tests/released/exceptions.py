@@ -63,7 +63,6 @@ ADDED = {
     "3 process/test_stacks.py::test_an_application_keeps_its_own": "with a handler for SIGURG, there are stacks too",
     "1 process/test_cancel.py::test_a_filter_names_by_age": "`--dry-run` takes ids too",
     "3 e2e/test_cli_schedules.py::test_a_producer_adds_changes": "`schedules add --json` has the next ticks too",
-    "1 process/test_drain.py::test_an_orphan_that_could": "a neighbour that sees all processes gone awaits no lease",
     "1 process/test_drain.py::test_an_orphan_whose": "a neighbour that sees all processes gone awaits no lease",
     "34 durable/test_deadlines.py::test_a_bad_timeout_is_refused_before_the_function_is_called[pg18-0": "it times out",
     "34 durable/test_deadlines.py::test_a_bad_timeout_is_refused_before_the_function_is_called[pg18--1": "it times out",
@@ -169,6 +168,7 @@ _TERM = "first.send(signal.SIGTERM)"
 _STOPPING = 'first.wait_event("supervisor.stopping")'
 _AS_0_2 = "update supervisor.migration set as_release = '0.2'"
 _NO_SQL_LIMITS = ("deep = db.value(", f"db.execute({_AS_0_2!r}); deep = db.value(")
+_OTHER = "lease_s=lease_s, retry_base_s=0.01{})\n    db.execute("
 _RENEWED = '{}/functions/999_renewed.sql").write_text(_FUNCTION)\n    return {}'
 _AWAIT_READY = (
     '"a worker is back")',
@@ -187,6 +187,9 @@ EDITS = {
     "1 process/test_drain.py": (
         *("kills after 30 s", "kills the service after 30 s"),
         *(_DUE, f"{_DUE}; db.execute({_NO_SWEEPS!r})"),  # and a race, which `keep_sweeps_out` explains
+        # A supervisor in the same run directory sees that all processes are gone, and awaits no lease.
+        *("service: Start, running: bool", "service: Start, running: bool, tmp_path"),
+        *(_OTHER.format(""), _OTHER.format(", run_dir=tmp_path")),
     ),
     "1 process/test_cancel.py": ("cancelled: did not stop when told to", "cancelled: did not stop in time"),
     "1 e2e/test_cli_queues.py": ("max_running or rate", "max_running, max_per_worker or rate"),
@@ -200,7 +203,10 @@ EDITS = {
     # On a slow machine its relays need longer to start. The test of 0.3.0 has this deadline too.
     "1 outbox/test_clocks.py": ("[32, 32], 20)", "[32, 32], 40)"),
     # A job that is interrupted for its lease leaves no note of its end. The test of 0.3.0 has this lease too.
-    "1 process/test_gates.py": (f"**QUICK{_PRODUCING}", f'**QUICK | {{"lease_s": 30.0}}{_PRODUCING}'),
+    "1 process/test_gates.py": (
+        *(f"**QUICK{_PRODUCING}", f'**QUICK | {{"lease_s": 30.0}}{_PRODUCING}'),
+        *('{"seconds": 0.03}', '{"seconds": 0.3}'),  # on a slow machine, three of these jobs never overlap
+    ),
     # A race, which `keep_sweeps_out` explains.
     "123 process/test_article.py": ("before = {row", f"db.execute({_NO_SWEEPS!r}); before = {{row"),
     "23 process/test_drain.py": (_DUE, f"{_DUE}; db.execute({_NO_SWEEPS!r})"),
