@@ -169,6 +169,7 @@ _STOPPING = 'first.wait_event("supervisor.stopping")'
 _AS_0_2 = "update supervisor.migration set as_release = '0.2'"
 _NO_SQL_LIMITS = ("deep = db.value(", f"db.execute({_AS_0_2!r}); deep = db.value(")
 _OTHER = "lease_s=lease_s, retry_base_s=0.01{})\n    db.execute("
+_REGISTRY = ('import_module("supervisor.handler")', 'import_module("supervisor.model.handler")')
 _RENEWED = '{}/functions/999_renewed.sql").write_text(_FUNCTION)\n    return {}'
 _AWAIT_READY = (
     '"a worker is back")',
@@ -242,11 +243,14 @@ EDITS = {
         f'    page.wait_json("/health", lambda data: data["doctor"], 30)\n{_COUNTS}',
     ),
     # Internal names and signatures that their set-up uses.
-    "1 e2e/test_cli.py": ("supervisor.db.embedded import", "supervisor.db.embedded.server import"),
-    **dict.fromkeys(
-        ("1 unit/test_handler.py", "1 unit/test_cron.py"),
-        ('import_module("supervisor.handler")', 'import_module("supervisor.model.handler")'),
+    "1 e2e/test_cli.py": (
+        "psycopg; from supervisor.db.embedded import",
+        "pathlib, psycopg; from supervisor.db.embedded.project_databases import root_of; "
+        "from supervisor.db.embedded.server import",
+        *("server.start()", "server.start(project=root_of(pathlib.Path.cwd()))"),
     ),
+    "1 unit/test_cron.py": _REGISTRY,
+    "1 unit/test_handler.py": (*_REGISTRY, "job 1 was told to stop", "job 1 must stop"),  # and a wording
     "1 unit/test_metrics.py": ('slot="w1"', 'writer="w1"', 'match="slot"', 'match="writer"'),
     "12 db/test_reschedule.py": ("drop constraint job_times_check", "drop constraint job_values_check"),
     "2 dashboard/test_gates.py": (
