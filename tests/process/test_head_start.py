@@ -14,7 +14,7 @@ import pytest
 from supervisor.runtime import exit_codes
 from supervisor.runtime.this_command import starts_workers
 from supervisor.worker.starting.go_ahead import WAIT_VARIABLE
-from tests.support import proc
+from tests.support import packages, proc
 from tests.support.database import Database
 from tests.support.service import ROOT, Service
 from tests.support.waiting import wait_until
@@ -82,6 +82,31 @@ def test_handlers_find_the_same_environment_and_input_as_without_a_head_start(db
 
     assert seen[0] == seen[1]
     assert not {WAIT_VARIABLE, "WATCHDOG_PID"} & seen[0][1].keys()
+
+
+def test_the_fork_server_gets_the_current_directory_in_its_copy_of_the_path(db, tmp_path):
+    """The console script does not have that directory in `sys.path`, and neither has Python in safe-path mode."""
+    one = Service(db, root=tmp_path, env={"PYTHONSAFEPATH": "1", "PYTHONPATH": str(ROOT)}, under=["env"], processes=1)
+    try:
+        with held_at_schema_check(db, one) as early:
+            assert f"'sys_path': [{str(tmp_path)!r}," in proc.command_line(early)
+    finally:
+        one.close()
+
+
+@pytest.mark.release
+def test_the_installed_command_finds_handlers_in_the_current_directory_on_python_3_14(db, tmp_path):
+    """Unlike Python 3.11, its fork server uses that copy of the path."""
+    programs = packages.installed(tmp_path / "venv", python=packages.python_of("3.14"))
+    (tmp_path / "recording.py").write_text(RECORDING)
+    env = Service(db, handlers="recording", processes=1, env={"PYTHONPATH": ""}).env
+    db.execute("select supervisor.enqueue('recording.nothing')")
+
+    words = [programs / "supervisor", "run", "--until-idle", "1s"]
+    done = subprocess.run(words, cwd=tmp_path, env=env, capture_output=True, text=True, check=False)
+
+    assert done.returncode == exit_codes.OK, done.stderr
+    assert db.statuses() == {"done": 1}
 
 
 def test_a_fork_server_that_dies_while_it_waits_is_replaced(db, unstarted):

@@ -69,17 +69,19 @@ def _start() -> _Waiting:
     this_process.allow_usual_open_files()
     start_resource_tracker()
     forkserver.set_forkserver_preload([PRELOAD])
-    path = python_path()
-    if os.getcwd() not in sys.path:  # cli/common.py adds it for the handlers
-        path = os.pathsep.join([os.getcwd(), path])
     with contextlib.ExitStack() as undo:
+        # cli/common.py adds this later, for the handlers. Newer versions of Python give the fork server a copy of
+        # sys.path, which overrides PYTHONPATH.
+        if os.getcwd() not in sys.path:
+            sys.path.insert(0, os.getcwd())
+            undo.callback(sys.path.remove, sys.path[0])
         ours, theirs = socket.socketpair()
         undo.enter_context(theirs)
         stdin = os.dup(message.STDIN)
         undo.callback(os.close, stdin)
         undo.callback(os.dup2, stdin, message.STDIN)
         os.dup2(theirs.fileno(), message.STDIN)
-        for name, value in {"PYTHONPATH": path, message.WAIT_VARIABLE: "1"}.items():
+        for name, value in {"PYTHONPATH": python_path(), message.WAIT_VARIABLE: "1"}.items():
             undo.callback(_set_variable, name, os.environ.get(name))
             os.environ[name] = value
         # Ctrl-C reaches the whole process group, and would make the fork server print a traceback.
