@@ -134,7 +134,7 @@ def test_the_first_job_of_a_queue_is_found_after_a_reconnect_although_searches_a
     wait_until(lambda: listening(one), 30, "it listens")
     db.execute(SLOW_DISCOVERY)
     db.wait_for("select count(*) from effects where note = 'discovered'", 1, 60)
-    # A plain insert sends no notification, like a job that is enqueued while nobody listens.
+    db.execute("alter table supervisor.job disable trigger job_enqueued")  # as if the notification were lost
     job = db.value("insert into supervisor.job (kind, queue) values ('t.effect', 'new') returning id")
 
     assert db.terminate_sessions(LISTEN) == 1
