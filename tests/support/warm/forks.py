@@ -28,7 +28,7 @@ from tests.support import proc, warm
 from tests.support.warm import Program
 
 _HELPERS: Final = ("from multiprocessing.resource_tracker import main", "from multiprocessing.forkserver import main")
-"""How the code begins that multiprocessing starts a new interpreter for, in this order."""
+"""Parts of the code that multiprocessing starts a new interpreter for, in this order."""
 _STARTS_OTHERS: Final = {
     *("bench", "demo", "doctor", "mcp", "--reload", "--rehearse"),
     *("SUPERVISOR_DASHBOARD_PORT", "SUPERVISOR_OUTBOX_URL", "SUPERVISOR_CONSUME_URL", warm.STARTS_OTHERS),
@@ -148,7 +148,7 @@ def _keep_spares() -> None:
     start_anew = util.spawnv_passfds
 
     def spawn(path: bytes, args: list[str], fds: list[int]) -> int:
-        wanted = next(filter(args[-1].startswith, spares), None)
+        wanted = next((helper for helper in spares if any(helper in word for word in args[1:])), None)
         if wanted is None:
             return start_anew(path, args, fds)
         pid, requests = spares.pop(wanted)
@@ -160,7 +160,8 @@ def _keep_spares() -> None:
 
 
 def _helper(args: list[str], fds: list[int]) -> Program:
-    return Program([sys.executable, *args[-2:]], dict(os.environ), os.getcwd(), False, {n: n for n in (0, 1, 2, *fds)})
+    words = [sys.executable, *args[args.index("-c") :]]  # newer versions of Python put arguments after the code
+    return Program(words, dict(os.environ), os.getcwd(), False, {n: n for n in (0, 1, 2, *fds)})
 
 
 def _copy(work: Callable[[socket.socket], None]) -> tuple[int, socket.socket]:
