@@ -3,6 +3,9 @@
 Elsewhere: the commands (app.py); the head start (parent/workers/head_start.py).
 """
 
+import os
+import sys
+
 from supervisor.cli.addresses import hide_addresses
 from supervisor.runtime.lasting_imports import lasting_imports
 from supervisor.runtime.platform import has_proc
@@ -13,7 +16,8 @@ from supervisor.runtime.this_command import starts_workers
 
 def main() -> None:
     """Run the command of this process, and exit."""
-    open_standard_streams()
+    if open_standard_streams() and not is_windows():
+        os.execv(sys.executable, sys.orig_argv)  # noqa: S606 - it starts only itself, so that Python opens the streams
     hide_addresses()  # early, because it may start this program again
     if has_proc() and not is_windows() and starts_workers():
         _run_with_head_start()

@@ -6,8 +6,10 @@ prints a traceback.
 Elsewhere: adding all commands (app.py), or only `run` (entry.py).
 """
 
+import contextlib
 import inspect
 import io
+import os
 import sys
 from collections.abc import Callable, Sequence
 from typing import Annotated, Any
@@ -101,10 +103,14 @@ def complete(app: typer.Typer) -> None:
 
 def main(app: typer.Typer, words: Sequence[str] | None = None, program: str = "supervisor") -> None:
     """Run the command of *app* that *words* name, and exit. *program* is what the user has typed before them."""
-    open_standard_streams()  # manage.py does not pass through entry.py
     if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
         sys.stdout.reconfigure(errors="backslashreplace")  # a pipe on Windows has a code page with few characters
-    sys.exit(run(app, words, program))
+    with contextlib.ExitStack() as stack:
+        if open_standard_streams():  # manage.py does not pass through entry.py
+            null = stack.enter_context(open(os.devnull, "w", encoding="utf-8"))
+            stack.enter_context(contextlib.redirect_stdout(sys.stdout or null))
+            stack.enter_context(contextlib.redirect_stderr(sys.stderr or null))
+        sys.exit(run(app, words, program))
 
 
 def run(app: typer.Typer, words: Sequence[str] | None, program: str) -> int:

@@ -64,17 +64,20 @@ def allow_usual_open_files() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
 
 
-def open_standard_streams() -> None:
+def open_standard_streams() -> bool:
     """Open the null device in place of each closed standard stream, as after `supervisor run <&- >&-`.
 
     Otherwise the next socket or file gets that number: `print` writes into it, and libuv aborts when it is closed.
+
+    Returns:
+        Whether one was closed. Python then has None for it in `sys`.
     """
+    was_closed = False
     while (fd := os.open(os.devnull, os.O_RDWR)) <= _STDERR:
         os.set_inheritable(fd, True)
+        was_closed = True
     os.close(fd)
-    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
-        if getattr(sys, name) is None:
-            setattr(sys, name, open(os.devnull, mode, encoding="utf-8"))  # noqa: SIM115 - it stays open
+    return was_closed
 
 
 def descriptors() -> dict[int, os.stat_result]:
