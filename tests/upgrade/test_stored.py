@@ -7,6 +7,7 @@ That of 0.2.0 also has jobs that are encrypted with KEY. Four orders have finish
 signal, for other jobs and for a time, and one is in doubt about its third step. Three mails wait for a closed need.
 That of 0.3.0 has the same, and jobs with branches, caught errors, messages, streams, deadlines and follow-ups.
 That of 0.4.0 adds strict workflows, edited jobs, unreceived messages, interval schedules and Celery tasks.
+That of 0.5.0 adds `@workflow` jobs, compensations in each state, and `on_failure` handlers.
 """
 
 import sys
@@ -30,7 +31,7 @@ from tests.upgrade.releases import SCHEMAS, restore
 pytestmark = pytest.mark.pg("18")  # the server that wrote the dumps
 
 
-JOBS = {"0.1.0": 180, "0.2.0": 190, "0.3.0": 210, "0.4.0": 257}
+JOBS = {"0.1.0": 180, "0.2.0": 190, "0.3.0": 210, "0.4.0": 257, "0.5.0": 289}
 KEY = "A" * 43 + "="
 HANDLERS = "tests.upgrade.stored_handlers"
 COLUMNS = """
@@ -237,7 +238,7 @@ def test_the_jobs_of_a_rate_key_go_on_when_the_last_start_is_long_enough_ago(sto
     assert stored.rows(admitted) == [(first,)]
 
 
-@pytest.mark.parametrize("release", ["0.2.0", "0.3.0", "0.4.0"])
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0", "0.4.0", "0.5.0"])
 def test_encrypted_jobs_go_on_in_the_middle_of_their_steps_and_no_step_runs_again(stored):
     migrate(stored.conninfo)
     stored.execute(EFFECTS)
