@@ -239,6 +239,9 @@ async def test_while_the_database_is_away_nothing_is_acknowledged(
     for n in range(1, 100):
         await js.publish(name, json.dumps({"n": n}).encode())
     consumer.wait_event("consumer.database_away", 20)
+    [info] = await js.consumers_info(name)
+    assert info.num_ack_pending > 0
+    assert info.num_ack_pending + info.num_pending >= 99, "the first event may have been stored without a reply"
     db.server.start()
     db.wait_for("select count(*)::int from supervisor.job", 100, 30)
     await client.close()

@@ -86,6 +86,19 @@ def test_one_of_a_key_is_in_flight_and_many_keys_are() -> None:
     assert ids(world.take_all()) == [3]
 
 
+def test_a_late_event_waits_while_its_key_has_one_in_flight_and_is_sent_next() -> None:
+    """Its transaction committed after an event with a higher id had been sent."""
+    world = World()
+    world.rows = {2: "a", 3: "a"}
+    world.look()
+    [flying] = world.take_all()
+    world.commit(1, "a")
+    world.look()
+    assert world.take_all() == []
+    world.publish(flying)
+    assert ids(world.take_all()) == [1]
+
+
 def test_an_event_read_again_is_in_hand_once() -> None:
     world = World()
     world.rows = {1: "a", 2: None}

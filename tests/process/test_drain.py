@@ -108,6 +108,16 @@ def test_what_ends_during_the_drain_is_recorded(db: Database, service: Start) ->
     assert db.effects("done") == dict.fromkeys([*ids, marker], 1)
 
 
+def test_no_prefetched_job_starts_during_a_drain(db: Database) -> None:
+    """The first job sends the signal and ends soon, before the worker would release its backlog as stuck."""
+    running, *waiting = enqueue_all(db, [{"kind": "t.shut_down"}, *[{"kind": "t.effect"}] * 5])
+    with Service(db, processes=1, concurrency=1, prefetch=10) as one:
+        assert one.wait_exit() == exit_codes.OK
+    assert one.wait_event("worker.draining")["unstarted"] > 0
+    assert db.effects() == {running: 1}
+    assert db.rows("select id, lease, attempts from supervisor.job order by id") == [(id_, None, 0) for id_ in waiting]
+
+
 def test_the_metric_says_what_was_completed(db: Database, service: Start) -> None:
     """B09: the counter of done jobs includes those that ended during the drain."""
     enqueue(db, "t.sleep", {"seconds": 1.0}, count=20)

@@ -87,6 +87,14 @@ async def wait(job: Job, file: str, least_s: float = 0.0) -> None:
     record(job, "done")
 
 
+@handler("t.shut_down")
+async def shut_down(job: Job) -> None:
+    """Send SIGTERM to all processes of the supervisor, and end during the drain."""
+    os.killpg(os.getsid(0), signal.SIGTERM)
+    await asyncio.sleep(0.2)
+    record(job, "done")
+
+
 @handler("t.stubborn")
 async def stubborn(job: Job, seconds: float) -> None:
     """Run for *seconds*, and ignore cancellation."""
