@@ -15,31 +15,30 @@ Always true:
 * No job starts once the worker's lease may have expired, or after the parent has withdrawn the job because the event
   loop was blocked.
 * A suspect runs alone.
-* A job whose handler has `max_crashes=0` does not wait in the backlog (prefetch_guard.py).
 * The jobs in one call of a batch handler share a slot, but each has its own `Run`.
 * The handler is not called if the job's start deadline has passed or its dependency is unavailable (features/needs/).
 * Any exception from a handler, including SystemExit, becomes the job's outcome.
 * The start and the end of a run are written to the scoreboard before anything else happens.
 * If a job cannot start for lack of threads or memory, it is released without a charge, and starts pause briefly.
 * Each run has its own context variables, which other runs and the worker cannot see.
-* A stopped run keeps its slot and its job until its subprocesses have exited.
 
-Elsewhere: calling handlers (invoke.py); storing results (result_writer.py); the methods of `Job` (job_services.py);
-killing a worker whose handler ignores its timeout (parent/workers/timeout_watchdog.py).
+Elsewhere: how many jobs to claim (holdings.py); calling handlers (invoke.py); noticing that a call has ended
+(call_ends.py); storing results (result_writer.py); the methods of `Job` (job_services.py); killing a worker whose
+handler ignores its timeout (parent/workers/timeout_watchdog.py).
 """
 
 import asyncio
 import contextvars
 import math
 import time
-from collections import Counter, deque
+from collections import deque
 from collections.abc import Callable, Mapping, Set
 from functools import partial
 from typing import Protocol
 
 from supervisor.errors import UnknownKind
 from supervisor.metrics import metrics
-from supervisor.model.claims import ClaimedJob, Guard
+from supervisor.model.claims import ClaimedJob
 from supervisor.model.finders import find
 from supervisor.model.handler import Handler
 from supervisor.model.outcome import Outcome
@@ -50,17 +49,17 @@ from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import LogThrottle, enabled, get_logger
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.batch_call import call_together
-from supervisor.worker.claim_size import Capacity
+from supervisor.worker.call_ends import CallEnds
 from supervisor.worker.features import KnownNeeds
 from supervisor.worker.frameworks import IDLE_S, give_back_connections, give_back_pooled_connections
+from supervisor.worker.holdings import Holdings
 from supervisor.worker.hooks import HandlerThread, in_thread
 from supervisor.worker.invoke import Invoker
 from supervisor.worker.leftovers import context
 from supervisor.worker.leftovers.directory import Directory
-from supervisor.worker.leftovers.subprocesses import Programs
 from supervisor.worker.prefetch_guard import PrefetchGuard
 from supervisor.worker.recycling import WorkerLimits
-from supervisor.worker.run import Run, RunKey
+from supervisor.worker.run import Run
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.shared_services import SharedServices
 from supervisor.worker.threads import NoThread, Threads
@@ -68,10 +67,6 @@ from supervisor.worker.threads import NoThread, Threads
 _LEASE_RECHECK_S = 0.05
 _CUT_FOR_S = 1.5
 _STARVED_FOR_S = 0.5
-_NO_MEMORY_RETRY_S = 0.05
-_UNKNOWN_END = Outcome(
-    JobEvent.FAILED, ("the handler finished, but there was no memory left to record its outcome"), None, "error"
-)
 
 log = get_logger("worker")
 
@@ -111,7 +106,7 @@ def _run_plain(call: Callable[[Run, Handler[...]], None], run: Run, handler: Han
     call(run, handler)
 
 
-class Executor:
+class Executor(Holdings):
     """Runs a worker's jobs in a limited number of slots.
 
     Args:
@@ -139,41 +134,27 @@ class Executor:
         guard: PrefetchGuard | None = None,
         limits: WorkerLimits | None = None,
     ) -> None:
-        self._capacity = Capacity(slots, prefetch)
-        self._guard = guard
-        self._worker_limits = limits
-        self._awaits_lease = False
+        super().__init__(slots=slots, prefetch=prefetch, lease_until=lease_until, guard=guard, limits=limits)
         self._directory = Directory()
         self._board = board
         self._counts = counts
         self._handlers = handlers
         self._sink = sink
-        self._lease_until = lease_until
         self._kill_after_s = kill_after_s
         self._needs = needs
         self._calls = Invoker(board, shared)
         self._hooks = shared.hooks
         self._limits = shared.time_limits
-        self._backlog: deque[Run] = deque()
-        self._limited: Set[str] = frozenset()  # queues with a limit, as of the last claim
-        self.running: dict[RunKey, Run] = {}
-        self._alone = False
         self._all_ended = asyncio.Event()
-        self._stopped = False
-        self._sharing_slots = 0  # running jobs that use no slot of their own, because they joined a batch
         self._has_batches = any(handler.batch is not None for handler in handlers.values())
         self._recheck: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
         self._logs_starts = enabled("debug")
+        self._ends = CallEnds(board, self._calls, self.running, finish=self._finish_ended, starved=self._starved)
         self.adopt_context()
         self._threads = Threads(self._loop, give_back_connections, IDLE_S)
         self._threads.after_ends = self._finish_ended
-        self._resumes: asyncio.TimerHandle | None = None  # set while starts are paused for lack of threads or memory
         self._repeats = LogThrottle(5.0)
-        self._endings: set[asyncio.Task[None]] = set()
-        self._on_task_cut = self._task_cut  # cache the bound method, which each watched task uses twice
-        self._new_tasks: list[Run] = []  # runs whose tasks were just created, until `_watch_new_tasks`
-        self._ended: list[Run] = []  # runs whose calls have returned, until `_finish_ended`
         self._free_marks = list(reversed(range(board.entries)))
         self._marked_async = MarkedCopies(Executor._run_async)
         self._marked_plain = MarkedCopies(_run_plain)
@@ -181,74 +162,14 @@ class Executor:
     def adopt_context(self) -> None:
         """Make the caller's context variables and working directory the initial state of all later jobs."""
         self._directory.adopt()
-        self._clean_context = contextvars.copy_context()
+        self._ends.context = contextvars.copy_context()
         self._context_of_job = context.for_jobs()
-
-    @property
-    def waiting(self) -> int:
-        """How many jobs wait in the backlog."""
-        return len(self._backlog)
-
-    def room(self) -> int:
-        """How many jobs to claim now: enough to fill the slots and the backlog, or 0 if the backlog is not low yet."""
-        if self._is_paused():
-            return 0
-        running = len(self.running)
-        room = self._capacity.room(running - self._sharing_slots, len(self._backlog), running)
-        return room if self._guard is None and self._worker_limits is None else self._restricted(room)
-
-    def refill_at(self) -> int:
-        """The backlog size above which there is no `room`."""
-        return self._capacity.refill_at()
-
-    def _restricted(self, room: int) -> int:
-        if self._worker_limits is not None:
-            room = max(0, min(room, self._worker_limits.starts_left - len(self._backlog)))
-        if self._guard is None:
-            return room
-        if time.monotonic() >= self._lease_until():  # a guarded job would have to wait for the renewal
-            self._awaits_lease = True
-            return 0
-        return min(room, self._startable() + self._guard.prefetch)
-
-    def _startable(self) -> int:
-        """How many newly claimed jobs could start immediately, regardless of their kinds."""
-        return max(0, self._capacity.slots - self.slots_used - len(self._backlog))
-
-    def guard(self, limit: int) -> Guard | None:
-        """The guard that a claim of *limit* jobs needs, if any."""
-        if self._guard is None or limit <= (startable := self._startable()):
-            return None
-        return Guard(self._guard.kinds, startable)
-
-    @property
-    def slots_used(self) -> int:
-        """How many slots are taken."""
-        return len(self.running) - self._sharing_slots
-
-    def limited_room(self) -> int:
-        """How many jobs to claim now from queues with a limit."""
-        waiting = sum(run.job.queue in self._limited for run in self._backlog) if self._limited else 0
-        return self._capacity.limited_room(self.slots_used, waiting)
-
-    @property
-    def slots(self) -> int:
-        """The maximum number of concurrent jobs."""
-        return self._capacity.slots
 
     def set_slots(self, slots: int) -> None:
         """Change the number of slots. Running jobs are not affected."""
         self._capacity.slots = slots
         self.fill()
         self._sink.room_made()
-
-    def held_by_queue(self) -> Counter[str]:
-        """How many jobs of each queue run or wait here."""
-        return Counter(run.job.queue for run in (*self.running.values(), *self._backlog))
-
-    def free_slots(self) -> int:
-        """How many newly claimed jobs could start immediately."""
-        return self._capacity.free(self.slots_used, len(self._backlog))
 
     def tick(self) -> None:
         """Do periodic housekeeping. Called four times a second."""
@@ -266,10 +187,6 @@ class Executor:
         excess = len(self._backlog) - self._capacity.keeps(len(self._backlog))
         for run in [self._backlog.pop() for _ in range(excess)]:
             self._end(run, Outcome(JobEvent.RELEASED, reason="stuck"))
-
-    def held(self) -> list[Run]:
-        """All runs whose handlers have not returned, started or not."""
-        return [*self.running.values(), *self._backlog]
 
     def take(
         self, jobs: list[ClaimedJob], limited: Set[str] = frozenset(), claim_sent: float = math.inf, size: int = 0
@@ -325,11 +242,8 @@ class Executor:
                 self._start(run, now)
             except Exception as error:  # only this job fails
                 self._not_started(run, error)
-        if self._new_tasks:
-            self._watch_new_tasks()
-
-    def _is_paused(self) -> bool:
-        return self._alone or self._stopped or self._resumes is not None
+        if self._ends.new_tasks:
+            self._ends.watch_new_tasks()
 
     def _check_lease(self) -> None:
         self._recheck = None
@@ -357,8 +271,8 @@ class Executor:
                 self._start(run, time.monotonic())
             except Exception as error:
                 self._not_started(run, error)
-            if self._new_tasks:
-                self._watch_new_tasks()
+            if self._ends.new_tasks:
+                self._ends.watch_new_tasks()
 
     async def wait_idle(self) -> None:
         """Wait until nothing runs."""
@@ -458,12 +372,12 @@ class Executor:
                 run.task = asyncio.Task(calling, loop=self._loop, context=self._context_of_job())
             else:
                 run.task = self._loop.create_task(calling, context=self._context_of_job())
-            self._new_tasks.append(run)
+            self._ends.new_tasks.append(run)
         else:
             inside = self._context_of_job().run
             call = self._calls.call_sync if run.together is None else self._call_together_sync
             self._threads.submit(
-                partial(self._call_ended, run), inside, self._marked_plain[run.mark], call, run, handler
+                partial(self._ends.call_ended, run), inside, self._marked_plain[run.mark], call, run, handler
             )
 
     def _check_needs(self, run: Run, handler: Handler[...]) -> None:
@@ -535,16 +449,16 @@ class Executor:
             await call_together(self._calls, run.together, handler)
         if self._directory.needing:  # restore it before the next task of this turn runs
             self._directory.runs_ended([run], [one for one in self.running.values() if one.outcome is None])
-        task = run.task
+        task, ends = run.task, self._ends
         if run.watched and task is not None:
             is_only_run = len(self.running) == 1
-            if not is_only_run and not self._ended:  # others may end in this turn of the loop too
-                self._loop.call_soon(self._finish_ended, context=self._clean_context)
-            self._ended.append(run)
-            task.remove_done_callback(self._on_task_cut)  # saves the loop one callback per job
+            if not is_only_run and not ends.ended:  # others may end in this turn of the loop too
+                self._loop.call_soon(self._finish_ended, context=ends.context)
+            ends.ended.append(run)
+            task.remove_done_callback(ends.on_task_cut)  # saves the loop one callback per job
             if is_only_run:
-                self._clean_context.copy().run(self._finish_ended)  # in a clean context, since it starts the next job
-        run.task = None  # if the task is not watched yet, this tells `_check_tasks` that the call has returned
+                ends.context.copy().run(self._finish_ended)  # in a clean context, since it starts the next job
+        run.task = None  # if the task is not watched yet, this tells `CallEnds` that the call has returned
 
     def _call_together_sync(self, run: Run, handler: Handler[...]) -> None:
         in_thread(call_together(self._calls, run.together or [run], handler, HandlerThread(self._loop, run.wait_for)))
@@ -552,79 +466,15 @@ class Executor:
 
     # ---- the end of a run
 
-    def _watch_new_tasks(self) -> None:
-        """Make sure that the end of each task that was just created is noticed.
-
-        Several tasks are checked together right after their first steps, which finishes short jobs in the same turn.
-        """
-        runs = self._new_tasks
-        try:
-            self._new_tasks = []
-            if len(runs) == 1:
-                self._watch(runs[0])
-            else:
-                self._loop.call_soon(self._check_tasks, runs, context=self._clean_context)
-        except MemoryError as error:
-            while runs:
-                self._starved(runs.pop(), error)
-
-    def _check_tasks(self, runs: list[Run]) -> None:
-        """Finish the *runs* whose handlers have already returned, and watch the tasks of the others."""
-        for run in runs:
-            try:
-                if run.task is None:
-                    self._ended.append(run)
-                else:
-                    self._watch(run)
-            except MemoryError:  # try again: otherwise the job would occupy its slot for ever
-                self._loop.call_later(_NO_MEMORY_RETRY_S, self._check_tasks, [run], context=self._clean_context)
-        self._finish_ended()
-
-    def _watch(self, run: Run) -> None:
-        assert run.task is not None
-        run.task.add_done_callback(self._on_task_cut, context=self._clean_context)
-        run.watched = True
-
-    def _task_cut(self, task: asyncio.Task[None]) -> None:
-        """Finish a run whose task was cancelled before it started, or ran out of memory recording its outcome."""
-        failed = not task.cancelled() and task.exception() is not None
-        for run in [run for run in self.running.values() if run.task is task]:
-            self._call_ended(run, failed)
-        self._finish_ended()
-
-    def _call_ended(self, run: Run, failed: bool) -> None:
-        """Queue *run* for `_finish_ended`, because its task or thread has returned or has *failed*."""
-        for one in run.together or (run,):
-            if failed:  # there was no memory to record the outcome
-                one.ended, one.outcome = time.monotonic(), one.outcome or _UNKNOWN_END
-                self._note_end(one, one.outcome)
-            elif one.outcome is None:  # its task was cancelled before it started
-                self._calls.never_called(one)
-        self._ended.append(run)
-
-    def _note_end(self, run: Run, outcome: Outcome) -> None:
-        """Write the outcome of *run* to the scoreboard. A MemoryError is only logged."""
-        try:
-            self._board.return_(run.entry, outcome.event, outcome.error, outcome.delay, outcome.reason)
-        except MemoryError as error:
-            metrics().errors.labels("board").inc()
-            self._repeats.tell(
-                log.error,
-                "job.end_not_noted",
-                reason=repr(error),
-                **run.log_fields(),
-                did="storing the result anyway; if this process dies first, that may count as a crash of the job",
-            )
-
     def _finish_ended(self) -> None:
         """Free the slots of the runs whose calls have returned, hand the runs to the sink, and start further jobs."""
-        if not self._ended:
+        if not self._ends.ended:
             return
-        ended, self._ended = self._ended, []
+        ended, self._ends.ended = self._ends.ended, []
         finished: list[Run] = []
         for run in ended:
             try:
-                if run.programs is None or not self._waits_for_programs(run, run.programs):
+                if run.programs is None or not self._ends.waits_for_programs(run, run.programs):
                     self._finish(run, finished)
             except Exception as error:  # the other runs of the group must still be finished
                 self._loop.call_exception_handler({"message": "a job could not be finished", "exception": error})
@@ -653,30 +503,6 @@ class Executor:
                 self._needs.ended(run)
         self._capacity.ended(took_s, first.ended)
 
-    def _waits_for_programs(self, run: Run, programs: Programs) -> bool:
-        """Whether *run* was stopped, and so keeps its slot until its subprocesses exit. Otherwise they are detached."""
-        if all(one.stop_reason is not None for one in run.together or (run,)):
-            self._end_programs(run, programs)
-            return True
-        rules = run.task_rules
-        programs.detach(run.job.kind, every=rules is not None and rules.has_limits)
-        return False
-
-    def _end_programs(self, run: Run, programs: Programs) -> None:
-        """Finish *run* once its subprocesses have exited, so that they cannot overlap with the job's next run."""
-
-        def gone(ending: asyncio.Task[None]) -> None:
-            self._endings.discard(ending)
-            self._ended.append(run)
-            self._finish_ended()
-            if not ending.cancelled():
-                ending.result()
-
-        run.programs = None
-        ending = self._loop.create_task(programs.gone(run))
-        self._endings.add(ending)
-        ending.add_done_callback(gone)
-
     def _leave_slot(self, run: Run) -> None:
         if run.timer is not None:
             run.timer.cancel()
@@ -689,14 +515,8 @@ class Executor:
     def _end(self, run: Run, outcome: Outcome) -> None:
         """Finish a run whose handler was never called."""
         run.outcome = outcome
-        self._note_end(run, outcome)
+        self._ends.note_end(run, outcome)
         self._sink.returned(run)
-
-    def empty_backlog(self) -> list[Run]:
-        """Empty the backlog and return its runs; the caller must release them."""
-        runs = list(self._backlog)
-        self._backlog.clear()
-        return runs
 
     def release_queue(self, queue: str) -> None:
         """Release the waiting jobs of *queue*, which was paused."""

@@ -1,0 +1,153 @@
+"""Notices the end of each handler call, and collects the runs until the executor finishes them as a group.
+
+    a task returns, is cancelled before it starts, or runs out of memory --.
+    a thread returns ------------------------------------------------------+--> ended --> the executor frees the slots
+
+Always true: the end of every call is noticed once, even without memory. A stopped run keeps its slot and its job until
+its subprocesses have exited.
+
+Elsewhere: a task that returns adds itself to `ended`, which saves a call for each job (executor.py).
+"""
+
+import asyncio
+import contextvars
+import time
+from collections.abc import Callable, Mapping
+
+from supervisor.metrics import metrics
+from supervisor.model.outcome import Outcome
+from supervisor.model.transitions import JobEvent
+from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.wire.scoreboard import Scoreboard
+from supervisor.worker.invoke import Invoker
+from supervisor.worker.leftovers.subprocesses import Programs
+from supervisor.worker.run import Run, RunKey
+
+_NO_MEMORY_RETRY_S = 0.05
+_UNKNOWN_END = Outcome(
+    JobEvent.FAILED, ("the handler finished, but there was no memory left to record its outcome"), None, "error"
+)
+
+log = get_logger("worker")
+
+
+class CallEnds:
+    """The calls of one executor that have ended, and the tasks that are watched for it.
+
+    Args:
+        finish: Finishes the runs in `ended`.
+        starved: Releases a run whose task cannot be watched for lack of memory.
+    """
+
+    def __init__(
+        self,
+        board: Scoreboard,
+        calls: Invoker,
+        running: Mapping[RunKey, Run],
+        *,
+        finish: Callable[[], None],
+        starved: Callable[[Run, BaseException], None],
+    ) -> None:
+        self._board = board
+        self._calls = calls
+        self._running = running
+        self._finish = finish
+        self._starved = starved
+        self._loop = asyncio.get_running_loop()
+        self._repeats = LogThrottle(5.0)
+        self._endings: set[asyncio.Task[None]] = set()
+        self.context = contextvars.copy_context()
+        """The context of the callbacks. It belongs to no job."""
+        self.on_task_cut = self._task_cut  # cache the bound method, which each watched task uses twice
+        self.new_tasks: list[Run] = []
+        """Runs whose tasks were just created, until `watch_new_tasks`."""
+        self.ended: list[Run] = []
+        """Runs whose calls have returned, until the executor finishes them."""
+
+    def watch_new_tasks(self) -> None:
+        """Make sure that the end of each task that was just created is noticed.
+
+        Several tasks are checked together right after their first steps, which finishes short jobs in the same turn.
+        """
+        runs = self.new_tasks
+        try:
+            self.new_tasks = []
+            if len(runs) == 1:
+                self._watch(runs[0])
+            else:
+                self._loop.call_soon(self._check_tasks, runs, context=self.context)
+        except MemoryError as error:
+            while runs:
+                self._starved(runs.pop(), error)
+
+    def _check_tasks(self, runs: list[Run]) -> None:
+        """Finish the *runs* whose handlers have already returned, and watch the tasks of the others."""
+        for run in runs:
+            try:
+                if run.task is None:
+                    self.ended.append(run)
+                else:
+                    self._watch(run)
+            except MemoryError:  # try again: otherwise the job would occupy its slot for ever
+                self._loop.call_later(_NO_MEMORY_RETRY_S, self._check_tasks, [run], context=self.context)
+        self._finish()
+
+    def _watch(self, run: Run) -> None:
+        assert run.task is not None
+        run.task.add_done_callback(self.on_task_cut, context=self.context)
+        run.watched = True
+
+    def _task_cut(self, task: asyncio.Task[None]) -> None:
+        """Finish a run whose task was cancelled before it started, or ran out of memory recording its outcome."""
+        failed = not task.cancelled() and task.exception() is not None
+        for run in [run for run in self._running.values() if run.task is task]:
+            self.call_ended(run, failed)
+        self._finish()
+
+    def call_ended(self, run: Run, failed: bool) -> None:
+        """Queue *run* for the executor, because its task or thread has returned or has *failed*."""
+        for one in run.together or (run,):
+            if failed:  # there was no memory to record the outcome
+                one.ended, one.outcome = time.monotonic(), one.outcome or _UNKNOWN_END
+                self.note_end(one, one.outcome)
+            elif one.outcome is None:  # its task was cancelled before it started
+                self._calls.never_called(one)
+        self.ended.append(run)
+
+    def note_end(self, run: Run, outcome: Outcome) -> None:
+        """Write the outcome of *run* to the scoreboard. A MemoryError is only logged."""
+        try:
+            self._board.return_(run.entry, outcome.event, outcome.error, outcome.delay, outcome.reason)
+        except MemoryError as error:
+            metrics().errors.labels("board").inc()
+            self._repeats.tell(
+                log.error,
+                "job.end_not_noted",
+                reason=repr(error),
+                **run.log_fields(),
+                did="storing the result anyway; if this process dies first, that may count as a crash of the job",
+            )
+
+    def waits_for_programs(self, run: Run, programs: Programs) -> bool:
+        """Whether *run* was stopped, and so keeps its slot until its subprocesses exit. Otherwise they are detached."""
+        if all(one.stop_reason is not None for one in run.together or (run,)):
+            self._end_programs(run, programs)
+            return True
+        rules = run.task_rules
+        programs.detach(run.job.kind, every=rules is not None and rules.has_limits)
+        return False
+
+    def _end_programs(self, run: Run, programs: Programs) -> None:
+        """Finish *run* once its subprocesses have exited, so that they cannot overlap with the job's next run."""
+
+        def gone(ending: asyncio.Task[None]) -> None:
+            self._endings.discard(ending)
+            self.ended.append(run)
+            self._finish()
+            if not ending.cancelled():
+                ending.result()
+
+        run.programs = None
+        ending = self._loop.create_task(programs.gone(run))
+        self._endings.add(ending)
+        ending.add_done_callback(gone)

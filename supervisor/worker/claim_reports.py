@@ -1,0 +1,54 @@
+"""Tells the parent how a worker's claims went, so that it knows whom to wake.
+
+Always true: every Wake is answered by the next report, without delay. Other reports of successful claims are frequent,
+so they are throttled.
+
+Elsewhere: the claims (claim_loop.py); what the parent does with a report (parent/dispatch/waker.py).
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from supervisor.wire.messages import Hungry, More
+
+_EVERY_S: Final = 0.02
+
+
+class ClaimReports:
+    """The reports of one worker. *send* passes one to the parent."""
+
+    def __init__(self, send: Callable[[Hungry | More], object]) -> None:
+        self._send = send
+        self._answer_owed = False
+        self._sent: Hungry | More = More()
+        self._next: Hungry | More = More()
+        self._timer: asyncio.TimerHandle | None = None
+
+    def woken(self) -> None:
+        """Note that the parent waits for an answer to its Wake."""
+        self._answer_owed = True
+
+    def short(self, next_s: float | None, found: bool, blocked: bool) -> None:
+        """Report a claim that found fewer jobs than it asked for."""
+        message = Hungry(next_s, found, blocked)
+        self._report(message, at_once=not (found and next_s is None and not blocked and message == self._sent))
+
+    def full(self) -> None:
+        """Report that jobs may remain for other workers."""
+        self._report(More(), at_once=False)
+
+    def _report(self, message: Hungry | More, *, at_once: bool) -> None:
+        self._next = message
+        if at_once or self._answer_owed:
+            self._flush()
+        elif self._timer is None:
+            self._timer = asyncio.get_running_loop().call_later(_EVERY_S, self._flush)
+
+    def _flush(self) -> None:
+        self._answer_owed = False
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        self._sent = self._next
+        self._send(self._sent)

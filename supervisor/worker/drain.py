@@ -1,0 +1,141 @@
+"""A worker's drain: its deadline, and the steps from the last claim to the exit.
+
+    begin --> running jobs finish, until the deadline --> the rest are interrupted --> results are stored
+          --> the session is closed --> stop hooks --> Drained --> connections are closed
+
+Always true: jobs that are still running at the deadline stay on the scoreboard as started. The parent releases them
+after this process has exited. If the parent is dead, they stay leased until the lease expires. So a second run never
+overlaps the first. The deadline applies to Celery tasks only in a shutdown.
+
+Elsewhere: what begins a drain (main.py); the exit of the process (starting/boot.py).
+"""
+
+import asyncio
+import time
+from collections.abc import Callable, Coroutine
+from typing import Final
+
+from supervisor.db.connections.link import first_line
+from supervisor.errors import DatabaseUnavailable
+from supervisor.runtime.clock import remaining
+from supervisor.runtime.log import get_logger
+from supervisor.wire.messages import Drained
+from supervisor.worker.claim_loop import ClaimLoop
+from supervisor.worker.executor import Executor
+from supervisor.worker.session import Session
+
+_TASK_POLL_S: Final = 0.05
+_CUT_GRACE_S: Final = 0.5
+_LAST_STORE_S: Final = 0.7
+"""Added to _CUT_GRACE_S, this must be less than the parent's delay before a kill, so that Drained is still sent."""
+_EXPORT_S: Final = 2.0
+_LEAST_EXPORT_S: Final = 0.2
+_SHUTDOWNS: Final = ("drain", "stop", "signal", "parent_lost")
+"""The reasons for a drain whose deadline also applies to tasks (model/task_rules.py)."""
+
+logger = get_logger("worker")
+
+
+class WorkerDrain:
+    """The drain of the worker with this *number*. *timeout_s* is the drain timeout."""
+
+    def __init__(self, number: int, timeout_s: float) -> None:
+        self._number = number
+        self._timeout_s = timeout_s
+        self._deadline: float | None = None
+        self._deadline_moved = asyncio.Event()
+        self._recycled = False
+        self._waits_for_tasks = True
+        self._orphaned = False
+        self.begun = asyncio.Event()
+
+    @property
+    def left_s(self) -> float:
+        """The time until the deadline."""
+        return remaining(self._deadline or 0.0)
+
+    @property
+    def export_s(self) -> float:
+        """The timeout for flushing logs or traces. All results are stored, so it may use the rest of the drain."""
+        return min(_EXPORT_S, max(_LEAST_EXPORT_S, self.left_s))
+
+    def ask(self, reason: str, deadline: float | None = None) -> None:
+        """Note a request to drain by *deadline*, or within the drain timeout. The earliest deadline applies."""
+        deadline = time.monotonic() + self._timeout_s if deadline is None else deadline
+        self._recycled = reason == "recycle" and not self.begun.is_set()
+        self._waits_for_tasks &= reason not in _SHUTDOWNS
+        self._orphaned |= reason == "parent_lost"
+        if self._deadline is None or deadline < self._deadline:
+            self._deadline = deadline
+            self._deadline_moved.set()
+
+    async def end_jobs(
+        self, executor: Executor, claim_loop: ClaimLoop, claiming: asyncio.Task[None], session: Session
+    ) -> Drained:
+        """Let the running jobs finish or interrupt them, and store the results. *claiming* runs *claim_loop*."""
+        finished_before = claim_loop.jobs_done
+        while self._waits_for_tasks and any(run.task_rules is not None for run in executor.running.values()):
+            self._deadline = time.monotonic() + self._timeout_s
+            await asyncio.sleep(_TASK_POLL_S)
+        await self._wait_while(lambda: bool(executor.running))
+        finished = claim_loop.jobs_done - finished_before
+        interrupted = set(executor.running)
+        if interrupted:
+            executor.interrupt(recycled=self._recycled)
+            # The parent kills at its own, later deadline; give cancelled handlers a moment to clean up.
+            self._deadline = time.monotonic() + _CUT_GRACE_S
+            await self._wait_while(lambda: bool(executor.running))
+        claim_loop.close()
+        try:
+            async with asyncio.timeout(self.left_s + _LAST_STORE_S):
+                await claiming
+                if not executor.running and not claim_loop.unstored_runs():
+                    await session.close()  # otherwise the parent queues the jobs on the scoreboard again
+        except (TimeoutError, DatabaseUnavailable) as error:
+            logger.warning(
+                "drain.unstored",
+                slot=self._number,
+                results=claim_loop.unstored,
+                reason=first_line(error) or "the deadline passed",
+                did="left these jobs to the parent" if not self._orphaned else "left these jobs to another supervisor",
+            )
+            interrupted |= claim_loop.unstored_runs()
+        return Drained(finished, claim_loop.released, len(interrupted))
+
+    def log_cut(self, executor: Executor) -> None:
+        """Log the jobs that still run as the process exits.
+
+        Without a parent, the session stays open until its lease expires. Closing it now would let other workers start
+        these jobs while nothing guarantees that this process has exited.
+        """
+        logger.warning(
+            "drain.cut",
+            slot=self._number,
+            job_ids=sorted({job_id for job_id, _ in executor.running})[:20],
+            did="interrupted them; they are requeued when their lease expires"
+            if self._orphaned
+            else "interrupted them; they are requeued without using an attempt",
+            remedy="raise SUPERVISOR_DRAIN_TIMEOUT_S, and the platform's grace period above it",
+        )
+
+    async def _wait_while(self, busy: Callable[[], bool]) -> None:
+        """Wait until *busy* returns false or the deadline passes. The deadline may change meanwhile."""
+        while busy():
+            left = self.left_s
+            if left <= 0:
+                return
+            # Polling is cheap, and up to 10 ms late. An event would have to be set wherever a run can end.
+            self._deadline_moved.clear()
+            try:
+                async with asyncio.timeout(min(left, 0.01)):
+                    await self._deadline_moved.wait()
+            except TimeoutError:
+                continue
+
+
+async def quietly(closing: Coroutine[None, None, None]) -> None:
+    """Await *closing*, and only log a failure: all results are stored, so a broken connection does no harm."""
+    try:
+        await closing
+    except (Exception, asyncio.CancelledError) as error:
+        logger.info("connection.not_closed", reason=repr(error))

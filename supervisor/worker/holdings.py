@@ -1,0 +1,119 @@
+"""The jobs that a worker holds, and how many more it has room for.
+
+    claim --> backlog (claimed, not started) --> running (each call uses one slot)
+
+Always true: a job whose handler has `max_crashes=0` does not wait in the backlog (prefetch_guard.py), and a worker
+claims no job that its recycling limits would not let it start.
+
+Elsewhere: moving jobs from the backlog to a slot (executor.py); the arithmetic of claim sizes (claim_size.py).
+"""
+
+import asyncio
+import time
+from collections import Counter, deque
+from collections.abc import Callable, Set
+
+from supervisor.model.claims import Guard
+from supervisor.worker.claim_size import Capacity
+from supervisor.worker.prefetch_guard import PrefetchGuard
+from supervisor.worker.recycling import WorkerLimits
+from supervisor.worker.run import Run, RunKey
+
+
+class Holdings:
+    """The state that the claim loop reads and the executor changes. `Executor` describes the arguments."""
+
+    def __init__(
+        self,
+        *,
+        slots: int,
+        prefetch: int | None,
+        lease_until: Callable[[], float],
+        guard: PrefetchGuard | None,
+        limits: WorkerLimits | None,
+    ) -> None:
+        self._capacity = Capacity(slots, prefetch)
+        self._guard = guard
+        self._worker_limits = limits
+        self._lease_until = lease_until
+        self._awaits_lease = False
+        self._backlog: deque[Run] = deque()
+        self._limited: Set[str] = frozenset()  # queues with a limit, as of the last claim
+        self.running: dict[RunKey, Run] = {}
+        self._sharing_slots = 0  # running jobs that use no slot of their own, because they joined a batch
+        self._alone = False
+        self._stopped = False
+        self._resumes: asyncio.TimerHandle | None = None  # set while starts are paused for lack of threads or memory
+
+    @property
+    def waiting(self) -> int:
+        """How many jobs wait in the backlog."""
+        return len(self._backlog)
+
+    def room(self) -> int:
+        """How many jobs to claim now: enough to fill the slots and the backlog, or 0 if the backlog is not low yet."""
+        if self._is_paused():
+            return 0
+        running = len(self.running)
+        room = self._capacity.room(running - self._sharing_slots, len(self._backlog), running)
+        return room if self._guard is None and self._worker_limits is None else self._restricted(room)
+
+    def refill_at(self) -> int:
+        """The backlog size above which there is no `room`."""
+        return self._capacity.refill_at()
+
+    def _restricted(self, room: int) -> int:
+        if self._worker_limits is not None:
+            room = max(0, min(room, self._worker_limits.starts_left - len(self._backlog)))
+        if self._guard is None:
+            return room
+        if time.monotonic() >= self._lease_until():  # a guarded job would have to wait for the renewal
+            self._awaits_lease = True
+            return 0
+        return min(room, self._startable() + self._guard.prefetch)
+
+    def _startable(self) -> int:
+        """How many newly claimed jobs could start immediately, regardless of their kinds."""
+        return max(0, self._capacity.slots - self.slots_used - len(self._backlog))
+
+    def guard(self, limit: int) -> Guard | None:
+        """The guard that a claim of *limit* jobs needs, if any."""
+        if self._guard is None or limit <= (startable := self._startable()):
+            return None
+        return Guard(self._guard.kinds, startable)
+
+    @property
+    def slots_used(self) -> int:
+        """How many slots are taken."""
+        return len(self.running) - self._sharing_slots
+
+    def limited_room(self) -> int:
+        """How many jobs to claim now from queues with a limit."""
+        waiting = sum(run.job.queue in self._limited for run in self._backlog) if self._limited else 0
+        return self._capacity.limited_room(self.slots_used, waiting)
+
+    @property
+    def slots(self) -> int:
+        """The maximum number of concurrent jobs."""
+        return self._capacity.slots
+
+    def held_by_queue(self) -> Counter[str]:
+        """How many jobs of each queue run or wait here."""
+        return Counter(run.job.queue for run in (*self.running.values(), *self._backlog))
+
+    def free_slots(self) -> int:
+        """How many newly claimed jobs could start immediately."""
+        return self._capacity.free(self.slots_used, len(self._backlog))
+
+    def held(self) -> list[Run]:
+        """All runs whose handlers have not returned, started or not."""
+        return [*self.running.values(), *self._backlog]
+
+    def _is_paused(self) -> bool:
+        return self._alone or self._stopped or self._resumes is not None
+
+    def empty_backlog(self) -> list[Run]:
+        """Empty the backlog and return its runs; the caller must release them."""
+        runs = list(self._backlog)
+        self._backlog.clear()
+        return runs

@@ -1,0 +1,55 @@
+"""Publishes a worker's state: on its scoreboard for the parent, and in its gauges for Prometheus."""
+
+import errno
+from collections.abc import Callable, Mapping
+
+from supervisor.db.connections.handler_pools import HandlerPools
+from supervisor.metrics import metrics
+from supervisor.runtime.platform.this_process import resident_bytes
+from supervisor.wire.scoreboard import Scoreboard
+from supervisor.worker.claim_loop import ClaimLoop
+from supervisor.worker.executor import Executor
+
+
+class Vitals:
+    """The published state of one worker. *on_spent* is called with the reason if the process has to be replaced."""
+
+    def __init__(
+        self,
+        board: Scoreboard,
+        executor: Executor,
+        claim_loop: ClaimLoop,
+        pools: HandlerPools,
+        on_spent: Callable[[str], None],
+    ) -> None:
+        self._board = board
+        self._executor = executor
+        self._claim_loop = claim_loop
+        self._pools = pools
+        self._on_spent = on_spent
+        self._shown: object = None
+
+    def tick(self) -> None:
+        """Write a heartbeat and the progress to the scoreboard, and update the gauges."""
+        self._board.tick()
+        self.show_progress()
+        if (gauges := (self._executor.slots, self._executor.slots_used, self._pools.stats())) != self._shown:
+            _set_gauges(*gauges)
+            self._shown = gauges
+
+    def show_progress(self) -> None:
+        """Write the number of running and ended jobs and the memory to the scoreboard."""
+        self._board.set_header(running=len(self._executor.running), ended=self._claim_loop.jobs_done)
+        try:
+            self._board.set_header(rss=resident_bytes())
+        except OSError as error:
+            if error.errno == errno.EMFILE:
+                self._on_spent("no file descriptors are left: handlers leak them")
+
+
+def _set_gauges(slots: int, slots_busy: int, connections: Mapping[str, int]) -> None:
+    numbers = metrics()
+    numbers.slots.set(slots)
+    numbers.slots_busy.set(slots_busy)
+    for state, count in connections.items():
+        numbers.pool_connections.labels(state).set(count)
