@@ -165,13 +165,13 @@ groups:
           description: 'The task is failing, or the database cannot keep up with it. As a result, tables grow or jobs stay blocked.'
           runbook: docs/operations.md#supervisorupkeeplate
       - alert: SupervisorItemSetAside
-        expr: sum by (job, database) (increase(supervisor_upkeep_set_aside_total[20m])) > 0
-        for: 25m
+        expr: max by (job, database, item) (max_over_time(supervisor_set_aside_seconds[5m])) >= 900
+        for: 10m
         labels:
           severity: warning
         annotations:
-          summary: '{{ with $labels.database }}{{ . }}: {{ end }}Maintenance keeps failing on a job or a key.'
-          description: 'Maintenance skips that job or key and continues with the rest. The upkeep.set_aside log event identifies it and gives the error.'
+          summary: '{{ with $labels.database }}{{ . }}: {{ end }}Maintenance keeps failing on {{ $labels.item }}.'
+          description: 'Maintenance skips that job or key and continues with the rest. The upkeep.set_aside log event gives the error.'
           runbook: docs/operations.md#supervisoritemsetaside
       - alert: SupervisorJobsInterrupted
         expr: >-

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
     from supervisor.control.handler_steps import HandlerStep
     from supervisor.db.queries.gates import JobGate
     from supervisor.db.queries.messages import Mailbox
+    from supervisor.db.queries.set_aside import ItemAside
     from supervisor.model.forecast import Forecast
 
 
@@ -101,6 +102,7 @@ def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: 
     from supervisor.control.describe import describe
     from supervisor.control.handler_steps import steps_of
     from supervisor.db.queries import gates as gates_sql
+    from supervisor.db.queries import set_aside as set_aside_sql
     from supervisor.features.forecast import queries as forecast_sql
     from supervisor.features.needs import queries as needs_sql
 
@@ -112,14 +114,16 @@ def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: 
         gate = gates_sql.of_job(conn, db.schema, job_id)
         will_run = forecast_sql.forecast_of(conn, db.schema, job_id) if job.is_unfinished else None
         row["need"] = needs_sql.of_job(conn, db.schema, job_id) if job.is_unfinished else None
+        aside = set_aside_sql.of_job(conn, db.schema, row, (step["signal"] for step in steps if step["signal"]))
     if decrypt:
         _decrypt(row, steps, mailbox)
     if as_json:
-        outlook = {"gate": gate and gate._asdict(), "forecast": will_run and will_run._asdict()}
+        outlook: dict[str, Any] = {"gate": gate and gate._asdict(), "forecast": will_run and will_run._asdict()}
+        outlook["set_aside"] = [one._asdict() for one in aside]
         messages = {"messages": [_document(one._asdict()) for one in mailbox.first], "messages_all": mailbox.total}
         output.print_json({**row, **outlook, "steps": [_document(step) for step in steps], **messages})
         return
-    _show(output.console(), row, gate, steps_of({**row, "steps": steps}), will_run)
+    _show(output.console(), row, gate, steps_of({**row, "steps": steps}), will_run, aside)
     if mailbox.total:
         output.console().print(_messages(mailbox))
 
@@ -210,7 +214,12 @@ _TIMES = ("created_at", "run_at", "start_by", "started_at", "finish_by", "finish
 
 
 def _show(
-    out: Console, row: dict[str, Any], gate: JobGate | None, steps: list[HandlerStep], will_run: Forecast | None
+    out: Console,
+    row: dict[str, Any],
+    gate: JobGate | None,
+    steps: list[HandlerStep],
+    will_run: Forecast | None,
+    aside: list[ItemAside],
 ) -> None:
     from rich.table import Table
     from rich.text import Text
@@ -241,6 +250,9 @@ def _show(
     for step in steps:
         if step.waits:
             grid.add_row("waits for", output.cell(step.text))
+    for one in aside:
+        why = "maintenance has failed on it, and the log event upkeep.set_aside has the error"
+        grid.add_row("set aside", output.cell(f"{one.words}: {why}", "yellow"))
     if gate is not None and gate.holds:
         behind = f"{output.count(gate.behind or 0)} {'job waits' if gate.behind == 1 else 'jobs wait'} behind it"
         held = f"held by this dead job, {behind}: supervisor jobs retry or release-order {row['id']}"

@@ -92,6 +92,7 @@ CHECKS: Final[tuple[Check, ...]] = (
     Check("parents", Prerequisite.SCHEMA, gates.parents),
     Check("follow-ups", Prerequisite.SCHEMA, follow_ups.blocking),
     Check("gates", Prerequisite.SCHEMA, gates.odd),
+    Check("set-aside", Prerequisite.SCHEMA, gates.set_aside),
     Check("schedules", Prerequisite.SCHEMA, schedules.schedules),
     Check("outbox", Prerequisite.SCHEMA, outbox.outbox),
     Check("debezium", Prerequisite.SCHEMA, replication.debezium),

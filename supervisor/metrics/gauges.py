@@ -76,6 +76,12 @@ _OF_DATABASE: Final = (
         ("kind",),
     ),
     (
+        "set_aside_seconds",
+        "Length of the current pause of each job or key that maintenance has failed on and skips, such as `rate api` "
+        "or `job 7`. It grows from 5 to 900 with each failure. Only the ten longest pauses are listed.",
+        ("item",),
+    ),
+    (
         "workers_wanted",
         "Number of workers that the queue needs to keep its running jobs going and to start its due jobs within "
         "SUPERVISOR_TARGET_AGE_S. Absent unless that setting is set.",

@@ -12,6 +12,7 @@
     calm.py      after the last fault: waits as long as jobs keep ending; what those wait for that do not
     checker.py   compares jobs, effects, attempts, crashes and leases afterwards: the verdict
     report.py    what was done, how much was checked, the worst delays
+    evidence.py  the logs and the dump that a run leaves in build/chaos if it is not clean
 
 The seed decides which fault comes when and how hard. What the machine makes of it differs from run to
 run; a run that fails prints its seed, its faults and the rows in question.

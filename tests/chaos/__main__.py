@@ -22,7 +22,7 @@ def main() -> int:
         "--aged", type=float, metavar="SHARE", help="begin with this share of a year's jobs; 1 takes 12 GB of memory"
     )
     words.add_argument("--pg", default="18")
-    words.add_argument("--logs", type=Path, help="where the services' logs go if the verdict is not clean")
+    words.add_argument("--logs", type=Path, help="also write the logs of a run that is not clean to this file")
     words.add_argument("--json", action="store_true")
     asked = words.parse_args()
     seed = asked.seed if asked.seed is not None else random.SystemRandom().randrange(10**6)

@@ -9,6 +9,7 @@ from bench.tools.ageing import Size
 from tests.chaos import calm, faults
 from tests.chaos.aged import take_out
 from tests.chaos.checker import check
+from tests.chaos.evidence import KEPT, keep
 from tests.chaos.load import Enqueuer, recent_jobs
 from tests.chaos.programs import Programs
 from tests.chaos.report import Report, delays
@@ -30,19 +31,22 @@ def run(
     version: str = "18",
     pause_s: float = 1.5,
     logs: Path | None = None,
+    keep_in: Path = KEPT,
     least_kinds: int = 0,
     least_jobs: int = 0,
     aged: Size | None = None,
 ) -> Report:
-    """Run chaos for *seconds*, wait for calm, and judge; the services' logs go to *logs* if the verdict is bad.
+    """Run chaos for *seconds*, wait for calm, and judge.
 
+    A run that is not clean, or that raises, leaves its logs and a dump of its database in a new folder of *keep_in*.
+    The supervisors' logs of a run that is not clean also go to *logs*.
     On a slow machine the run goes on until it has had *least_kinds* of faults and *least_jobs*.
     """
     proc.adopt_orphans()
     rng = random.Random(seed)
     names = set(only.split(",")) if only else set(faults.FAULTS)
     servers = Servers()
-    world = None
+    world, clean = None, False
     try:
         world = World(servers.get(version), nodes=2, processes=2, concurrency=4, lease_s=3.0, aged=aged)
         missing = faults.missing(world)
@@ -89,14 +93,18 @@ def run(
         verdict.covered["sleeps of all, after which no living worker may have lost its lease"] = world.sleeps
         verdict.covered["stops during lost answers, after which nothing may run"] = world.stops
         late = delays(world.db, world.began_at)
-        services = world.close()
+        services, clean = world.close(), verdict.clean
         tail = "" if verdict.clean else "\n".join(service.tail(60) for service in services[-2:])
         if not verdict.clean and logs:
             logs.write_text("\n".join(service.tail(1_000_000) for service in services))
         return Report(seed, verdict, calmed, late, world.record, missing, tail)
     finally:
-        if world is not None:
-            world.abandon()
-        servers.close()
-        if world is not None and world.disk is not None:
-            world.disk.close()
+        try:
+            if world is not None:
+                world.abandon()
+                if not clean:
+                    print(f"chaos: the logs and a dump are in {keep(world, keep_in, seed)}", file=sys.stderr)
+        finally:
+            servers.close()
+            if world is not None and world.disk is not None:
+                world.disk.close()

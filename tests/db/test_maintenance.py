@@ -98,6 +98,43 @@ async def test_a_job_that_cannot_be_admitted_is_set_aside_and_not_lost(db, waits
         await wait_until_async(lambda: not parked(db), 30)
 
 
+def blame(db):
+    """Do what a supervisor does after a check of one timer has failed. Return how many items it blamed."""
+    return db.value("select count(*) from supervisor.set_note_aside('-infinity')")
+
+
+def pauses(db):
+    return [pause.total_seconds() for (pause,) in db.rows("select pause from supervisor.set_aside")]
+
+
+def end_pauses(db):
+    db.execute("update supervisor.set_aside set until = now()")
+
+
+def test_failures_during_its_pause_are_not_blamed_on_a_key(db):
+    """While the server's lock table was full, each failure multiplied the pause: 15 minutes after two seconds."""
+    gated(db.connect(), order="k")
+    assert [blame(db) for _ in range(6)] == [1, 0, 0, 0, 0, 0]
+    db.execute("select supervisor.put_aside(chore, item) from supervisor.set_aside")  # a second supervisor, at once
+    assert pauses(db) == [5]
+
+
+def test_a_pause_grows_with_each_failure_after_it_and_starts_anew_after_a_success(db):
+    conn, seen = db.connect(), []
+    first = gated(conn, order="k")
+    for _ in range(6):
+        blame(db)
+        seen += pauses(db)
+        end_pauses(db)
+    assert seen == [5, 20, 80, 320, 900, 900]
+
+    look(conn)
+    assert at_gate(db, first) is None
+    gated(conn, order="k")
+
+    assert (blame(db), pauses(db)) == (1, [5])
+
+
 async def test_a_chore_is_late_until_it_has_caught_up_and_does_not_shrink_in_vain(db):
     def late_s():
         [found] = metrics().upkeep_late.collect()

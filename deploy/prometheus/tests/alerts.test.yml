@@ -1077,22 +1077,22 @@ tests:
   - name: SupervisorItemSetAside fires
     interval: 1m
     input_series:
-      - series: 'supervisor_upkeep_set_aside_total{job="s",instance="a"}'
-        values: '0+1x60'
+      - series: 'supervisor_set_aside_seconds{job="s",instance="a",item="rate api"}'
+        values: '20 80 320x5 900x53'
     alert_rule_test:
       - eval_time: 45m
         alertname: SupervisorItemSetAside
         exp_alerts:
-          - exp_labels: {job: s, severity: warning}
+          - exp_labels: {job: s, item: rate api, severity: warning}
             exp_annotations:
-              summary: 'Maintenance keeps failing on a job or a key.'
-              description: 'Maintenance skips that job or key and continues with the rest. The upkeep.set_aside log event identifies it and gives the error.'
+              summary: 'Maintenance keeps failing on rate api.'
+              description: 'Maintenance skips that job or key and continues with the rest. The upkeep.set_aside log event gives the error.'
               runbook: 'docs/operations.md#supervisoritemsetaside'
   - name: SupervisorItemSetAside is silent
     interval: 1m
     input_series:
-      - series: 'supervisor_upkeep_set_aside_total{job="s",instance="a"}'
-        values: '0x10 1x50'
+      - series: 'supervisor_set_aside_seconds{job="s",instance="a",item="rate api"}'
+        values: '_x35 20 80 320x5 _x15'
     alert_rule_test:
       - eval_time: 45m
         alertname: SupervisorItemSetAside

@@ -25,6 +25,7 @@ from supervisor.db.connections.link import answered, connect, first_line, servic
 from supervisor.db.connections.listener import leads_elsewhere, listen, self_test_payload, unlisten
 from supervisor.db.queries import citus as citus_sql
 from supervisor.db.queries import database_health as health_sql
+from supervisor.db.queries import set_aside as set_aside_sql
 from supervisor.db.queries import stuck as stuck_sql
 from supervisor.db.queries.status import ParentRow
 from supervisor.db.schema import expected_release, naming
@@ -378,6 +379,10 @@ class Asker:
     async def stuck_jobs(self) -> list[stuck_sql.StuckJob]:
         """The running jobs that seem to be stuck."""
         return stuck_sql.among(await self._rows("silent_jobs", **stuck_sql.PARAMETERS))
+
+    async def items_set_aside(self) -> list[set_aside_sql.ItemAside]:
+        """The jobs and keys that maintenance skips."""
+        return set_aside_sql.among(await self._rows("items_set_aside"))
 
     async def _per_lane(self, limit: int) -> int:
         """*limit*, or less if there are many lanes."""

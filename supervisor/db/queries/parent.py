@@ -15,7 +15,7 @@ from psycopg.errors import Diagnostic
 
 from supervisor.db.arrays import numbers, quoted, texts
 from supervisor.db.fetch import execute, rows, value
-from supervisor.db.schema.constants import GATES, OTHER_NOTES, STEP_TIMER_PREFIXES
+from supervisor.db.queries.set_aside import timer_name
 from supervisor.db.schema.migrate import Installed
 from supervisor.model.claims import Lane, Mark
 
@@ -332,12 +332,9 @@ async def pass_gates(conn: AsyncConnection, schema: str, *, since: float, most: 
 
 
 async def set_note_aside(conn: AsyncConnection, schema: str, *, since: float) -> str | None:
-    """Set aside the timer that `pass_gates` would process first. Return a description, or None if none is due."""
+    """Set aside the timer that `pass_gates` would process first. Return its name, or None if there is none to blame."""
     for gate, key in await rows(conn, schema, "set_note_aside", since=since):
-        [name] = (name for name, number in (GATES | OTHER_NOTES).items() if number == gate)
-        if name == "step":
-            return f"{'signal' if key.startswith(STEP_TIMER_PREFIXES['signal']) else 'job'} {key[2:]}"
-        return f"job {key.partition(':')[0]}" if name in ("parents", "start", "turn") else f"{name} {key}"
+        return timer_name(gate, key)
     return None
 
 

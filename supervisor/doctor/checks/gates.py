@@ -121,6 +121,23 @@ async def odd(context: Context) -> Iterable[Verdict]:
     return verdicts or [ok("no job is blocked without a reason (checked on a sample)")]
 
 
+async def set_aside(context: Context) -> Iterable[Verdict]:
+    """Finds jobs and keys that maintenance has failed on, and skips for up to 15 minutes."""
+    found = [one for one in await context.db.items_set_aside() if one.left_s]
+    if not found:
+        return [ok("maintenance has set no job or key aside")]
+    named = ", ".join(one._replace(name=_key(one.name)).words for one in found[:_NAMES])
+    more = f" and {count(len(found) - _NAMES)} more" if len(found) > _NAMES else ""
+    effect = "Their jobs do not start meanwhile" if any(one.blocks for one in found) else "They are not deleted yet"
+    return [
+        warning(
+            f"maintenance has failed on these jobs or keys, and has set them aside: {named}{more}. {effect}",
+            "fix the error that the log event upkeep.set_aside gives. Then "
+            f"`update {identifier(context.schema)}.set_aside set until = now()` ends the pauses",
+        )
+    ]
+
+
 def _key(text: str) -> str:
     return text if len(text) <= _KEY else text[: _KEY - 1] + "…"
 

@@ -7,7 +7,7 @@ Elsewhere: the queries (db/queries/database_health.py); the gauges' definitions 
 (outbox/outbox_metrics.py).
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from datetime import datetime
 from typing import Final
 
@@ -15,6 +15,7 @@ from supervisor.db.queries.database_health import HolderKind, SnapshotHolder, Ta
 from supervisor.db.queries.depths import Depths
 from supervisor.db.queries.failures import Failure
 from supervisor.db.queries.gates import Gates
+from supervisor.db.queries.set_aside import ItemAside
 from supervisor.db.queries.stuck import StuckJob
 from supervisor.metrics import OTHER, bounded_label, known_labels, learned_label
 from supervisor.metrics.gauges import Values
@@ -22,6 +23,7 @@ from supervisor.metrics.gauges import Values
 _STATUSES: Final = ("due", "scheduled", "waiting", "running", "dead")
 _OWNERS: Final = ("supervisor", "session", "standby", "prepared")
 _NEW_S: Final = 3600.0
+_MOST_SET_ASIDE: Final = 10
 _MOST_INDEXES: Final = 50  # ten are ours, and users may add some
 
 
@@ -74,6 +76,11 @@ def of_stuck(stuck: Iterable[StuckJob]) -> Values:
     for one in stuck:
         jobs[bounded_label("kind", one.kind),] += 1
     return {"stuck_jobs": jobs}
+
+
+def of_set_aside(items: Sequence[ItemAside]) -> Values:
+    """Return the gauge of the jobs and keys that maintenance skips. *items* begins with the longest pauses."""
+    return {"set_aside_seconds": {(one.name,): one.pause_s for one in reversed(items[:_MOST_SET_ASIDE])}}
 
 
 def of_failures(failures: Iterable[Failure], now: datetime) -> Values:

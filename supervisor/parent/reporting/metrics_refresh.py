@@ -25,6 +25,7 @@ from typing import Final, TypeVar
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import backlog as backlog_sql
 from supervisor.db.queries import database_health as health_sql
+from supervisor.db.queries import set_aside as set_aside_sql
 from supervisor.db.queries import stuck as stuck_sql
 from supervisor.db.queries.depths import Depths
 from supervisor.db.queries.figures import DEPTHS, FAILURES, GATES, OUTBOX, SharedFigure
@@ -37,6 +38,7 @@ from supervisor.parent.reporting.database_metrics import (
     of_failures,
     of_gates,
     of_queues,
+    of_set_aside,
     of_stuck,
     of_tables,
 )
@@ -158,6 +160,7 @@ class MetricsRefresh:
         stuck = await self._link.call(lambda conn: stuck_sql.stuck_jobs_async(conn, self._schema))
         now = datetime.fromtimestamp(found.server_now, UTC)
         values = {**of_tables(found), **of_gates(waiting), **of_failures(failures, now), **of_stuck(stuck)}
+        values |= of_set_aside(await self._link.call(lambda conn: set_aside_sql.items(conn, self._schema)))
         self._put("tables", values, self._every * _TABLES_EVERY, age_s)
         self._tables_due = self._now() + self._every * (_TABLES_EVERY - 0.5)
         oldest = found.oldest

@@ -82,7 +82,11 @@ begin
             returning n.gate, n.key, n.gate || ' ' || n.key = any (v_aside) as aside),
         put_off as (
             {core.add_timer_at(v_now + interval '5 seconds', a.gate, a.key)}
-              from (select distinct g.gate, g.key from gone g where g.aside) a)
+              from (select distinct g.gate, g.key from gone g where g.aside) a),
+        recovered as (  -- rolled back if the item fails again
+            update {schema}.set_aside a set pause = interval '0'
+             where a.chore = 'gates' and a.pause > interval '0'
+               and a.item in (select g.gate || ' ' || g.key from gone g where not g.aside))
         select array_agg(g.gate), array_agg(g.key) into v_gates, v_timer_keys from gone g where not g.aside;
     end if;
     {seam.timer_due()}
@@ -116,14 +120,15 @@ $fn$;
 
 -- set_note_aside: make pass_notes skip its first timer. For a signal, skip only one job, so that the others still wake.
 --
--- Returns  the gate and the key of the timer; no row if none is due.
+-- Returns  the gate and the key of the timer; no row if none is due, or if it is set aside already. Then pass_notes
+--          has only tried to postpone it, so the failure has another cause.
 create or replace function {schema}.set_note_aside(p_from timestamptz) returns table (gate smallint, key text)
 language plpgsql {pinned_joins} as $fn$
 declare
     v_aside constant text[] := {schema}.items_aside('gates');
 begin
     select n.gate, n.key into gate, key from {schema}.gate_note n where n.at >= p_from and n.at <= now() order by n.at, n.id limit 1;
-    if not found then
+    if not found or gate || ' ' || key = any (v_aside) then
         return;
     end if;
     {seam.timer_failed(v_aside)}

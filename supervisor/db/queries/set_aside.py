@@ -1,0 +1,70 @@
+"""Names the jobs and keys that maintenance skips for a while, because it has failed on them.
+
+The log, `jobs show`, the doctor and the metrics all use these names.
+
+Elsewhere: when an item is set aside (db/chores.py), and for how long (schema/functions/044_set_aside.sql).
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import Any, Final, NamedTuple
+
+from psycopg import AsyncConnection, Connection
+
+from supervisor.db.fetch import FetchedRow, rows, rows_sync
+from supervisor.db.schema.constants import GATES, OTHER_NOTES, STEP_TIMER_PREFIXES
+from supervisor.runtime.formatting import length
+
+_TIMER_TYPES: Final = {number: name for name, number in (GATES | OTHER_NOTES).items()}
+_KEY_COLUMNS: Final = {"order": "ordering_key", "concurrency": "concurrency_key", "rate": "rate_key"}
+
+
+class ItemAside(NamedTuple):
+    """A job or key that is set aside.
+
+    Attributes:
+        name: Its name, such as "job 7" or "rate api".
+        blocks: Whether jobs wait because of it. Otherwise it is a dead job that could not be deleted.
+        pause_s: The length of its current pause.
+        left_s: The rest of that pause. 0: it is about to be tried again.
+    """
+
+    name: str
+    blocks: bool
+    pause_s: float
+    left_s: float
+
+    @property
+    def words(self) -> str:
+        """Its name and when it is tried again."""
+        return f"{self.name} (next attempt {f'in {length(self.left_s)}' if self.left_s else 'now'})"
+
+
+def timer_name(gate: int, key: str) -> str:
+    """The name of the job, key, signal or dependency that a timer checks."""
+    name = _TIMER_TYPES[gate]
+    if name == "step":
+        return f"{'signal' if key.startswith(STEP_TIMER_PREFIXES['signal']) else 'job'} {key[2:]}"
+    return f"job {key.partition(':')[0]}" if name in ("parents", "start", "turn") else f"{name} {key}"
+
+
+def among(found: Iterable[FetchedRow]) -> list[ItemAside]:
+    """Turn the rows of the statement items_set_aside into items."""
+    items = []
+    for chore, item, pause_s, left_s in found:
+        gate, _, key = item.partition(" ")
+        name = timer_name(int(gate), key) if chore == "gates" else f"job {item}"
+        items.append(ItemAside(name, chore == "gates", pause_s, left_s))
+    return items
+
+
+async def items(conn: AsyncConnection, schema: str) -> list[ItemAside]:
+    """The items that are set aside, those with the longest pause first."""
+    return among(await rows(conn, schema, "items_set_aside"))
+
+
+def of_job(conn: Connection, schema: str, job: Mapping[str, Any], signals: Iterable[str]) -> list[ItemAside]:
+    """The items that hold back *job*, a row of the view `jobs`, which waits for *signals*."""
+    names = {f"job {job['id']}", f"need {job['need']}", *(f"signal {one}" for one in signals)}
+    if (gate := job["waits_for"]) in _KEY_COLUMNS:
+        names.add(f"{gate} {job[_KEY_COLUMNS[gate]]}")
+    return [one for one in among(rows_sync(conn, schema, "items_set_aside")) if one.name in names]
