@@ -5,7 +5,7 @@ The variable TEST_RELEASED_PLAN names a JSON file with these keys:
     functions     the ids of the test functions to run
     done          the ids of cases that need not run again
     one_version   whether to leave out the cases on other versions of PostgreSQL than 18
-    old_package   the directory of the release's own package, if databases are to be upgraded from it
+    old_package   the directory of the release's own package, which creates the databases
     results       the file to which each case's result is appended
     broken        the file to which the name of each test file is appended that cannot be collected
 """
@@ -35,10 +35,10 @@ def function_of(case: str) -> str:
 
 
 def prepare(conninfo: str) -> None:
-    """Let the release itself create the schema, if this run is on upgraded databases. The fixture migrates next."""
-    if place := _plan()["old_package"]:
-        env = os.environ | {"SUPERVISOR_DATABASE_URL": conninfo, "PYTHONPATH": place}
-        subprocess.run([sys.executable, "-m", "supervisor", "migrate"], cwd=place, env=env, check=True)
+    """Let the release itself create the schema. The fixture migrates next."""
+    place = _plan()["old_package"]
+    env = os.environ | {"SUPERVISOR_DATABASE_URL": conninfo, "PYTHONPATH": place}
+    subprocess.run([sys.executable, "-m", "supervisor", "migrate"], cwd=place, env=env, check=True)
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -49,8 +49,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         parameters = item.callspec.params if hasattr(item, "callspec") else {}
         if _plan()["one_version"] and parameters.get("pg_version", "18") != "18":
             return False
-        if _plan()["old_package"] and "servers" not in item.fixturenames:
-            return False  # without a database, the run on new databases is the same
+        item.user_properties.append(("upgraded", "db" in item.fixturenames))
         return function_of(item.nodeid) in functions and item.nodeid not in done
 
     items[:] = filter(is_planned, items)
@@ -75,4 +74,6 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
     outcome = "error" if worst.failed and worst.when == "setup" else worst.outcome
     result = {"id": report.nodeid, "outcome": outcome, "seconds": round(sum(one.duration for one in phases), 1)}
     with Path(_plan()["results"]).open("a") as file:
-        print(json.dumps(result | {"details": "" if worst.passed else details}), file=file)
+        print(
+            json.dumps(result | dict(report.user_properties) | {"details": "" if worst.passed else details}), file=file
+        )

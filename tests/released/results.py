@@ -1,18 +1,19 @@
 """The results of a release's tests, and what they mean. Each mode has a file with a line of JSON for each case.
 
-upgraded   the release has created the database, and this code has migrated it
-new        this code has created the database, or the test needs none
-setting    like `new`, with SUPERVISOR_AS_RELEASE, as docs/upgrades.md advises. Only for cases that fail without it
+upgraded   the release has created the test's database, and this code has migrated it
+setting    the same with SUPERVISOR_AS_RELEASE, which docs/upgrades.md advises for code without a database and for new
+           databases. Only for cases that fail without it, and it excuses none that has used the upgraded database
 """
 
 import json
 from collections.abc import Collection
 from pathlib import Path
+from typing import Any
 
 from tests.released.exceptions import expected_failures, matches
 from tests.released.plugin import function_of
 
-MODES = ("upgraded", "new", "setting")
+MODES = ("upgraded", "setting")
 
 
 class Results:
@@ -27,27 +28,24 @@ class Results:
 
     def cases(self, mode: str, *outcomes: str) -> set[str]:
         """The ids of the cases whose last outcome in *mode* is one of *outcomes*."""
-        last = dict(self._history(mode))
+        last = {result["id"]: result["outcome"] for result in self._history(mode)}
         return {case for case, outcome in last.items() if outcome in outcomes}
 
-    def unexpected(self, mode: str) -> set[str]:
-        """The cases that have failed in *mode* although exceptions.py does not list them, or whose fixtures have."""
-        failed = {case for case in self.cases(mode, "failed") if not any(matches(one, case) for one in self._expected)}
-        return failed | self.cases(mode, "error")
+    def unexpected(self) -> set[str]:
+        """The cases that have failed although exceptions.py does not list them, or whose fixtures have."""
+        failed = self.cases("upgraded", "failed")
+        listed = {case for case in failed if any(matches(one, case) for one in self._expected)}
+        return (failed - listed) | self.cases("upgraded", "error")
 
-    def open_failures(self, mode: str) -> set[str]:
+    def open_failures(self) -> set[str]:
         """Those of the unexpected failures that the setting does not explain."""
-        return self.unexpected(mode) - (self.cases("setting", "passed") if mode == "new" else set())
+        upgraded = {result["id"] for result in self._history("setting") if result["upgraded"]}
+        return self.unexpected() - (self.cases("setting", "passed") - upgraded)
 
-    def settled(self, mode: str) -> set[str]:
-        """The cases that need not run again in *mode*."""
-        return self.cases(mode, "passed", "failed") - self.open_failures(mode)
-
-    def unsteady(self, mode: str) -> set[str]:
-        """The cases that have passed in *mode* after they had failed."""
-        return {case for case, outcome in self._history(mode) if outcome in ("failed", "error")} & self.cases(
-            mode, "passed"
-        )
+    def unsteady(self) -> set[str]:
+        """The cases that have passed after they had failed."""
+        failed = {result["id"] for result in self._history("upgraded") if result["outcome"] in ("failed", "error")}
+        return failed & self.cases("upgraded", "passed")
 
     def functions_run(self) -> set[str]:
         """The test functions of which at least one case was not skipped."""
@@ -63,6 +61,6 @@ class Results:
             and not any(matches(entry, case) for case in not_passed)
         ]
 
-    def _history(self, mode: str) -> list[tuple[str, str]]:
+    def _history(self, mode: str) -> list[dict[str, Any]]:
         lines = self.file(mode).read_text().splitlines() if self.file(mode).exists() else []
-        return [(result["id"], result["outcome"]) for result in map(json.loads, lines)]
+        return list(map(json.loads, lines))

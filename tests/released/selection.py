@@ -6,10 +6,16 @@ import tarfile
 from dataclasses import dataclass
 from io import BytesIO
 
+from tests.released import rewordings
 from tests.released.exceptions import EDITS, INTERNAL, NOT_RUN, expected_failures, of_release
 from tests.released.names import ROOT
 from tests.released.usage import Suite
+from tests.upgrade.releases import COMMITS
 
+RELEASES = [*COMMITS][:-3:-1]
+"""The releases whose suites are run, the last one first."""
+SWITCHED = {"0.4.0": ("celery", "prepare ")}
+"""The release behaves differently from the next one (supervisor/compatibility.py) in files that have these words."""
 LEAST_SHARE = 0.9
 """The share of the test functions without internal code that must run."""
 
@@ -23,10 +29,18 @@ class Selection:
     to_run: list[str]
     internal: dict[str, str]
     not_run: dict[str, str]
+    fingerprints: dict[str, str]
 
     @property
     def public_count(self) -> int:
         return len(self.to_run) + len(self.not_run)
+
+    def covered_by(self, fingerprints: set[str]) -> set[str]:
+        """The tests that need not run, because a later suite with these *fingerprints* has them in the same form."""
+        words = SWITCHED.get(self.release, ())
+        switched = {path for path, text in self.sources.items() if any(one in (path + text).lower() for one in words)}
+        same = (test for test in self.to_run if self.fingerprints[test] in fingerprints)
+        return {test for test in same if test.partition("::")[0] not in switched}
 
     def wrong_entries(self) -> list[str]:
         """The entries of exceptions.py that the release's source does not confirm."""
@@ -50,12 +64,14 @@ def select(release: str, commit: str) -> Selection:
     archive = subprocess.run(["git", "archive", commit, "tests"], cwd=ROOT, stdout=subprocess.PIPE, check=True).stdout
     with tarfile.open(fileobj=BytesIO(archive)) as files:
         sources = {one.name: files.extractfile(one).read().decode() for one in files if one.name.endswith(".py")}
-    found, places = Selection(release, sources, [], {}, {}), of_release(release, NOT_RUN)
     gc.disable()  # collections among a million syntax nodes would take half of the time
     try:
-        uses_by_test = Suite(sources).internal_uses()
+        new_wording = rewordings.listed()
+        suite = Suite({path: rewordings.reworded(text, new_wording) for path, text in sources.items()})
+        uses_by_test, fingerprints = suite.internal_uses(), suite.fingerprints()
     finally:
         gc.enable()
+    found, places = Selection(release, sources, [], {}, {}, fingerprints), of_release(release, NOT_RUN)
     for test, uses in uses_by_test.items():
         if uses:
             found.internal[test] = f"it {uses[0]}"
@@ -64,3 +80,9 @@ def select(release: str, commit: str) -> Selection:
         else:
             found.to_run.append(test)
     return found
+
+
+def of_this_tree() -> set[str]:
+    """The fingerprints of today's test functions."""
+    sources = {str(file.relative_to(ROOT)): file.read_text() for file in (ROOT / "tests").rglob("*.py")}
+    return set(Suite(sources).fingerprints().values())

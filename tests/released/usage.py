@@ -5,6 +5,7 @@ counts as one test function.
 """
 
 import ast
+import hashlib
 import re
 from collections import defaultdict
 from collections.abc import Iterator, Mapping
@@ -81,6 +82,21 @@ class Suite:
             module = _module_name(path)
             for name, node in self._modules[module].tests.items():
                 found[f"{path}::{name}"] = sorted(self._reachable([(module, node)]))
+        return found
+
+    def fingerprints(self) -> dict[str, str]:
+        """For each test function by its id, a hash of its code and of the definitions in its file that it uses."""
+        found = {}
+        for path in self._files:
+            module = self._modules[_module_name(path)]
+            for name, node in module.tests.items():
+                nodes = [node]
+                for one in nodes:
+                    used = (part.id if isinstance(part, ast.Name) else getattr(part, "arg", "") for part in _nodes(one))
+                    nodes += [
+                        it for word in dict.fromkeys(used) for it in module.definitions.get(word, ()) if it not in nodes
+                    ]
+                found[f"{path}::{name}"] = hashlib.sha256("".join(map(ast.dump, nodes)).encode()).hexdigest()
         return found
 
     def _reachable(self, pending: list[tuple[str, ast.AST]]) -> set[str]:

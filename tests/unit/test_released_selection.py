@@ -59,43 +59,66 @@ def test_internal_imports_follow_their_names_and_public_ones_do_not():
     ]
 
 
+def test_a_test_keeps_its_fingerprint_unless_it_changes_or_something_of_its_file_that_it_uses():
+    def fingerprints(source, path="tests/old/test_it.py"):
+        return {test.partition("::")[2]: one for test, one in Suite({path: source}).fingerprints().items()}
+
+    before = fingerprints(FILE)
+    edited = FILE.replace("return Backoff()", "return Backoff(1)").replace("assert ENCRYPTED", "assert not ENCRYPTED")
+
+    assert fingerprints(f"# moved\n{FILE}", "tests/new/test_other.py") == before
+    assert {name for name, one in fingerprints(edited).items() if one != before[name]} == {
+        "test_constant",
+        "test_fixture",
+    }
+
+
+def test_a_later_suite_covers_the_same_test_unless_a_switch_may_change_its_result():
+    sources = {"tests/test_a.py": "", "tests/test_b.py": "", "tests/test_c.py": "from celery import Celery"}
+    prints = {f"{path}::test_it": path for path in sources}
+    selection = Selection("0.4.0", sources, to_run=list(prints), internal={}, not_run={}, fingerprints=prints)
+    assert selection.covered_by({"tests/test_a.py", "tests/test_c.py"}) == {"tests/test_a.py::test_it"}
+
+
+LISTED = "tests/doctor/test_command.py::test_the_page_names_every_check"
+UNLISTED = "tests/doctor/test_command.py::test_other[pg18]"
+
+
 def test_entries_that_the_source_does_not_confirm_are_reported():
-    wrong = Selection("0.3.0", sources={}, to_run=[], internal={}, not_run={}).wrong_entries()
-    assert "tests/e2e/test_cli.py::test_version_completion matches no test that is run" in wrong
+    wrong = Selection("0.5.0", sources={}, to_run=[], internal={}, not_run={}, fingerprints={}).wrong_entries()
+    assert f"{LISTED} matches no test that is run" in wrong
     assert "tests/unit/test_circles.py does not contain 'grimp'" in wrong
-    assert any(line.startswith("tests/process/test_logs.py does not contain") for line in wrong)
+    assert any(line.startswith("tests/db/test_schema_script.py does not contain") for line in wrong)
 
 
-LISTED, UNLISTED = "tests/e2e/test_cli.py::test_version_completion", "tests/e2e/test_cli.py::test_other[pg18]"
-
-
-def results_of(directory, case, **outcomes):
-    results = Results("0.3.0", directory)
+def results_of(directory, case, *, uses_db=False, **outcomes):
+    results = Results("0.5.0", directory)
     for mode, history in outcomes.items():
-        results.file(mode).write_text("".join(json.dumps({"id": case, "outcome": one}) + "\n" for one in history))
+        lines = (json.dumps({"id": case, "outcome": one, "upgraded": uses_db}) + "\n" for one in history)
+        results.file(mode).write_text("".join(lines))
     return results
 
 
 @pytest.mark.parametrize(("outcome", "needless"), [("passed", [LISTED]), ("failed", []), ("skipped", [])])
 def test_an_entry_whose_test_passes_is_reported(tmp_path, outcome, needless):
-    results = results_of(tmp_path, LISTED, upgraded=["passed"], new=[outcome])
+    results = results_of(tmp_path, LISTED, upgraded=[outcome])
     assert results.needless_entries([LISTED]) == needless
-    assert not results.open_failures("new")
+    assert not results.open_failures()
 
 
 def test_an_entry_does_not_excuse_an_error_of_a_fixture(tmp_path):
-    assert results_of(tmp_path, LISTED, new=["error"]).open_failures("new") == {LISTED}
+    assert results_of(tmp_path, LISTED, upgraded=["error"]).open_failures() == {LISTED}
 
 
-def test_the_setting_explains_a_failure_only_on_a_new_database(tmp_path):
-    results = results_of(tmp_path, UNLISTED, upgraded=["failed"], new=["failed"], setting=["passed"])
-    assert (results.open_failures("upgraded"), results.settled("upgraded")) == ({UNLISTED}, set())
-    assert (results.open_failures("new"), results.settled("new")) == (set(), {UNLISTED})
+@pytest.mark.parametrize(("uses_db", "failures"), [(True, {UNLISTED}), (False, set())])
+def test_the_setting_does_not_excuse_a_failure_on_an_upgraded_database(tmp_path, uses_db, failures):
+    results = results_of(tmp_path, UNLISTED, uses_db=uses_db, upgraded=["failed"], setting=["passed"])
+    assert results.open_failures() == failures
 
 
 def test_a_case_that_passes_only_when_repeated_is_named(tmp_path):
-    results = results_of(tmp_path, UNLISTED, new=["failed", "passed"])
-    assert (results.open_failures("new"), results.unsteady("new")) == (set(), {UNLISTED})
+    results = results_of(tmp_path, UNLISTED, upgraded=["failed", "passed"])
+    assert (results.open_failures(), results.unsteady()) == (set(), {UNLISTED})
 
 
 def test_a_reworded_message_is_replaced_only_in_the_function_that_was_adapted():

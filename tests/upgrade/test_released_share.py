@@ -2,11 +2,14 @@
 
 import pytest
 
-from tests.released.selection import LEAST_SHARE, select
+from supervisor.compatibility import POINTS
+from tests.released.older import SWITCHES
+from tests.released.selection import LEAST_SHARE, RELEASES, select
+from tests.support.service import ROOT
 from tests.support.tools import require
 from tests.upgrade.releases import COMMITS
 
-*EARLIER, NEWEST = COMMITS
+NEWEST, *EARLIER = RELEASES
 
 
 @pytest.mark.parametrize("release", [NEWEST, *(pytest.param(one, marks=pytest.mark.release) for one in EARLIER)])
@@ -16,3 +19,9 @@ def test_the_selection_is_large_and_its_exceptions_match_the_source(release):
     assert selection.wrong_entries() == []
     assert len(selection.to_run) >= LEAST_SHARE * selection.public_count
     assert selection.public_count > len(selection.internal), "most tests count as internal"
+
+
+def test_each_compatibility_switch_has_its_test():
+    assert SWITCHES.keys() == POINTS.keys()
+    for file, _, function in (test.partition("::") for test in SWITCHES.values()):
+        assert f"def {function}(" in (ROOT / "tests" / file).read_text()

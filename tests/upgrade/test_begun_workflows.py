@@ -1,0 +1,54 @@
+"""The previous release begins random workflows, and this one finishes them. Each must do what it does in memory."""
+
+import pytest
+
+from supervisor.db.schema.migrate import migrate
+from tests.durable.programs.figures import Figures
+from tests.durable.programs.generate import generate
+from tests.durable.programs.handlers import VERSION
+from tests.durable.programs.judge import judge
+from tests.durable.programs.served import HANDLERS, Batch
+from tests.durable.programs.source import source
+from tests.durable.programs.vary import varied
+from tests.support.logins import OWNER
+from tests.support.service import ROOT, Service
+from tests.support.sizes import FULL
+from tests.upgrade.releases import previous
+
+PROGRAMS, SEED = 1000 if FULL else 40, 5
+BEGUN = "select count(*) from supervisor.job j where exists (select from supervisor.step s where s.job_id = j.id)"
+
+
+def supervisor_of(db, root, version):
+    settings = {"processes": 1, "concurrency": 10, "retry_base_s": 0.02, "retry_cap_s": 0.2}
+    return Service(db, handlers=HANDLERS, root=root, roles=OWNER, env={VERSION: version}, **settings)
+
+
+@pytest.mark.timeout(3000 if FULL else 400)
+def test_workflows_that_the_previous_release_has_begun_end_as_they_do_in_memory(blank_db, request):
+    db, old = blank_db, previous()
+    assert old.command(db, "migrate").returncode == 0
+    batch, conn = Batch(db), db.connect()
+    request.addfinalizer(batch.close)
+    unclaimed = "select count(*) from supervisor.job where claims = 0 and kind ~ '^program.(async|plain)'"
+
+    for number in range(PROGRAMS):
+        batch.add(conn, number, source(varied(generate(SEED, number), SEED, number)))
+    # The oldest jobs go first, so few get a second run. Nobody sends the signals and messages that they wait for.
+    with supervisor_of(db, old.root, "1") as service:
+        db.wait_for(unclaimed, 0, 1000 if FULL else 120)
+        assert service.stop() == 0, service.tail()
+    begun = db.value(BEGUN)
+
+    migrate(db.conninfo)
+    with supervisor_of(db, ROOT, "2") as service:
+        batch.finish(conn)
+        assert service.stop() == 0, service.tail()
+
+    figures = Figures()
+    for number, job in batch.observed(killed=lambda *_: set()).items():
+        figures.add(number, [judge(job)])
+    faults = "\n".join(verdict.text() for verdict in (figures.wrong | figures.refused).values())
+    assert (figures.programs, figures.good) == (PROGRAMS, True), f"{figures.text()}\n{faults}"
+    assert begun >= PROGRAMS // 3, "too few workflows were half finished at the upgrade"
+    print(f"{begun} were half finished\n{figures.text()}")
