@@ -69,6 +69,7 @@ class Job:
         run_at: When the job was due, by the database's clock.
         headers: The metadata that the producer stored with the payload.
         deadline: When this run's timeout expires, as a `time.monotonic()` value, or `None` if there is no timeout.
+            Waiting for a pooled connection extends the timeout, but does not change this value.
         token: A fencing token, which increases with each run of the job.
     """
 

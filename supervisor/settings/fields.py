@@ -33,6 +33,7 @@ from supervisor.settings.values import (
     parse_queues,
     parse_topics,
     read_names,
+    read_pool_size,
     read_retention,
     runtime_dir,
 )
@@ -41,6 +42,8 @@ from supervisor.settings.values import (
 PREFETCH: Final = 10
 #: The default maximum number of jobs that a worker claims in advance when its jobs are short.
 PREFETCH_SHORT: Final = 400
+#: The default size of a worker's pool for handlers, and its least size with `auto`.
+POOL_SIZE: Final = 2
 
 SecondsSetting = Annotated[float, Field(ge=0.01, le=366 * 86400, allow_inf_nan=False)]
 Patience = Annotated[float, Field(ge=0.1, le=24 * 86400, allow_inf_nan=False)]  # PostgreSQL's limits end at 24.8 days
@@ -143,12 +146,12 @@ class Fields(BaseSettings):
         validation_alias="SUPERVISOR_SCHEMA",
         pattern=r"^[a-z_][a-z0-9_]{0,47}$",
     )
-    pool_size: int = _setting(
-        "Size of each worker's connection pool for the transactions of handlers. A worker also opens up to three other "
-        "connections: for claiming jobs, for workflow steps and for log lines.",
-        2,
-        ge=1,
-        le=10,
+    pool_size: Annotated[int | Literal["auto"], BeforeValidator(read_pool_size)] = _setting(
+        "Size of each worker's connection pool for the transactions of handlers: 1 to 10, or `auto`. With `auto`, the "
+        "pool [grows up to the concurrency](operations.md#connections-for-transactions) while the server has "
+        "connections to spare. A worker also opens up to three other connections: for claiming jobs, for workflow "
+        "steps and for log lines.",
+        POOL_SIZE,
     )
     connect_timeout_s: Patience = _setting("Timeout for opening a database connection.", 5.0)
     statement_timeout_s: Patience = _setting("Timeout for each of the supervisor's own SQL statements.", 15.0)

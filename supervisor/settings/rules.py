@@ -37,7 +37,7 @@ from supervisor.settings.environment import (
     strangers,
     variable,
 )
-from supervisor.settings.fields import PREFETCH_SHORT, Fields
+from supervisor.settings.fields import POOL_SIZE, PREFETCH_SHORT, Fields
 from supervisor.settings.odd_lists import odd_lists
 from supervisor.settings.quoting import surrounded
 from supervisor.settings.values import is_loopback, read_port
@@ -274,6 +274,11 @@ class Settings(Fields):
         if not any(self.kept_s["done"].values()):
             return 0
         return 2 if self.keep_payload else 1
+
+    @property
+    def least_pool_size(self) -> int:
+        """The number of connections that a worker's pool for handlers may always open."""
+        return POOL_SIZE if self.pool_size == "auto" else self.pool_size
 
     @property
     def most_slots(self) -> int:

@@ -112,6 +112,19 @@ def read_retention(value: object) -> object:
     return tuple(found.items())
 
 
+def read_pool_size(value: object) -> object:
+    """A number from 1 to 10, or `auto`."""
+    word = str(value).strip().lower()
+    if word == "auto":
+        return word
+    try:
+        if (size := float(word)) in range(1, 11):
+            return int(size)
+    except ValueError:
+        raise ValueError("is not a number: write 1 to 10, or auto") from None
+    raise ValueError("must be a whole number from 1 to 10: for more connections, write auto")
+
+
 def read_port(value: object) -> object:
     word = str(value).strip().lower()
     if word.startswith("tcp://"):

@@ -28,6 +28,7 @@ from functools import cached_property, partial
 from typing import Any, Final
 
 from supervisor.client.inheriting import parent_headers
+from supervisor.db.connections.pool_limits import PoolExhausted
 from supervisor.errors import LeaseLost
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import Handler, Job
@@ -279,6 +280,8 @@ def judge(run: Run, error: BaseException) -> Outcome:
         # The run's transaction was rolled back. If the session has only moved, this worker still holds the job and
         # releases it. A LeaseLost for some other job, whose `Job` the handler kept, is an ordinary failure.
         return Outcome(JobEvent.INTERRUPTED, reason="lease_lost")
+    if isinstance(error, PoolExhausted) and error.by_others and run.job.attempt < run.job.max_attempts:
+        return Outcome(JobEvent.SNOOZED, None, 0.0)  # the job would be repeated anyway, and is not at fault
     if run.calls is None:
         return reclassify(run, _by_class(run, Outcome.from_exception(error), error), error)
     return _of_durable(run, error)

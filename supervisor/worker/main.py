@@ -26,6 +26,7 @@ from typing import Final
 from supervisor import metrics
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.connections.link import Link, first_line
+from supervisor.db.queries import worker as worker_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.model.claims import Lane, Mark, mark_at
 from supervisor.model.handler import Handler
@@ -133,10 +134,13 @@ class Worker:
         pools = HandlerPools(
             config.database_url,
             name="pg-supervisor handler",
-            size=settings.pool_size,
+            size=settings.least_pool_size,
             timeout_s=30.0,
             connect_timeout_s=settings.connect_timeout_s,
         )
+        if settings.pool_size == "auto":
+            read_limits = partial(worker_sql.connection_limits, schema=settings.schema_)
+            pools.size_automatically(lambda: self._executor.slots, partial(link.call, read_limits))
         weights = {queue.name: queue.weight for queue in settings.queues}
         self._marks = LaneMarks(weights, random.Random(), ageing_s=settings.ageing_s, workers=settings.processes)
         self._session = Session(

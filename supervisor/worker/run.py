@@ -82,11 +82,13 @@ class Run:
         "ended_in_step",
         "ends_on",
         "entry",
+        "excused_s",
         "finished",
         "finishing",
         "handled",
         "handler",
         "inner",
+        "is_excused",
         "job",
         "key",
         "leaves",
@@ -139,6 +141,10 @@ class Run:
         """When its timeout or its progress_timeout passes, whichever is first (monotonic)."""
         self.renewal: Renewal | None = None
         """How progress reports extend the deadline, or None if they do not."""
+        self.excused_s = 0.0
+        """How far waits for connections have extended its timeout."""
+        self.is_excused = False
+        """Whether it is waiting for a connection. Its deadline is then provisional, and may move earlier again."""
         self.started = 0.0
         self.ended = 0.0
         self.outcome: Outcome | None = None
@@ -328,7 +334,7 @@ class Run:
     def at_deadline(self, loop: asyncio.AbstractEventLoop, then: Callable[..., object], *args: object) -> None:
         """Set the timer to call *then* at the deadline, following the deadline if progress moves it."""
         awaited = self.deadline
-        if self.renewal is not None and self.renewal.paused:
+        if self.is_excused or (self.renewal is not None and self.renewal.paused):
             awaited = min(awaited, time.monotonic() + _PAUSED_CHECK_S)
 
         def reached() -> None:

@@ -1,7 +1,8 @@
-"""Manages the timeouts that change while a job runs: those of its steps, and its `progress_timeout`.
+"""Manages the timeouts that change while a job runs: its own, its `progress_timeout`, and those of its steps.
 
     job.progress()           --> the run's deadline is extended, unless it has passed
     waiting for the worker   --> the time does not count towards `progress_timeout`
+    waiting for a connection --> nor towards `timeout`, up to ten times its length in all
     a step's timeout         --> async: cancelled; synchronous: sees `job.cancelled` (durable/calls/step.py)
     kill_after later         --> if the function is still running, the parent kills the worker
 
@@ -24,6 +25,8 @@ from supervisor.worker.run import Run
 
 _LONGEST_PAUSE_S: Final = 60.0
 """Pauses are capped, so that a worker is still killed if a handler blocks its event loop during one."""
+_MOST_EXCUSED: Final = 10
+"""How many times its `timeout` a run may wait for connections. By default, up to nine jobs can be ahead of it."""
 
 
 @dataclass(slots=True)
@@ -31,6 +34,15 @@ class _Pause:
     """A paused `progress_timeout`: the seconds that remain on it, and the number of waits in progress."""
 
     left_s: float
+    waits: int = 0
+
+
+@dataclass(slots=True)
+class _Excuse:
+    """A paused `timeout`: since when, how far it was provisionally extended, and the number of waits in progress."""
+
+    since: float
+    granted_s: float
     waits: int = 0
 
 
@@ -42,6 +54,7 @@ class RunTimeouts:
         self._kill_after_s = kill_after_s
         self._open: dict[Run, list[float]] = {}
         self._pauses: dict[Run, _Pause] = {}
+        self._excuses: dict[Run, _Excuse] = {}
         self._lock = threading.Lock()
 
     @contextmanager
@@ -91,6 +104,39 @@ class RunTimeouts:
                     del self._pauses[run]
                     self._allow(run, pause.left_s)
 
+    @contextmanager
+    def waiting_for_connection(self, member: Run) -> Iterator[None]:
+        """Suspend `timeout` and `progress_timeout` in a block in which *member*, or its batch, gets a connection."""
+        run = _first_of_call(member)
+        with self._lock:
+            if (excuse := self._excuses.get(run)) is None:
+                now = time.monotonic()
+                excuse = self._excuses[run] = _Excuse(now, _excusable_s(run, now))
+                self._move_timeout(run, excuse.granted_s, is_provisional=True)
+            excuse.waits += 1
+        try:
+            with self.paused(run):
+                yield
+        finally:
+            with self._lock:
+                excuse.waits -= 1
+                if not excuse.waits:
+                    del self._excuses[run]
+                    waited_s = min(excuse.granted_s, time.monotonic() - excuse.since)
+                    run.excused_s += waited_s
+                    self._move_timeout(run, waited_s - excuse.granted_s, is_provisional=False)
+
+    def _move_timeout(self, first: Run, seconds: float, *, is_provisional: bool) -> None:
+        for run in first.together or (first,):
+            run.is_excused = is_provisional
+            if run.renewal is None:
+                run.deadline += seconds
+            else:
+                latest = run.renewal.latest + seconds
+                run.deadline = latest if run.deadline == run.renewal.latest else min(run.deadline, latest)
+                run.renewal = run.renewal._replace(latest=latest)
+            self._tell(run)
+
     def _allow(self, member: Run, seconds: float) -> None:
         """Set the progress deadline of *member* and its batch to *seconds* from now, or from the end of a pause."""
         now, pause = time.monotonic(), self._pauses.get(_first_of_call(member))
@@ -116,6 +162,15 @@ class RunTimeouts:
         first, own = min([run.deadline, *self._open.get(run, ())]), run.handler.own_kill_after
         kill_at = first + (self._kill_after_s if own is None else own)
         self._board.set_deadline(run.entry, 0 if kill_at == math.inf else to_ns(kill_at))
+
+
+def _excusable_s(run: Run, now: float) -> float:
+    """For how long the `timeout` of *run* may be suspended from *now* on."""
+    latest = run.deadline if run.renewal is None else run.renewal.latest
+    if run.stop_reason is not None or now >= run.deadline or latest == math.inf:
+        return 0.0
+    timeout = latest - run.started - run.excused_s
+    return max(0.0, min(_LONGEST_PAUSE_S, _MOST_EXCUSED * timeout - run.excused_s))
 
 
 def _first_of_call(run: Run) -> Run:

@@ -5,13 +5,15 @@
     any of these in a step   the handler's writes, and the completion of the step
 
 Always true: if the run has lost its lease, the final statement detects it, and everything is rolled back (LeaseLost).
-Waits for a connection or a statement end at the run's deadline, so the process need not be killed.
+Waits for a connection or a statement end at the run's deadline, so the process need not be killed. A wait for one of
+the worker's connections extends that deadline (timeouts.py).
 
 Elsewhere: the pools (db/connections/handler_pools.py); steps (durable/calls/transaction.py).
 """
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import (
@@ -20,6 +22,7 @@ from contextlib import (
     ExitStack,
     asynccontextmanager,
     contextmanager,
+    nullcontext,
 )
 from dataclasses import dataclass, field, replace
 from types import TracebackType
@@ -28,6 +31,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 from supervisor.adapters.psycopg import async_transaction
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.connections.lasting import explain_failure
+from supervisor.db.connections.pool_limits import PoolExhausted
 from supervisor.db.queries.last_statement import LastStatement, commits_too, send_last, send_last_sync
 from supervisor.db.queries.run_ends import Cost, finishing, note_spent, note_spent_sync
 from supervisor.errors import LeaseLost
@@ -93,7 +97,7 @@ class Transactions:
         keep: How much the history keeps of done jobs.
         session: Returns the worker's current session.
         step_ended: Called when a transactional step finishes, with its run, its kind, and "done" or "failed".
-        limits: Pauses the `progress_timeout` of a run while it waits for a connection.
+        limits: Pauses the timeouts of a run while it waits for a connection.
     """
 
     pools: Connections
@@ -129,13 +133,23 @@ class HandlerTransaction:
     async def __aenter__(self) -> Any:
         pools = self._transactions.pools
         self._block = pools.connection(self._run) if isinstance(pools, HandlerPools) else _in_block(pools)
-        if self._run.renewal is None:
-            self._conn = await self._block.__aenter__()
-        else:
-            with self._transactions.limits.paused(self._run):
+        try:
+            if self._run.deadline == math.inf:
                 self._conn = await self._block.__aenter__()
+            else:
+                with self._waiting():
+                    self._conn = await self._block.__aenter__()
+        except PoolExhausted as error:
+            error.by_others = self._run.conn is None
+            raise
         self._run.use_connection(self._conn)
         return self._conn
+
+    def _waiting(self) -> AbstractContextManager[None]:
+        of = self._transactions
+        if self._run.deadline == math.inf or not isinstance(of.pools, HandlerPools):
+            return nullcontext()
+        return of.limits.waiting_for_connection(self._run)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -169,12 +183,14 @@ class HandlerTransaction:
         try:
             run, pools = self._run, self._transactions.pools
             if isinstance(pools, HandlerPools):
-                with self._transactions.limits.paused(run):
+                with self._waiting():
                     self._conn = self._stack.enter_context(pools.sync_connection(run.deadline, run.use_connection, run))
             else:
                 self._conn = self._stack.enter_context(pools.sync_connection(run.deadline, run.use_connection))
                 self._stack.enter_context(self._conn.transaction())
-        except BaseException:
+        except BaseException as error:
+            if isinstance(error, PoolExhausted):
+                error.by_others = self._run.conn is None
             if time.monotonic() >= self._run.deadline:
                 self._run.stop("timeout")  # the event loop's own timer is about to do the same
             self._stack.close()

@@ -42,7 +42,7 @@ async def test_connections_of_the_service_have_the_level_that_it_needs(strict: D
     try:
         async with pools.connection() as lent:
             assert await (await lent.execute(SHOW)).fetchone() == ("read committed",)
-        with pools.sync_pool().connection() as sync:
+        with pools.sync_connection(float("inf"), lambda _: None) as sync:
             assert sync.execute(SHOW).fetchone() == ("read committed",)
     finally:
         await pools.close()

@@ -11,7 +11,7 @@ from psycopg.rows import dict_row
 from psycopg.types.string import TextLoader
 from psycopg_pool import PoolTimeout
 
-from supervisor.db.connections import async_pool, lent_connection
+from supervisor.db.connections import lent_connection, pool_limits
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.db.queries.last_statement import LastStatement, send_last
 from supervisor.db.queries.run_ends import finishing
@@ -300,8 +300,8 @@ async def test_a_handler_may_borrow_in_an_event_loop_of_its_own(db: Database) ->
 
 
 async def test_waits_and_idle_connections_end_in_time(db: Database, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(async_pool, "_LOOK_S", 0.01)
-    monkeypatch.setattr(async_pool, "MAX_IDLE_S", 0.0)
+    monkeypatch.setattr(pool_limits, "LOOK_S", 0.01)
+    monkeypatch.setattr(pool_limits, "MAX_IDLE_S", 0.0)
     pools = HandlerPools(db.conninfo, name="t", size=1, timeout_s=30, connect_timeout_s=30)
     async with pools.connection():
         monkeypatch.setattr(pools, "_timeout_s", 0.01)

@@ -46,7 +46,8 @@ async def worker(conninfo: str, **settings: Any) -> AsyncIterator[Inside]:
     given = Settings(**{"concurrency": 4, "prefetch": 0, "statement_timeout_s": 5.0, **settings})
     board = Scoreboard.create(1024)
     link = Link(conninfo, name="inside", statement_timeout_s=given.statement_timeout_s, connect_timeout_s=5.0)
-    pools = HandlerPools(conninfo, name="inside handler", size=given.pool_size, timeout_s=30.0, connect_timeout_s=5.0)
+    size = given.least_pool_size
+    pools = HandlerPools(conninfo, name="inside handler", size=size, timeout_s=30.0, connect_timeout_s=5.0)
     session = Session(link, given.schema_, parent=0, name="inside/0", lease_s=given.lease_s, board=board)
     counts = RunMetrics(metrics(), board)
     marks = LaneMarks({"*": 1}, random.Random(1), ageing_s=given.ageing_s)

@@ -2,7 +2,7 @@
 
 They are separate from the worker's own connection, so that handlers can never delay the storing of results.
 
-    async handler --connection()--> async pool    handler in a thread --sync_connection()--> sync pool
+    async handler --connection()--> async pool    handler in a thread --sync_connection()--> thread pool
 
 Async and sync handlers have a pool each. Connections are opened when handlers ask for them.
 
@@ -11,28 +11,27 @@ to its pool even if the job is cancelled. After an outage the pools recover as s
 retry twice a second indefinitely. A pool's background tasks outlive the job that opened the pool, and do not inherit
 its context variables.
 
-Elsewhere: the start and the end of a loan (lent_connection.py); the async pool (async_pool.py); what a handler does
-with a connection (worker/transactions.py).
+Elsewhere: the start and the end of a loan (lent_connection.py); the pools (async_pool.py, thread_pool.py); their
+sizes (pool_limits.py, pool_sizer.py); what a handler does with a connection (worker/transactions.py).
 """
 
 import asyncio
-import contextvars
 import logging
-import math
-import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager
 from typing import Final
 
 import psycopg
-from psycopg_pool import ConnectionPool, PoolTimeout
-from psycopg_pool import pool as threaded
+from psycopg_pool import PoolTimeout
 
-from supervisor.db.connections.async_pool import AGAIN_S, MAX_IDLE_S, NAME, AsyncPool
+from supervisor.db.connections.async_pool import AsyncPool
 from supervisor.db.connections.lasting import Borrower
 from supervisor.db.connections.lent_connection import AsyncLentConnection, LentConnection, is_rollback
 from supervisor.db.connections.link import answered, service_conninfo
+from supervisor.db.connections.pool_limits import NAME, Waiter
+from supervisor.db.connections.pool_sizer import ConnectionLimit, PoolSizer
+from supervisor.db.connections.thread_pool import ThreadPool
 from supervisor.errors import DatabaseUnavailable
 from supervisor.patches import connection_twin, sql_text, statement_hook
 from supervisor.runtime.log_throttle import LogThrottle
@@ -56,13 +55,6 @@ class _OnceASecond(logging.Filter):
 logging.getLogger("psycopg.pool").addFilter(_OnceASecond())
 
 
-class _SyncPool(ConnectionPool[LentConnection]):
-    """A pool that reconnects at a constant interval. psycopg's pool backs off exponentially, up to minutes."""
-
-    def schedule_task(self, task: threaded.MaintenanceTask, delay: float) -> None:
-        super().schedule_task(task, min(delay, AGAIN_S) if isinstance(task, threaded.AddConnection) else delay)
-
-
 class _Loan:
     """The context manager for an async handler's loan."""
 
@@ -78,7 +70,7 @@ class _Loan:
         """Lend the first connection that works. After an outage all older connections are broken."""
         until = time.monotonic() + self._timeout_s
         while True:
-            conn = self._conn = await self._pool.take(until)
+            conn = self._conn = await self._pool.take(until, self._run)
             try:
                 return await conn.begin_loan(self._patience_s, self._run)
             except BaseException as error:
@@ -108,14 +100,19 @@ class HandlerPools:
 
     def __init__(self, conninfo: str, *, name: str, size: int, timeout_s: float, connect_timeout_s: float) -> None:
         self._conninfo = service_conninfo(conninfo, name, connect_timeout_s)
-        self._size = size
         self._timeout_s = timeout_s
         self._patience_s = connect_timeout_s
-        self._async = AsyncPool(self._connect, size)
-        self._sync: _SyncPool | None = None
-        self._lock = threading.Lock()
+        self._async = AsyncPool(self._connect, size, connect_timeout_s)
+        self._sync = ThreadPool(self._connect_sync, size)
+        self._sizer: PoolSizer | None = None
         for one in (connection_twin, sql_text, statement_hook):
             one.patch.apply()
+
+    def size_automatically(
+        self, most: Callable[[], int], read_limits: Callable[[], Awaitable[Sequence[ConnectionLimit]]]
+    ) -> None:
+        """Let each pool grow beyond its size while the server has connections to spare. See `PoolSizer`."""
+        self._sizer = PoolSizer((self._async, self._sync), most, read_limits)
 
     def connection(self, run: Borrower | None = None) -> AbstractAsyncContextManager[AsyncLentConnection]:
         """Lend a connection to the async handler of *run*."""
@@ -130,6 +127,15 @@ class HandlerPools:
             raise
         return conn
 
+    def _connect_sync(self) -> LentConnection:
+        conn = LentConnection.connect(self._conninfo)
+        try:
+            conn.configure()
+        except BaseException:
+            conn.pgconn.finish()
+            raise
+        return conn
+
     @contextmanager
     def sync_connection(
         self, deadline: float, lent: Callable[[LentConnection | None], None], run: Borrower | None = None
@@ -139,7 +145,7 @@ class HandlerPools:
         *lent* is called with the connection that the thread uses, so that other threads can close it. It is called with
         None when the thread no longer uses it.
         """
-        pool, now = self.sync_pool(), time.monotonic()
+        pool, now = self._sync, time.monotonic()
         if deadline <= now:
             raise PoolTimeout(
                 "the timeout has expired, so the handler cannot begin another transaction. "
@@ -147,7 +153,7 @@ class HandlerPools:
             )
         until = min(deadline, now + self._timeout_s)
         while True:
-            conn = pool.getconn(_left(until))
+            conn = pool.take(until, run)
             try:
                 lent(conn)
                 if (of_handler := _begun(conn, run)) is not None:
@@ -162,46 +168,24 @@ class HandlerPools:
                     return
             finally:
                 lent(None)  # before another thread can get the connection
-                if not conn.is_reusable:
-                    conn.close()  # so the pool replaces it
-                pool.putconn(conn)
-            time.sleep(_NEXT_S)
-
-    def sync_pool(self) -> ConnectionPool[LentConnection]:
-        """The pool from which `sync_connection` lends."""
-        with self._lock:
-            if self._sync is None:
-                self._sync = contextvars.Context().run(self._open_sync)
-            return self._sync
-
-    def _open_sync(self) -> _SyncPool:
-        return _SyncPool(
-            self._conninfo,
-            connection_class=LentConnection,
-            open=True,
-            configure=LentConnection.configure,
-            min_size=0,
-            max_size=self._size,
-            max_idle=MAX_IDLE_S,
-            reconnect_timeout=math.inf,
-            name=NAME,
-        )
+                pool.give_back(conn)
+            time.sleep(min(_NEXT_S, _left(until)))
 
     def stats(self) -> dict[str, int]:
         """Counts over both pools: open and idle connections, and callers that wait for one."""
-        opened, idle, waiting = self._async.stats()
-        of_sync = {} if self._sync is None else self._sync.get_stats()
-        return {
-            "open": opened + of_sync.get("pool_size", 0),
-            "idle": idle + of_sync.get("pool_available", 0),
-            "waiting": waiting + of_sync.get("requests_waiting", 0),
-        }
+        both = zip(("open", "idle", "waiting"), self._async.stats(), self._sync.stats(), strict=True)
+        return {state: of_async + of_sync for state, of_async, of_sync in both}
+
+    def waiters(self) -> list[Waiter]:
+        """The handlers that wait for others to return a connection."""
+        return self._async.waiters() + self._sync.waiters()
 
     async def close(self) -> None:
         """Close both pools."""
+        if self._sizer is not None:
+            self._sizer.close()
+        self._sync.close()
         await self._async.close()
-        if self._sync is not None:
-            await asyncio.to_thread(self._sync.close, 1.0)
 
 
 def _left(until: float) -> float:

@@ -76,7 +76,7 @@ class _Loans:
     waiters: Sized = ()
     """The handlers that wait for a connection of this one's pool."""
     begun_ahead = False
-    """Whether the next loan's transaction is already open. If so, the connection must be lent at once, or closed."""
+    """Whether the next loan's transaction is already open. If so, the connection must be lent at once, or roll back."""
 
     def _noting(self) -> PQGen[None]:
         """Record the initial state of the connection, which each loan restores."""
@@ -190,6 +190,9 @@ class _Loans:
             results = yield from self._asking(_BEGIN if self._is_reset else self._opening)
         if not _accepts_writes(results):
             raise DatabaseUnavailable("the server no longer accepts writes", unsure=False)
+
+    def _undoing(self) -> PQGen[None]:
+        yield from self._asking("rollback")
 
     def _resuming(self, run: Borrower | None) -> PQGen[_Results]:
         """Begin a loan in a session that still has state from earlier blocks (lasting.py)."""
@@ -343,6 +346,15 @@ class AsyncLentConnection(_Loans, AsyncServerConnection):
             finally:
                 limit.cancel()
         return self._lend(run)
+
+    async def undo_beginning(self, patience_s: float) -> None:
+        """Roll back the transaction that was begun ahead for a loan. Raises like `begin_loan`."""
+        self.begun_ahead = False
+        limit = asyncio.get_running_loop().call_later(patience_s, hang_up, self)
+        try:
+            await self._run(self._undoing())
+        finally:
+            limit.cancel()
 
     async def commit_after(self, last: Prepared, parameters: Mapping[str, object], schema: str) -> None:
         """Run *last*, and commit unless it fails. Parameters are sent as in `ServiceConnection.fetch`."""

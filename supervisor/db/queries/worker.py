@@ -15,6 +15,7 @@ from psycopg import AsyncConnection
 from pydantic_core import from_json
 
 from supervisor.db.arrays import numbers, quoted, raw_numbers, raw_quoted, row_places
+from supervisor.db.connections.pool_sizer import ConnectionLimit
 from supervisor.db.connections.service_connection import ServiceConnection, prepared
 from supervisor.db.fetch import rows
 from supervisor.model.claims import (
@@ -153,6 +154,11 @@ async def claim_one(
     return ClaimedJob(
         id_, token, kind, queue, priority, payload, headers, attempt, most, crashes, False, timeout, created, due, tid
     ), now  # fmt: skip
+
+
+async def connection_limits(conn: AsyncConnection, schema: str) -> list[ConnectionLimit]:
+    """The limits on connections that apply to this one, and how much of each is used."""
+    return [ConnectionLimit(*row) for row in await rows(conn, schema, "connection_limits")]
 
 
 async def put_back(

@@ -53,5 +53,25 @@ select id, claims, kind, queue, priority, payload, headers, attempts, max_attemp
   from {schema}.claim_one(%(session)s, %(id)s)
 
 
+-- connection_limits: how many connections the server, this database and this role allow, and how many are open.
+--
+-- Every role can see the database and the role of each session in pg_stat_activity.
+-- Returns  one row for each limit that is set: allowed, used, and the number of this queue's workers.
+with used as (
+    select count(*) as of_server,
+           count(*) filter (where a.datname = current_database()) as of_database,
+           count(*) filter (where a.usename = session_user) as of_role
+      from pg_catalog.pg_stat_activity a
+     where a.datname is not null)
+select l.allowed, l.used, (select count(*) from {schema}.session s where s.closed_at is null)
+  from used u, pg_catalog.pg_database d, pg_catalog.pg_roles r,
+       lateral (values (current_setting('max_connections')::integer
+                        - current_setting('superuser_reserved_connections')::integer
+                        - coalesce(current_setting('reserved_connections', true)::integer, 0), u.of_server),
+                       (d.datconnlimit, u.of_database),
+                       (r.rolconnlimit, u.of_role)) as l (allowed, used)
+ where d.datname = current_database() and r.rolname = session_user and l.allowed >= 0
+
+
 -- now: read the database's clock, in seconds since 1970.
 select extract(epoch from clock_timestamp())::float8

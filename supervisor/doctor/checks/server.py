@@ -148,8 +148,11 @@ async def connections(context: Context) -> Iterable[Verdict]:
     """Checks that the server allows as many connections as this service may open."""
     server, chosen = await context.server(), context.settings
     own = 3 if chosen.keep_log_days else 2  # for claims, steps and logs
-    needed = PARENT_CONNECTIONS + chosen.processes * (own + chosen.pool_size)
-    sum_ = f"{PARENT_CONNECTIONS} + {chosen.processes} workers x ({own} + SUPERVISOR_POOL_SIZE={chosen.pool_size})"
+    pool = chosen.least_pool_size
+    needed = PARENT_CONNECTIONS + chosen.processes * (own + pool)
+    sum_ = f"{PARENT_CONNECTIONS} + {chosen.processes} workers x ({own} + SUPERVISOR_POOL_SIZE={pool})"
+    if chosen.pool_size == "auto":
+        sum_ += f"; with auto, each pool grows to {chosen.concurrency} only while the server has connections to spare"
     if await context.pooled():
         return [ok(f"this supervisor opens up to {needed} connections ({sum_}), to a pooler")]
     limits = {

@@ -1,0 +1,74 @@
+"""What the two pools of handlers have in common: their limits, and the error for a wait that takes too long.
+
+Elsewhere: the pools (async_pool.py, thread_pool.py); changing the size (pool_sizer.py).
+"""
+
+import logging
+import time
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from psycopg_pool import PoolTimeout
+
+from supervisor.db.connections.lasting import Borrower
+from supervisor.runtime.clock import jitter
+
+NAME: Final = "handlers"
+AGAIN_S: Final = 0.5
+"""The pause after a failed attempt to connect."""
+LOOK_S: Final = 1.0
+"""The interval at which idle connections expire."""
+MAX_IDLE_S: Final = 60.0
+MAX_EXTRA_IDLE_S: Final = 10.0
+_MAX_AGE_S: Final = 3600.0
+
+_log = logging.getLogger("psycopg.pool")
+
+
+class PoolExhausted(PoolTimeout):
+    """All connections of a pool were in use for as long as a handler waited."""
+
+    by_others = False
+    """Whether the waiting job held none of them."""
+
+
+class Waiter(NamedTuple):
+    """A handler that has been waiting for a connection *since* a monotonic time."""
+
+    run: Borrower | None
+    since: float
+
+
+class PoolLimits:
+    """How many connections a pool may have, and for how long it keeps them."""
+
+    def __init__(self, size: int) -> None:
+        self.size = size
+        """The most connections that may be open now."""
+        self.least = size
+        """The configured size. Connections beyond it are closed sooner."""
+        self.on_full: Callable[[], None] | None = None
+        """Called, in any thread, when a handler has to wait and the pool may not open another connection."""
+
+    def has_expired(self, idle_s: float, opened: int) -> bool:
+        """Whether to close a connection that has been idle for *idle_s* seconds, if *opened* connections are open."""
+        return opened > self.size or idle_s >= (MAX_EXTRA_IDLE_S if opened > self.least else MAX_IDLE_S)
+
+    def timed_out(self, opened: int) -> PoolTimeout:
+        """The error for a handler that got no connection in time, if *opened* connections are open."""
+        if opened < self.size:
+            return PoolTimeout("no connection was available in time")
+        return PoolExhausted(
+            f"no connection was available in time, because handlers were using all {opened} of the worker's pool. "
+            "Keep transactions shorter, or raise SUPERVISOR_POOL_SIZE"
+        )
+
+
+def end_of_life() -> float:
+    """The monotonic time after which a connection that was just opened is replaced."""
+    return time.monotonic() + _MAX_AGE_S * jitter.uniform(0.95, 1.0)
+
+
+def warn_of_failure(error: Exception) -> None:
+    """Log a failed attempt to connect."""
+    _log.warning("error connecting in %r: %s", NAME, str(error) or type(error).__name__)

@@ -1,0 +1,165 @@
+"""The connection pool for handlers that run in threads.
+
+    take --> an idle connection, or wait in line <-- give_back, or a connection that was just opened
+
+psycopg's pool lends its connections in turn and closes one idle connection a minute, so it cannot shrink after a burst.
+
+Always true: no loan depends on the event loop, which a handler may have blocked. A separate thread opens connections,
+so a handler waits no longer than it has asked to.
+
+Elsewhere: what a loan is (handler_pools.py); the same for async handlers (async_pool.py).
+"""
+
+import asyncio
+import contextvars
+import threading
+import time
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+
+from supervisor.db.connections import pool_limits
+from supervisor.db.connections.lasting import Borrower
+from supervisor.db.connections.lent_connection import LentConnection
+from supervisor.db.connections.pool_limits import PoolLimits, Waiter
+
+
+@dataclass(slots=True, eq=False)
+class _Taker:
+    waiter: Waiter
+    served: threading.Lock = field(default_factory=threading.Lock)  # held until `conn` is set
+    conn: LentConnection | None = None
+
+
+class ThreadPool:
+    """A pool of at most *size* connections, opened on demand with *connect*. Create it on an event loop."""
+
+    def __init__(self, connect: Callable[[], LentConnection], size: int) -> None:
+        self.limits = PoolLimits(size)
+        self._connect = connect
+        self._loop = asyncio.get_running_loop()
+        self._lock = threading.Lock()
+        self._ends_at: dict[LentConnection, float] = {}  # when each open connection expires
+        self._idle: list[tuple[LentConnection, float]] = []  # (connection, idle since), most recent last
+        self._takers: deque[_Taker] = deque()
+        self._opening = False
+        self._looking = False
+        self._closed = False
+
+    def take(self, until: float, run: Borrower | None = None) -> LentConnection:
+        """Return a connection for *run*. It may have broken since its last loan.
+
+        Raises:
+            PoolTimeout: None was available by *until* (monotonic time).
+        """
+        with self._lock:
+            if self._idle:
+                return self._idle.pop()[0]
+            taker = _Taker(Waiter(run, time.monotonic()))
+            taker.served.acquire()
+            self._takers.append(taker)
+        try:
+            self.grow()
+            if self.limits.on_full is not None and len(self._ends_at) >= self.limits.size:
+                self.limits.on_full()
+            taker.served.acquire(timeout=max(0.0, until - time.monotonic()))
+        except BaseException:  # a signal handler can raise in the main thread
+            if (conn := self._leave_line(taker)) is not None:
+                self.give_back(conn)
+            raise
+        if (conn := taker.conn or self._leave_line(taker)) is None:
+            raise self.limits.timed_out(len(self._ends_at))
+        return conn
+
+    def _leave_line(self, taker: _Taker) -> LentConnection | None:
+        with self._lock:
+            if taker.conn is None:
+                self._takers.remove(taker)
+            return taker.conn
+
+    def give_back(self, conn: LentConnection) -> None:
+        """Take *conn* back. If it is broken or still in a transaction, it is closed and replaced."""
+        now = time.monotonic()
+        with self._lock:
+            is_surplus = self._closed or len(self._ends_at) > self.limits.size
+            if is_surplus or not conn.is_reusable or now > self._ends_at[conn]:
+                self._drop(conn)
+            elif self._takers:
+                taker = self._takers.popleft()
+                taker.conn = conn
+                taker.served.release()
+            else:
+                self._idle.append((conn, now))
+                if not self._looking:
+                    self._looking = True
+                    with suppress(RuntimeError):  # the event loop is closed: the process is about to exit
+                        self._loop.call_soon_threadsafe(self._look, context=contextvars.Context())
+        if self._takers:
+            self.grow()
+
+    def _is_short(self) -> bool:
+        return len(self._ends_at) < self.limits.size and not self._closed and bool(self._takers)
+
+    def grow(self) -> None:
+        """Open connections if handlers are waiting and the size allows it."""
+        with self._lock:
+            if self._opening or not self._is_short():
+                return
+            self._opening = True
+        try:
+            # The thread outlives the requesting job, so it must not inherit its context variables.
+            contextvars.Context().run(lambda: threading.Thread(target=self._open, name="pool", daemon=True).start())
+        except (RuntimeError, MemoryError) as error:  # the next loan or return tries again
+            self._opening = False
+            pool_limits.warn_of_failure(error)
+
+    def _open(self) -> None:
+        while True:
+            with self._lock:
+                if not self._is_short():
+                    self._opening = False
+                    break
+            try:
+                conn = self._connect()
+            except Exception as error:  # includes errors from resolving the connection string
+                pool_limits.warn_of_failure(error)
+                time.sleep(pool_limits.AGAIN_S)
+            else:
+                with self._lock:
+                    self._ends_at[conn] = pool_limits.end_of_life()
+                self.give_back(conn)
+        if self.limits.on_full is not None and self._takers:
+            self.limits.on_full()
+
+    def _drop(self, conn: LentConnection) -> None:
+        del self._ends_at[conn]
+        conn.pgconn.finish()
+
+    def _look(self) -> None:
+        """Expire idle connections."""
+        now = time.monotonic()
+        with self._lock:
+            while self._idle and self.limits.has_expired(now - self._idle[0][1], len(self._ends_at)):
+                self._drop(self._idle.pop(0)[0])
+            self._looking = bool(self._idle)
+            if self._looking:
+                self._loop.call_later(pool_limits.LOOK_S, self._look)
+
+    def stats(self) -> tuple[int, int, int]:
+        """How many connections are open and idle, and how many takers wait."""
+        return len(self._ends_at), len(self._idle), len(self._takers)
+
+    def waiters(self) -> list[Waiter]:
+        """The handlers that wait for others to return a connection, because the pool may not open another."""
+        if not self._takers:
+            return []
+        with self._lock:
+            return [taker.waiter for taker in self._takers] if len(self._ends_at) >= self.limits.size else []
+
+    def close(self) -> None:
+        """Close the idle connections now, and the others when they come back."""
+        with self._lock:
+            self._closed = True
+            while self._idle:
+                self._drop(self._idle.pop()[0])
