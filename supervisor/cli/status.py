@@ -160,6 +160,8 @@ def document(
                 "started_at": parent.started_at,
                 "listening": parent.detail.get("listening"),
                 "workers": parent.detail.get("workers", []),
+                "extra_workers": parent.detail.get("extra_workers", []),
+                "quarantined": parent.quarantined,
             }
             for parent in parents
         ],
@@ -247,6 +249,7 @@ def _show_parents(out: Console, parents: list[ParentRow]) -> None:
     for parent in parents:
         workers = parent.detail.get("workers", [])
         ready = sum(worker.get("state") == "ready" for worker in workers)
+        running = sum(int(worker.get("running", 0)) for worker in (*workers, *parent.detail.get("extra_workers", [])))
         table.add_row(
             output.cell(parent.name, "bold"),
             output.cell(parent.host),
@@ -255,10 +258,12 @@ def _show_parents(out: Console, parents: list[ParentRow]) -> None:
             output.ago(parent.started_at, suffix="") if parent.alive else "-",
             output.cell(parent.version),
             f"{ready}/{len(workers)} ready" if parent.alive else "-",
-            str(sum(int(worker.get("running", 0)) for worker in workers)) if parent.alive else "-",
+            str(running) if parent.alive else "-",
             ("notifications" if parent.detail.get("listening") else "polling") if parent.alive else "-",
         )
     out.print(table)
+    if kinds := sorted({kind for parent in parents for kind in parent.quarantined}):
+        out.print(output.cell(f"In quarantine, because they have had workers killed: {', '.join(kinds)}\n", "yellow"))
 
 
 def _show_dead(out: Console, latest: list[DeadJob]) -> None:

@@ -40,6 +40,7 @@ def fleet(conn: Conn, schema: str) -> list[dict[str, Any]]:
             "started_at": one.started_at,
             "listening": _listens(one.detail),
             "beat_problem": one.beat_problem and one.beat_problem[0],
+            "quarantined": one.quarantined,
             "workers": workers.pop(one.id, []),
         }
         for one in status_sql.parents(conn, schema)
@@ -58,6 +59,7 @@ def fleet(conn: Conn, schema: str) -> list[dict[str, Any]]:
                 "started_at": None,
                 "listening": False,
                 "beat_problem": None,
+                "quarantined": {},
                 "workers": orphans,
             }
         )
@@ -83,6 +85,7 @@ def _worker(row: WorkerRow, doing: dict[str, Any], names: dict[int, Named]) -> d
         "slot": doing["slot"],
         "pid": doing["pid"],
         "state": doing["state"],
+        "role": doing["role"],
         "running": max(doing["running"], len(doing["jobs"])),
         "claimed": doing["claimed"],
         "opened_at": row.opened_at,
@@ -112,6 +115,7 @@ def _checked(doing: Any) -> dict[str, Any]:
         "slot": doing.get("slot") if _number(doing.get("slot")) else None,
         "pid": doing.get("pid") if _number(doing.get("pid")) else None,
         "state": str(doing.get("state", "not reported yet")),
+        "role": str(doing.get("role", "regular")),
         "running": doing["running"] if _number(doing.get("running")) else len(jobs),
         "claimed": doing["claimed"] if _number(doing.get("claimed")) else 0,
         "jobs": jobs,

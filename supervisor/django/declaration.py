@@ -95,6 +95,8 @@ class TaskOptions(UsingOptions, total=False):
     replay: Literal["inferred", "strict"]
     version: int
     steps: bool
+    isolated: bool
+    max_memory_mb: int
 
 
 FOR_JOBS: Final = frozenset(UsingOptions.__annotations__)

@@ -111,6 +111,12 @@ class Metrics:
             "restarts_total", "Worker restarts, by the reason why the previous worker exited.", "reason"
         )
         self.workers = gauge("workers", "Workers by state: starting, ready, draining, killed.", "state")
+        self.extra_workers = gauge(
+            "extra_workers", "Temporary workers by role: quarantine, suspect, retired, isolated.", "role"
+        )
+        self.quarantined = gauge(
+            "quarantined", "1 while a kind is in quarantine, because it has had a worker killed.", "kind"
+        )
         self.slots = gauge("slots", "Number of jobs that can run at the same time.")
         self.slots_busy = gauge("slots_busy", "Number of jobs that are running.")
         self.pool_connections = gauge(

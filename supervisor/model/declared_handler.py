@@ -99,6 +99,8 @@ class Handler(BoundHandler[P]):
         compensations: The functions in `compensate`, by step name.
         aliases, queue, priority, max_attempts, max_crashes, unique_key, replay, version, steps, main_thread: The values
             that were passed to the decorator.
+        isolated: Whether each run gets a process of its own.
+        max_memory_mb: By how many MiB an isolated run may grow, or `None` for no limit.
     """
 
     kind: str
@@ -137,6 +139,8 @@ class Handler(BoundHandler[P]):
     steps: bool | None
     expects_steps: bool
     main_thread: bool
+    isolated: bool
+    max_memory_mb: int | None
     task_rules: TaskRules | None = None
     is_workflow = False
     keep_payload: bool | None = None
@@ -172,6 +176,8 @@ class Handler(BoundHandler[P]):
         steps: bool | None = None,
         main_thread: bool = False,
         progress_timeout: timedelta | float | None = None,
+        isolated: bool = False,
+        max_memory_mb: int | None = None,
     ) -> None:
         super().__init__(self, EnqueueOptions())
         self.fn = self.written = fn
@@ -196,6 +202,7 @@ class Handler(BoundHandler[P]):
             self.kill_after = _USUAL_KILL_AFTER_S if self.own_kill_after is None else self.own_kill_after
             self.unique_key = None if unique_key is None else check_key("unique_key", unique_key)
             self.version = None if version is None else check_int("version", version, 1, 2**31 - 1)
+            self.max_memory_mb = None if max_memory_mb is None else check_int("max_memory_mb", max_memory_mb, 1, 10**9)
             self.more = check_each(more)
             # A key requires its limits. Limits without a key are allowed, because each job may supply the key.
             own = combined(self.more, {"unique_key": unique_key})
@@ -223,6 +230,11 @@ class Handler(BoundHandler[P]):
             raise InvalidHandler(kind, f"steps must be True or False, not {steps!r}")
         if main_thread and self.is_async:
             raise InvalidHandler(kind, "main_thread is for synchronous handlers: an async def runs on the event loop")
+        if not isinstance(isolated, bool):
+            raise InvalidHandler(kind, f"isolated must be True or False, not {isolated!r}")
+        if max_memory_mb is not None and not isolated:
+            raise InvalidHandler(kind, "max_memory_mb limits the process of one run: add isolated=True")
+        self.isolated = isolated
         self.replay, self.steps, self.main_thread = replay, steps, bool(main_thread)
         self.expects_steps = batch is None and (self.signature.job_parameter is not None if steps is None else steps)
         self.arguments = arguments_of(fn, self.signature.defaults, self.signature.required)

@@ -115,6 +115,8 @@ class HandlerOptions(DeclaredOptions, total=False):
     version: int | None
     steps: Literal[True]
     main_thread: bool
+    isolated: bool
+    max_memory_mb: int | None
 
 
 def handler(
@@ -149,6 +151,8 @@ def handler(
     progress_timeout: timedelta | float | None = None,
     every: timedelta | float | None = None,
     jitter: timedelta | float | None = None,
+    isolated: bool = False,
+    max_memory_mb: int | None = None,
     **more: Unpack[DeclaredOptions],
 ) -> HandlerDecorator:
     """Register a function as the handler for jobs of the given kind.
@@ -240,6 +244,11 @@ def handler(
             starts no other job while it runs. Any worker that imports the handler moves its event loop to another
             thread, and runs synchronous start and stop hooks in the main thread, without an event loop. In tests, the
             handler runs in the test's thread.
+        isolated: Give each run a process of its own, so that a hang or a crash affects no other job, and the run's
+            memory is returned when it ends. Start and stop hooks run in that process too. In tests, the handler runs
+            in the test's process. See docs/isolation.md.
+        max_memory_mb: Stop an isolated run when its process and its subprocesses have grown by more than this many
+            MiB. The run counts as a failed attempt. The limit is enforced only on Linux.
         more: Defaults for other job options, such as `ordering_key`, `concurrency_key`, `rate_key` and `tags`. See
             `DeclaredOptions`. If you declare a limit without its key, the limit applies to jobs that are given the key
             when they are enqueued, as in `.at(concurrency_key=...)`.
@@ -286,6 +295,8 @@ def handler(
             steps=steps,
             main_thread=main_thread,
             progress_timeout=progress_timeout,
+            isolated=isolated,
+            max_memory_mb=max_memory_mb,
         )
         _register(made)
         return made

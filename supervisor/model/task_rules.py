@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 
 class TaskRules(NamedTuple):
-    """The rules for one task. A worker is not recycled, or killed because of another job, while the task runs.
+    """The rules for one task. Every run of a task is protected (`Run.protected` in worker/run.py).
 
     Attributes:
         at_most_once: Whether an interrupted task is never run again. No second run can overlap it then, so it

@@ -45,6 +45,11 @@ class Common:
         self.idle = IdleBackoff(listening=lambda: self.health.listening)
         self.kinds = Kinds(self.links, settings, periodic=self.periodic)
 
+    @property
+    def connections(self) -> int:
+        """About how many connections the parent uses: the shared ones, LISTEN, and one for leases or maintenance."""
+        return self.links.opened + 2
+
     def new_link(self, name: str, patience_s: float = float("inf"), statement_timeout_s: float | None = None) -> Link:
         """Return a Link with a connection of its own, which opens at its first use."""
         settings = self.settings

@@ -295,6 +295,24 @@ class Fields(BaseSettings):
         ge=0,
         le=10_000,
     )
+    extra_workers: int = _computed(
+        "Maximum number of temporary workers that the supervisor [starts by itself](isolation.md#extra-workers), for "
+        "quarantined kinds, to find the cause of a crash, and during recycling. `0` turns them off.",
+        lambda data: data.get("processes", 1) + 3,
+        "`SUPERVISOR_PROCESSES` + 3",
+        ge=0,
+        le=1027,
+    )
+    isolated_workers: int = _computed(
+        "Maximum number of jobs with [`isolated=True`](isolation.md#isolated) that run at the same time.",
+        lambda data: max(data.get("processes", 1), data.get("concurrency", 10)),
+        "the larger of `SUPERVISOR_PROCESSES` and `SUPERVISOR_CONCURRENCY`",
+        ge=1,
+        le=1024,
+    )
+    quarantine_s: SecondsSetting = _setting(
+        "How long a kind stays in [quarantine](isolation.md#quarantine) after it last had a worker killed.", 600.0
+    )
     max_jobs: int | None = _setting(
         "Recycle a worker after exactly this many jobs.", None, says="never", ge=1, le=1_000_000_000
     )

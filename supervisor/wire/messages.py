@@ -3,6 +3,8 @@
     parent -> worker   Lanes, Foreign, NeedStates, Slots, Wake, Isolate, HandBack, CancelJob, Fence, Drain, Stop
     worker -> parent   Starting, CompanionWanted, Ready, Hungry, More, Isolated, LimitReached, Drained, BootFailed
 
+The messages about extra workers are in hand_over_messages.py.
+
 Every message must still be valid if it arrives late. A later message replaces a pending one with the same `key`, and
 Wake and Lanes messages are merged (outgoing.py). So a reader that was suspended for an hour finds only a few messages.
 
@@ -24,6 +26,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple
 from pydantic import ConfigDict, Field, TypeAdapter, ValidationError
 
 from supervisor.model.cron import CronEntry
+from supervisor.wire.hand_over_messages import HandOverMessage
 
 MAX_TEXT: Final = 100_000  # characters of a traceback; so the longest message stays far below channel.MAX_MESSAGE_BYTES
 
@@ -117,10 +120,12 @@ class Slots:
 
 @dataclass(frozen=True, slots=True)
 class Isolate:
-    """Wait up to *patience_s* until no job runs, then run suspects alone for *spell_s*. The reply is Isolated."""
+    """Claim one suspect for the next free slot, and reply with Isolated.
 
-    patience_s: float
-    spell_s: float
+    With *here*, wait until no job runs, and run the suspect alone in this process. Otherwise hand it over.
+    """
+
+    here: bool
     t: Literal["isolate"] = "isolate"
 
     @property
@@ -132,7 +137,7 @@ class Isolate:
 class Drain:
     """Stop claiming, release jobs that have not started, finish running jobs until *deadline*, and send Drained.
 
-    Unless the *reason* is a shutdown, the deadline does not apply to tasks (model/task_rules.py).
+    Unless the *reason* is a shutdown, the deadline does not apply while a protected job runs (worker/run.py).
     """
 
     deadline: float
@@ -261,10 +266,9 @@ class More:
 
 @dataclass(frozen=True, slots=True)
 class Isolated:
-    """The worker has stopped running suspects alone, and takes ordinary jobs again."""
+    """The worker has handed over or run a suspect, or has *found* none. It takes ordinary jobs again."""
 
-    quiet: bool  # whether all other jobs ended in time
-    ran: int  # how many suspects it ran
+    found: bool
     t: Literal["isolated"] = "isolated"
 
     @property
@@ -310,6 +314,7 @@ class BootFailed:
 
     traceback: str
     reason: str = ""  # one line; empty if the traceback says it all
+    no_session: bool = False  # instead, an extra worker could not open its session
     t: Literal["boot_failed"] = "boot_failed"
 
     @property
@@ -319,7 +324,7 @@ class BootFailed:
 
 ToWorker = Wake | Lanes | Foreign | NeedStates | Slots | Isolate | HandBack | Drain | CancelJob | Fence | Stop
 ToParent = Starting | CompanionWanted | Ready | Hungry | More | Isolated | LimitReached | Drained | BootFailed
-Message = ToWorker | ToParent
+Message = ToWorker | ToParent | HandOverMessage
 
 
 class Unreadable(ValueError):
@@ -357,7 +362,7 @@ def encode(message: Message) -> bytes:
 def _dumped(message: Message) -> bytes:
     if isinstance(message, BootFailed) and len(message.traceback) > MAX_TEXT:
         text = message.traceback[:2_000] + "\n...\n" + message.traceback[-MAX_TEXT:]
-        message = BootFailed(text, message.reason[:2_000])
+        message = BootFailed(text, message.reason[:2_000], message.no_session)
     try:
         return _ADAPTER.dump_json(message)
     except ValueError:  # a lone surrogate

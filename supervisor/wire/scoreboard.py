@@ -34,6 +34,7 @@ from supervisor.runtime.platform import shared_memory
 from supervisor.wire.scoreboard_layout import (
     AT_MOST_ONCE,
     CLAIM,
+    CONNECTIONS,
     COUNTED,
     ENDED,
     ENTRY,
@@ -51,13 +52,13 @@ from supervisor.wire.scoreboard_layout import (
     OWED,
     PID,
     PROGRESSED,
+    PROTECTED,
     RETURN,
     RSS,
     RUNNING,
     SESSION,
     START,
     STATE,
-    TASK,
     TICK,
     TOP,
     VOID,
@@ -98,7 +99,7 @@ class _Claimed(NamedTuple):
 class Scoreboard:
     """The scoreboard of one worker, with the layout of scoreboard_layout.py.
 
-    The worker calls `claim`, `claim_all`, `flag_task`, `start`, `set_deadline`, `progress`, `return_`, `free`, `tick`,
+    The worker calls `claim`, `claim_all`, `protect`, `start`, `set_deadline`, `progress`, `return_`, `free`, `tick`,
     `note_request`, `note_answer`, `set_header` and `fault_fd`, and reads `lease_until_ns`, `void_until` and `flags`.
     The parent calls `create`, `read`, `mark`, `overdue`, `mark_killed`, `withdraw`, `void_claims`,
     `set_lease_until`, `set_flags` and `fault`.
@@ -176,9 +177,9 @@ class Scoreboard:
             words[word] = sequences[index] = sequence
         return indexes
 
-    def flag_task(self, index: int, *, at_most_once: bool) -> None:
-        """Note that the job is a task of another framework. Call this before `start`."""
-        self._bytes[HEADER + index * ENTRY + FLAGS_AT] |= TASK | AT_MOST_ONCE * at_most_once
+    def protect(self, index: int, *, at_most_once: bool) -> None:
+        """Note that the run is protected (`Run.protected`). Call this before `start`."""
+        self._bytes[HEADER + index * ENTRY + FLAGS_AT] |= PROTECTED | AT_MOST_ONCE * at_most_once
 
     def start(self, index: int, deadline_ns: int = 0, mark: int = 0) -> bool:
         """Note that the handler is about to run.
@@ -276,6 +277,7 @@ class Scoreboard:
         ended: int | None = None,
         rss: int | None = None,
         counted: int | None = None,
+        connections: int | None = None,
     ) -> None:
         if pid is not None:
             self._words[PID] = pid
@@ -293,6 +295,8 @@ class Scoreboard:
             self._words[RSS] = rss
         if counted is not None:
             self._words[COUNTED] = counted
+        if connections is not None:
+            self._words[CONNECTIONS] = connections
 
     def fault_fd(self) -> int:
         """A descriptor for faulthandler, which writes the traceback of a fatal error to it; `fault` reads the text."""
@@ -386,6 +390,11 @@ class Scoreboard:
     def running(self) -> int:
         """How many jobs ran at the worker's last tick."""
         return self._words[RUNNING]
+
+    @property
+    def connections(self) -> int:
+        """How many database connections the worker had open at its last tick."""
+        return self._words[CONNECTIONS]
 
     def fault(self) -> str:
         """The traceback that faulthandler wrote when the interpreter died; empty if it wrote none."""

@@ -4,17 +4,17 @@ Layout, little endian, offsets in bytes:
 
     0     <4sIQQ  magic "BRD1", entries; lease_until (monotonic ns); flags;   written by the parent
                   claims sent before this are void (monotonic ns)
-    64    <QqQQQQqQQQ  pid, session, tick (monotonic ns), state, owed         written by the worker
+    64    <QqQQQQqQQQQ pid, session, tick (monotonic ns), state, owed         written by the worker
                   (since when the database owes an answer, monotonic ns; 0: it
                   owes none), running, next session (0: none), jobs ended, rss
-                  (bytes), runs counted
+                  (bytes), runs counted, open database connections
     256   entries of 320 bytes:
        0  <Q  sequence: odd while the entry is being written
        8  B   phase: 0 free, 1 claimed, 2 started, 3 returned
       16  <qqQ  job id, token, claimed (monotonic ns)
       40  <QQ   started, deadline (monotonic ns; deadline 0: none)
       56  <dBB  delay (seconds; NaN: none), event (index in EVENTS), length of error
-      66  <BBH  flags (1: suspect, 2: has stored the end of a step, 4: a task, 8: runs at most once), length of
+      66  <BBH  flags (1: suspect, 2: has stored the end of a step, 4: protected, 8: runs at most once), length of
                   kind, queue (its number among the known ones, from 1; 0: another)
       72  48 bytes   kind, UTF-8
      120  128 bytes  error, UTF-8
@@ -64,7 +64,7 @@ FAULT: Final = 16 * 1024
 EVENTS: Final = (None, *RUN_ENDS)  # an entry stores the index
 SUSPECT: Final = 1
 PROGRESSED: Final = 2
-TASK: Final = 4
+PROTECTED: Final = 4
 AT_MOST_ONCE: Final = 8
 FLAGS_AT: Final = 66
 NAMED: Final = 20  # the most job ids in one log line
@@ -82,6 +82,7 @@ assert WHOLE.size == WITHDRAWN
 # Header fields, as indexes of 8-byte words.
 LEASE, FLAGS, VOID = 1, 2, 3
 PID, SESSION, TICK, STATE, OWED, RUNNING, NEXT, ENDED, RSS, COUNTED = 8, 9, 10, 11, 12, 13, 14, 15, 16, 17
+CONNECTIONS = 18
 
 
 class Phase(IntEnum):
@@ -124,8 +125,8 @@ class ScoreboardEntry:
     queue: int = 0  # index in `Ready.queues`, from 1; 0 for any other queue
     progressed: bool = False  # this run has completed a step
     cancelled: bool = False  # the parent killed the worker because this job was cancelled
-    task: bool = False  # it has TaskRules (model/task_rules.py)
-    at_most_once: bool = False  # from its TaskRules
+    protected: bool = False  # see `Run.protected`
+    at_most_once: bool = False  # from its TaskRules (model/task_rules.py)
 
 
 @dataclass(frozen=True, slots=True)
@@ -165,6 +166,11 @@ def cut(text: str, limit: int) -> bytes:
     return text[:limit].encode("utf-8", "replace")[:limit].decode("utf-8", "ignore").encode()
 
 
+def kind_on_board(kind: str) -> str:
+    """*kind* as an entry shows it."""
+    return cut(kind, KIND_BYTES).decode()
+
+
 def decode(index: int, copy: bytes, *, torn: bool, killed: Mapping[tuple[int, int], bool]) -> ScoreboardEntry | None:
     """Decode *copy*, the bytes of the entry at *index*; None if the entry is free.
 
@@ -200,7 +206,7 @@ def decode(index: int, copy: bytes, *, torn: bool, killed: Mapping[tuple[int, in
         torn=torn,
         queue=queue,
         progressed=bool(flags & PROGRESSED),
-        task=bool(flags & TASK),
+        protected=bool(flags & PROTECTED),
         at_most_once=bool(flags & AT_MOST_ONCE),
         cancelled=killed.get((job_id, token), False),
     )

@@ -1,12 +1,28 @@
 """The configuration that a worker receives at startup."""
 
 from dataclasses import dataclass
+from enum import StrEnum
 from typing import Final
 
 from supervisor.settings import Settings
 
 COMPANION: Final = "companion"
 """The name of the companion process in logs and metrics files."""
+
+
+class Role(StrEnum):
+    """What a worker is for. All but the first are extra workers (README.md)."""
+
+    REGULAR = "regular"
+    RETIRED = "retired"
+    QUARANTINE = "quarantine"
+    SUSPECT = "suspect"
+    ISOLATED = "isolated"
+
+    @property
+    def runs_once(self) -> bool:
+        """Whether the worker exits after one call of a handler."""
+        return self in (Role.SUSPECT, Role.ISOLATED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,3 +38,11 @@ class WorkerConfig:
     as_release: str
     is_companion: bool = False
     """Whether it is the companion process (worker/celery_companion.py), which runs no jobs."""
+    role: Role = Role.REGULAR
+    alias: int | None = None
+    """A number that no living worker has, if a retired worker still uses `number`."""
+
+    @property
+    def identity(self) -> int:
+        """The number of its metrics files and of its subprocesses' marks. No two living workers share it."""
+        return self.number if self.alias is None else self.alias

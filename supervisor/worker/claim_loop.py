@@ -32,12 +32,14 @@ from supervisor.model.transitions import JobEvent
 from supervisor.runtime.clock import jitter
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
+from supervisor.wire.hand_over_messages import TakeOver
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claim_order import LaneMarks
 from supervisor.worker.result_writer import ResultWriter, acks_of
 from supervisor.worker.run import Run, RunKey
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
+from supervisor.worker.taken_calls import TakenCalls
 
 _FLOOD: Final = 10  # a batch with at least this many jobs of unknown kinds can count as a flood
 _FLOOD_ROWS: Final = 5000  # rows that one `put_back` statement examines during a flood
@@ -102,6 +104,8 @@ class ClaimLoop:
         self._on_short = on_short
         self._on_full = on_full
         self.executor: JobExecutor | None = None
+        self.taken: TakenCalls | None = None
+        """Set in a worker whose jobs use the slots of another worker."""
         self._results = ResultWriter(
             link=link, session=session, settings=settings, board=board, counts=counts, on_settled=self._settled
         )
@@ -160,6 +164,12 @@ class ClaimLoop:
         if asked is not None and not asked.done():
             asked.set_result(found)
 
+    def take_over(self, request: TakeOver) -> None:
+        """Take over the jobs of *request* in the next round, and pass them to the executor."""
+        assert self.taken is not None
+        self.taken.asked.append(request)
+        self._event.set()
+
     def stop_claiming(self) -> None:
         """Claim no more jobs."""
         self._claiming, self._named = False, None
@@ -210,7 +220,11 @@ class ClaimLoop:
                         await self._collect(rest)
                     else:
                         await self._attempt()
+                    if self.taken is not None:
+                        self.taken.report_ended(self._held())
                 self._board.note_answer()  # also after a failure: the request may no longer be needed
+                if self.taken is not None:
+                    self.taken.report_ended(self._held())
             except asyncio.CancelledError:
                 if self._closing:
                     raise
@@ -284,7 +298,11 @@ class ClaimLoop:
     def _urgent(self) -> bool:
         # A claim whose reply was lost may have leased jobs to this worker. Only changing the session frees them.
         return (
-            self._answer_lost or self._check_session or self._results.has_doubtful or self._suspect_request is not None
+            self._answer_lost
+            or self._check_session
+            or self._results.has_doubtful
+            or self._suspect_request is not None
+            or (self.taken is not None and bool(self.taken.asked))
         )
 
     def _limit(self) -> int:
@@ -298,6 +316,8 @@ class ClaimLoop:
             await self._session.open()
         elif self._answer_lost or (time.monotonic() >= self._session.lease_until() and self._at_most_once()):
             await self._move_session()
+        while self.taken is not None and self.taken.asked:
+            await self._take_over(self.taken, self.taken.asked.popleft())
         if self._results.has_any:
             await self._store_apart()
         if self._unknown_flood and self._claiming:
@@ -427,6 +447,24 @@ class ClaimLoop:
         await asyncio.sleep(0)  # start the job before reporting to the parent, to reduce latency
         self._on_short(None, True, False)
         return True
+
+    async def _take_over(self, taken: TakenCalls, request: TakeOver) -> None:
+        """Move the leases of a call to this worker. After an error, the worker that has claimed them releases them."""
+        sent, runs = time.monotonic(), request.call.runs
+        jobs: list[ClaimedJob] = []
+        try:
+            jobs = await self._link.call(
+                lambda conn: worker_sql.take_over(
+                    conn, self._schema, session=self._session.id, origin=request.session, runs=runs
+                )
+            )
+        except DatabaseUnavailable as error:
+            self._answer_lost = self._answer_lost or error.unsure
+            raise
+        finally:
+            taken.took(request.call, jobs)
+        assert self.executor is not None
+        self.executor.take(jobs, frozenset(), sent)
 
     def _plan(self, suspect: bool) -> tuple[list[Lane], list[Mark], float]:
         return self._marks.plan_suspects() if suspect else self._marks.plan()

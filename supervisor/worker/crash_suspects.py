@@ -1,34 +1,28 @@
-"""Runs suspects one at a time. A suspect is a job that was running with other jobs when its worker died.
+"""Claims a suspect, which is a job that was running with other jobs when its worker died.
 
-    Isolate from the parent --> release the backlog, wait until nothing runs --> run suspects one at a time,
-    for the requested duration --> resume ordinary jobs --> Isolated to the parent
+    Isolate --> keep the next free slot --> claim one suspect --> hand it over to an extra worker --> Isolated
 
-Always true: while a suspect runs, nothing else runs in this process. So if the worker dies, the suspect is the cause.
-If the running jobs do not end in time, the worker runs no suspects and continues with ordinary jobs.
+Without extra workers, the worker instead waits until it is empty, and runs the suspect itself.
 
-Elsewhere: which worker runs suspects, and how often (parent/workers/crash_suspects.py); the lanes of suspects
+Always true: while a suspect runs, nothing else runs in its process. So if that process dies, the suspect is the cause.
+
+Elsewhere: which worker is asked, and when (parent/workers/crash_suspects.py); the lanes of suspects
 (db/schema/functions/060_settle.sql).
 """
-
-import time
 
 from supervisor.wire.messages import Isolated
 from supervisor.worker.claim_loop import ClaimLoop
 from supervisor.worker.executor import Executor
 
 
-async def isolate(executor: Executor, claim_loop: ClaimLoop, *, patience_s: float, spell_s: float) -> Isolated:
-    """Run suspects alone for about *spell_s* seconds, and return the reply for the parent."""
-    ran = 0
+async def isolate(executor: Executor, claim_loop: ClaimLoop, *, here: bool) -> Isolated:
+    """Have one suspect run alone, *here* or in an extra worker, and return the reply for the parent."""
     try:
-        quiet = await executor.make_idle(patience_s)
-        until = time.monotonic() + spell_s
-        while quiet and await claim_loop.claim_suspect():
+        await executor.reserve(empty=here)
+        found = await claim_loop.claim_suspect()
+        if here:
             await executor.wait_idle()
-            ran += 1
-            if time.monotonic() >= until:
-                break
     finally:
         executor.resume()
         claim_loop.wake()
-    return Isolated(quiet, ran)
+    return Isolated(found)

@@ -5,7 +5,7 @@
 
 Always true: jobs that are still running at the deadline stay on the scoreboard as started. The parent releases them
 after this process has exited. If the parent is dead, they stay leased until the lease expires. So a second run never
-overlaps the first. The deadline applies to Celery tasks only in a shutdown.
+overlaps the first. Except in a shutdown, the deadline waits for protected runs (run.py).
 
 Elsewhere: what begins a drain (main.py); the exit of the process (starting/boot.py).
 """
@@ -24,14 +24,14 @@ from supervisor.worker.claim_loop import ClaimLoop
 from supervisor.worker.executor import Executor
 from supervisor.worker.session import Session
 
-_TASK_POLL_S: Final = 0.05
+_PROTECTED_POLL_S: Final = 0.05
 _CUT_GRACE_S: Final = 0.5
 _LAST_STORE_S: Final = 0.7
 """Added to _CUT_GRACE_S, this must be less than the parent's delay before a kill, so that Drained is still sent."""
 _EXPORT_S: Final = 2.0
 _LEAST_EXPORT_S: Final = 0.2
 _SHUTDOWNS: Final = ("drain", "stop", "signal", "parent_lost")
-"""The reasons for a drain whose deadline also applies to tasks (model/task_rules.py)."""
+"""The reasons for a drain whose deadline also applies to protected runs."""
 
 logger = get_logger("worker")
 
@@ -44,8 +44,8 @@ class WorkerDrain:
         self._timeout_s = timeout_s
         self._deadline: float | None = None
         self._deadline_moved = asyncio.Event()
-        self._recycled = False
-        self._waits_for_tasks = True
+        self.is_shutdown = False
+        """Whether the whole supervisor may be stopping. Otherwise only this worker is being replaced."""
         self._orphaned = False
         self.begun = asyncio.Event()
 
@@ -62,8 +62,7 @@ class WorkerDrain:
     def ask(self, reason: str, deadline: float | None = None) -> None:
         """Note a request to drain by *deadline*, or within the drain timeout. The earliest deadline applies."""
         deadline = time.monotonic() + self._timeout_s if deadline is None else deadline
-        self._recycled = reason == "recycle" and not self.begun.is_set()
-        self._waits_for_tasks &= reason not in _SHUTDOWNS
+        self.is_shutdown |= reason in _SHUTDOWNS
         self._orphaned |= reason == "parent_lost"
         if self._deadline is None or deadline < self._deadline:
             self._deadline = deadline
@@ -74,14 +73,14 @@ class WorkerDrain:
     ) -> Drained:
         """Let the running jobs finish or interrupt them, and store the results. *claiming* runs *claim_loop*."""
         finished_before = claim_loop.jobs_done
-        while self._waits_for_tasks and any(run.task_rules is not None for run in executor.running.values()):
+        while not self.is_shutdown and any(run.protected for run in executor.running.values()):
             self._deadline = time.monotonic() + self._timeout_s
-            await asyncio.sleep(_TASK_POLL_S)
+            await asyncio.sleep(_PROTECTED_POLL_S)
         await self._wait_while(lambda: bool(executor.running))
         finished = claim_loop.jobs_done - finished_before
         interrupted = set(executor.running)
         if interrupted:
-            executor.interrupt(recycled=self._recycled)
+            executor.interrupt(recycled=not self.is_shutdown)
             # The parent kills at its own, later deadline; give cancelled handlers a moment to clean up.
             self._deadline = time.monotonic() + _CUT_GRACE_S
             await self._wait_while(lambda: bool(executor.running))

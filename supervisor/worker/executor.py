@@ -2,7 +2,8 @@
 
     claim loop --take--> backlog --start--> running --returned--> claim loop
                             |
-                            '--released--> claim loop      draining, stuck, or a suspect is about to run alone
+                            |--handed over--> extra worker   a suspect, a quarantined kind, or `isolated=True`
+                            '--released--> claim loop        draining, stuck, or a suspect is about to run alone
 
 Async handlers run on the event loop. Synchronous handlers run in threads, one per running job.
 
@@ -11,7 +12,7 @@ working directory, notifying the claim loop and refilling the slots.
 
 Always true:
 
-* A job leaves the backlog once: it is either started or released.
+* A job leaves the backlog once: it is started, handed over or released.
 * No job starts once the worker's lease may have expired, or after the parent has withdrawn the job because the event
   loop was blocked.
 * A suspect runs alone.
@@ -32,7 +33,7 @@ import contextvars
 import math
 import time
 from collections import deque
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Callable, Container, Mapping, Set
 from functools import partial
 from typing import Protocol
 
@@ -47,11 +48,13 @@ from supervisor.model.transitions import JobEvent
 from supervisor.patches.stacks import MarkedCopies
 from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import LogThrottle, enabled, get_logger
+from supervisor.wire.hand_over_messages import CallKey, HandlerCall
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.batch_call import call_together
 from supervisor.worker.call_ends import CallEnds
 from supervisor.worker.features import KnownNeeds
 from supervisor.worker.frameworks import IDLE_S, give_back_connections, give_back_pooled_connections
+from supervisor.worker.hand_overs import HandOvers, call_of
 from supervisor.worker.holdings import Holdings
 from supervisor.worker.hooks import HandlerThread, in_thread
 from supervisor.worker.invoke import Invoker
@@ -102,6 +105,12 @@ def _found(kind: str) -> Handler[...]:
     return handler
 
 
+def _same_call(first: Run, other: Run, handler: Handler[...]) -> bool:
+    """Whether *other* may join the batch that *first* begins."""
+    alike = other.job.kind == first.job.kind and other.job.timeout_s == first.job.timeout_s
+    return alike and other.batch_key(handler) == first.batch_key(handler)
+
+
 def _run_plain(call: Callable[[Run, Handler[...]], None], run: Run, handler: Handler[...]) -> None:
     call(run, handler)
 
@@ -116,6 +125,7 @@ class Executor(Holdings):
         kill_after_s: The time from a job's timeout until this process is killed. A handler can override it.
         guard: Knows the kinds that must not wait in the backlog; None if there are none.
         limits: The limits after which this worker is recycled; None if there are none.
+        hand_overs: Passes jobs to extra workers; None if this worker runs all of its jobs itself.
     """
 
     def __init__(
@@ -133,8 +143,16 @@ class Executor(Holdings):
         needs: KnownNeeds,
         guard: PrefetchGuard | None = None,
         limits: WorkerLimits | None = None,
+        hand_overs: HandOvers | None = None,
     ) -> None:
-        super().__init__(slots=slots, prefetch=prefetch, lease_until=lease_until, guard=guard, limits=limits)
+        super().__init__(
+            slots=slots,
+            prefetch=prefetch,
+            lease_until=lease_until,
+            guard=guard,
+            limits=limits,
+            hand_overs=hand_overs or HandOvers(),
+        )
         self._directory = Directory()
         self._board = board
         self._counts = counts
@@ -145,7 +163,8 @@ class Executor(Holdings):
         self._calls = Invoker(board, shared)
         self._hooks = shared.hooks
         self._limits = shared.time_limits
-        self._all_ended = asyncio.Event()
+        self._slot_freed = asyncio.Event()
+        self._empties = False  # whether it waits for all running jobs to end, to run a suspect itself
         self._has_batches = any(handler.batch is not None for handler in handlers.values())
         self._recheck: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
@@ -168,6 +187,7 @@ class Executor(Holdings):
     def set_slots(self, slots: int) -> None:
         """Change the number of slots. Running jobs are not affected."""
         self._capacity.slots = slots
+        self._slot_freed.set()
         self.fill()
         self._sink.room_made()
 
@@ -182,7 +202,7 @@ class Executor(Holdings):
 
     def _release_stuck(self) -> None:
         """Release jobs that would wait here too long, because other workers may have free slots."""
-        if not self._backlog or self._alone or self.slots_used < self._capacity.slots:
+        if not self._backlog or self.slots_used < self._capacity.slots:
             return
         excess = len(self._backlog) - self._capacity.keeps(len(self._backlog))
         for run in [self._backlog.pop() for _ in range(excess)]:
@@ -218,9 +238,9 @@ class Executor(Holdings):
             self._backlog.extendleft(reversed(urgent))
             runs = [run for run in runs if run.job.queue not in limited and run.job.kind not in guarded]
         self._backlog.extend(runs)
-        if self._alone:  # the claim was sent just before the executor was reserved for suspects
+        if self._empties or self._stopped:  # the claim was sent just before
             for run in self.empty_backlog():
-                self._end(run, Outcome(JobEvent.RELEASED, reason="isolation"))
+                self._end(run, Outcome(JobEvent.RELEASED, reason="drain" if self._stopped else "isolation"))
         self.fill()
 
     def fill(self) -> None:
@@ -228,7 +248,7 @@ class Executor(Holdings):
         if not self._backlog:
             return
         lease_until = self._lease_until()
-        while self._backlog and len(self.running) - self._sharing_slots < self._capacity.slots:
+        while self._backlog and len(self.running) - self._sharing_slots + self._lent < self._capacity.slots:
             if self._alone or self._stopped or self._resumes is not None:  # `_is_paused`, inlined for speed
                 break
             now = time.monotonic()
@@ -251,15 +271,15 @@ class Executor(Holdings):
 
     # ---- suspects, which run alone
 
-    async def make_idle(self, patience_s: float) -> bool:
-        """Stop starting jobs, release the backlog, and wait until nothing runs. Return False after *patience_s*."""
-        self._alone = True
-        for run in self.empty_backlog():
+    async def reserve(self, *, empty: bool) -> None:
+        """Start no jobs until `resume`, and wait for a free slot. With *empty*, also wait until nothing runs."""
+        self._alone, self._empties = True, empty
+        for run in self.empty_backlog() if empty else ():
             self._end(run, Outcome(JobEvent.RELEASED, reason="isolation"))
-        return await self._until_idle(patience_s)
+        await self._wait_while(lambda: self.slots_used >= self.slots or (empty and bool(self.running)))
 
     def take_alone(self, job: ClaimedJob, claim_sent: float = math.inf) -> None:
-        """Start a newly claimed suspect. Use `wait_idle` to wait for it."""
+        """Start a newly claimed suspect in the reserved slot, or hand it over."""
         number = self._counts.queue_number(job.queue)
         run = Run(job, self._board.claim(job.id, job.token, job.kind, suspect=True, queue=number))
         if claim_sent < self._board.void_until:
@@ -276,22 +296,71 @@ class Executor(Holdings):
 
     async def wait_idle(self) -> None:
         """Wait until nothing runs."""
-        await self._until_idle(None)
+        await self._wait_while(lambda: bool(self.running))
 
     def resume(self) -> None:
         """Let ordinary jobs start again."""
-        self._alone = False
+        self._alone = self._empties = False
         self.fill()
 
-    async def _until_idle(self, patience_s: float | None) -> bool:
-        try:
-            async with asyncio.timeout(patience_s):
-                while self.running:
-                    self._all_ended.clear()
-                    await self._all_ended.wait()
-        except TimeoutError:
+    async def _wait_while(self, busy: Callable[[], bool]) -> None:
+        while busy():
+            self._slot_freed.clear()
+            await self._slot_freed.wait()
+
+    # ---- calls that run in extra workers
+
+    def _hand_over(self, run: Run, handler: Handler[...]) -> bool:
+        """Ask for an extra worker if *run* needs one, and lend it a slot. Return whether it does."""
+        role = self.hand_overs.role_for(run, handler, alone=not self.running and self._excludes_others(handler))
+        if role is None:
             return False
+        runs = [run]
+        if handler.batch is not None and not run.job.suspect:
+            runs += [one for one in self._backlog if _same_call(run, one, handler)][: handler.batch - 1]
+        call = call_of(runs, main_thread=not handler.isolated and self._in_main_thread(handler))
+        self.hand_overs.begin(call, runs, handler, role)
+        for one in runs[1:]:
+            self._backlog.remove(one)
+        self.lend(call)
         return True
+
+    def _excludes_others(self, handler: Handler[...]) -> bool:
+        """Whether no other job would start while *handler* runs here."""
+        return self._empties or self._capacity.slots == 1
+
+    def _in_main_thread(self, handler: Handler[...]) -> bool:
+        return False
+
+    def lend(self, call: HandlerCall) -> None:
+        """Count *call*, which runs in another process, against the slots."""
+        self.hand_overs.lend(call)
+        self._lent = len(self.hand_overs.loans)
+        self._capacity.moved_at = time.monotonic()
+
+    def handed_over(self, key: CallKey, taken: Container[int]) -> None:
+        """Forget the jobs of a call that an extra worker has *taken*, and release the others."""
+        for run in self.hand_overs.answered(key):
+            if run.job.id in taken:
+                self._board.free(run.entry)
+            else:
+                self._end(run, Outcome(JobEvent.RELEASED, reason="isolation"))
+
+    def loan_ended(self, key: CallKey) -> None:
+        """Use the slot of a call again, because it has ended in another process."""
+        if (loan := self.hand_overs.loans.pop(key, None)) is not None:
+            self._lent, now = len(self.hand_overs.loans), time.monotonic()
+            self._capacity.ended((now - loan.since) / len(loan.call.runs), now)
+            self._slot_freed.set()
+            self.fill()
+            self._sink.room_made()
+
+    def running_calls(self) -> tuple[HandlerCall, ...]:
+        """The calls that run in this process."""
+        firsts = (run for run in self.running.values() if run.together is None or run.together[0] is run)
+        return tuple(call_of(run.together or [run], main_thread=False) for run in firsts)
+
+    # ---- starting
 
     def _not_started(self, run: Run, error: Exception) -> None:
         """Set the outcome of a run that *error* prevented from starting."""
@@ -358,6 +427,8 @@ class Executor(Holdings):
                 raise _Expired
         if self._needs.known:
             self._check_needs(run, handler)
+        if (handler.isolated or job.suspect or self.hand_overs.quarantined) and self._hand_over(run, handler):
+            return
         if not handler.is_async:
             self._threads.reserve()
         run.started = now
@@ -390,10 +461,10 @@ class Executor(Holdings):
         """Add waiting jobs with the same kind, timeout and batch key to the batch that *run* begins."""
         run.together = together = [run]
         kept: list[Run] = []
-        key = run.batch_key(handler)
-        while self._backlog and len(together) < (handler.batch or 1) and self._resumes is None:
+        most = 1 if run.job.suspect else handler.batch or 1
+        while self._backlog and len(together) < most and self._resumes is None:
             one = self._backlog.popleft()
-            if one.job.kind != run.job.kind or one.job.timeout_s != run.job.timeout_s or one.batch_key(handler) != key:
+            if not _same_call(run, one, handler):
                 kept.append(one)
                 continue
             try:
@@ -422,8 +493,8 @@ class Executor(Holdings):
         run.mark = self._free_marks.pop()
         self._capacity.moved_at = run.started
         kill_after = self._kill_after_s if handler.own_kill_after is None else handler.own_kill_after
-        if handler.task_rules is not None:
-            self._board.flag_task(run.entry, at_most_once=handler.task_rules.at_most_once)
+        if (handler.task_rules is not None or not handler.max_crashes) and run.protected:  # the first test saves a call
+            self._board.protect(run.entry, at_most_once=run.at_most_once)
         if not self._board.start(run.entry, to_ns(run.deadline + kill_after) if limited else 0, first.mark):
             raise _Withdrawn
         if self._worker_limits is not None:
@@ -480,8 +551,8 @@ class Executor(Holdings):
                 self._loop.call_exception_handler({"message": "a job could not be finished", "exception": error})
         if not finished:
             return
-        if not self.running:
-            self._all_ended.set()
+        if self._alone:
+            self._slot_freed.set()
         self._directory.runs_ended(finished, self.running.values())
         self._sink.returned(*finished)
         if self._worker_limits is not None:
@@ -523,8 +594,8 @@ class Executor(Holdings):
         paused = [run for run in self._backlog if run.job.queue == queue]
         if paused:
             self._backlog = deque(run for run in self._backlog if run.job.queue != queue)
-            for run in paused:
-                self._end(run, Outcome(JobEvent.RELEASED, reason="paused"))
+        for run in (*paused, *self.hand_overs.withdraw(lambda run: run.job.queue == queue)):
+            self._end(run, Outcome(JobEvent.RELEASED, reason="paused"))
 
     def cancel(self, job_id: int, token: int) -> Run | None:
         """Ask a run to stop, or release it if it has not started.
@@ -544,7 +615,7 @@ class Executor(Holdings):
     def stop_starting(self) -> None:
         """Start no more jobs, and release the waiting ones."""
         self._stopped = True
-        for run in self.empty_backlog():
+        for run in (*self.hand_overs.withdraw(lambda _: True), *self.empty_backlog()):
             self._end(run, Outcome(JobEvent.RELEASED, reason="drain"))
 
     def forget(self, runs: list[Run]) -> None:
@@ -560,6 +631,7 @@ class Executor(Holdings):
             elif not run.at_most_once:
                 run.stop("lease")
         self._backlog = deque(run for run in self._backlog if id(run) not in gone)
+        self.hand_overs.withdraw(lambda run: id(run) in gone)
 
     def interrupt(self, *, recycled: bool = False) -> None:
         """Ask all running jobs to stop at the drain deadline. *recycled* means that only this worker is stopping."""

@@ -1,6 +1,7 @@
 """The jobs that a worker holds, and how many more it has room for.
 
     claim --> backlog (claimed, not started) --> running (each call uses one slot)
+                                             '-> handed over (the call runs in an extra worker, but uses a slot here)
 
 Always true: a job whose handler has `max_crashes=0` does not wait in the backlog (prefetch_guard.py), and a worker
 claims no job that its recycling limits would not let it start.
@@ -15,6 +16,7 @@ from collections.abc import Callable, Set
 
 from supervisor.model.claims import Guard
 from supervisor.worker.claim_size import Capacity
+from supervisor.worker.hand_overs import HandOvers
 from supervisor.worker.prefetch_guard import PrefetchGuard
 from supervisor.worker.recycling import WorkerLimits
 from supervisor.worker.run import Run, RunKey
@@ -31,6 +33,7 @@ class Holdings:
         lease_until: Callable[[], float],
         guard: PrefetchGuard | None,
         limits: WorkerLimits | None,
+        hand_overs: HandOvers,
     ) -> None:
         self._capacity = Capacity(slots, prefetch)
         self._guard = guard
@@ -41,6 +44,8 @@ class Holdings:
         self._limited: Set[str] = frozenset()  # queues with a limit, as of the last claim
         self.running: dict[RunKey, Run] = {}
         self._sharing_slots = 0  # running jobs that use no slot of their own, because they joined a batch
+        self.hand_overs = hand_overs
+        self._lent = 0  # the number of its loans, as a field for speed
         self._alone = False
         self._stopped = False
         self._resumes: asyncio.TimerHandle | None = None  # set while starts are paused for lack of threads or memory
@@ -55,7 +60,7 @@ class Holdings:
         if self._is_paused():
             return 0
         running = len(self.running)
-        room = self._capacity.room(running - self._sharing_slots, len(self._backlog), running)
+        room = self._capacity.room(running - self._sharing_slots + self._lent, len(self._backlog), running)
         return room if self._guard is None and self._worker_limits is None else self._restricted(room)
 
     def refill_at(self) -> int:
@@ -85,7 +90,7 @@ class Holdings:
     @property
     def slots_used(self) -> int:
         """How many slots are taken."""
-        return len(self.running) - self._sharing_slots
+        return len(self.running) - self._sharing_slots + self._lent
 
     def limited_room(self) -> int:
         """How many jobs to claim now from queues with a limit."""
@@ -98,8 +103,11 @@ class Holdings:
         return self._capacity.slots
 
     def held_by_queue(self) -> Counter[str]:
-        """How many jobs of each queue run or wait here."""
-        return Counter(run.job.queue for run in (*self.running.values(), *self._backlog))
+        """How many jobs of each queue run or wait here, or use a slot of this worker."""
+        held = Counter(run.job.queue for run in (*self.running.values(), *self._backlog))
+        for loan in self.hand_overs.loans.values():
+            held.update(loan.call.queues)
+        return held
 
     def free_slots(self) -> int:
         """How many newly claimed jobs could start immediately."""
@@ -107,7 +115,7 @@ class Holdings:
 
     def held(self) -> list[Run]:
         """All runs whose handlers have not returned, started or not."""
-        return [*self.running.values(), *self._backlog]
+        return [*self.running.values(), *self._backlog, *self.hand_overs.pending()]
 
     def _is_paused(self) -> bool:
         return self._alone or self._stopped or self._resumes is not None

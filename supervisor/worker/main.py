@@ -3,7 +3,7 @@
     starting   The handlers are already imported (starting/preload.py). The worker calls the application's start hooks,
                opens its session, retrying until the database is reachable, and sends Ready.
     ready      It claims jobs, runs them and stores the results. It sends Hungry after a short claim, and More if
-               jobs may remain.
+               jobs may remain. An extra worker claims nothing, and takes over the jobs that the parent names.
     draining   Begins on Drain, on SIGTERM, or when the parent dies. The worker stops claiming, releases unstarted
                jobs, and lets running jobs finish (drain.py). Finally it calls the `atexit` functions, terminates
                leftover subprocesses, and exits.
@@ -19,7 +19,7 @@ import random
 import signal
 import socket
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
@@ -37,7 +37,9 @@ from supervisor.runtime.log import get_logger
 from supervisor.runtime.pauses import Pauses, wait_at_most
 from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.channel import Channel
+from supervisor.wire.hand_over_messages import Apart, CallEnded, HandedOver, Lent, Retiring, TakeOver
 from supervisor.wire.messages import (
+    BootFailed,
     CancelJob,
     Drain,
     Fence,
@@ -55,7 +57,7 @@ from supervisor.wire.messages import (
     Wake,
 )
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
-from supervisor.wire.worker_config import WorkerConfig
+from supervisor.wire.worker_config import Role, WorkerConfig
 from supervisor.worker import celery_companion, legacy_overrides, tracing, workflow_engine
 from supervisor.worker.claim_loop import ClaimLoop
 from supervisor.worker.claim_order import LaneMarks
@@ -64,6 +66,7 @@ from supervisor.worker.crash_suspects import isolate
 from supervisor.worker.drain import WorkerDrain, quietly
 from supervisor.worker.executor import Executor
 from supervisor.worker.features import WorkerFeatures, declarations
+from supervisor.worker.hand_overs import HandOvers
 from supervisor.worker.hooks import RunningHooks, in_one_context
 from supervisor.worker.leftovers import subprocesses
 from supervisor.worker.main_thread import MainThread, needs_main_thread
@@ -78,12 +81,14 @@ from supervisor.worker.shared_services import SharedServices
 from supervisor.worker.starting import gevent_check
 from supervisor.worker.starting.patch_probes import probe_patches
 from supervisor.worker.starting.start_hooks import StartHooks
+from supervisor.worker.taken_calls import TakenCalls
 from supervisor.worker.timeouts import RunTimeouts
 from supervisor.worker.transactions import Transactions
 from supervisor.worker.vitals import Vitals
 
 _TICK_S: Final = 0.25
 _LINK_NAME: Final = "pg-supervisor worker"
+_EXTRA_ATTEMPTS: Final = 3  # to open a session; jobs wait in their slots for an extra worker
 
 logger = get_logger("worker")
 
@@ -107,6 +112,11 @@ class Worker:
         self._stack_socket = stack_socket
         self._board = board
         self._handlers = handlers
+        self._is_extra = config.role is not Role.REGULAR
+        self._links: list[Link] = []
+        self._has_retired = False
+        self._foreign: tuple[str, ...] = ()
+        self._full: tuple[str, ...] = ()
         self._draining = WorkerDrain(config.number, config.settings.drain_timeout_s)
         self._reports = ClaimReports(self._report)
         self._limits = WorkerLimits(
@@ -151,7 +161,9 @@ class Worker:
             lease_s=settings.lease_s,
             board=self._board,
         )
-        self._features = WorkerFeatures(config, link, self._new_link)
+        # An extra worker has few jobs, and uses connections that the regular workers have left over.
+        further_link: Callable[[str], Link] = (lambda _: link) if self._is_extra else self._new_link
+        self._features = WorkerFeatures(config, link, further_link)
         self._claim_loop = ClaimLoop(
             link=link,
             session=self._session,
@@ -164,7 +176,7 @@ class Worker:
             on_full=self._reports.full,
         )
         limits = RunTimeouts(self._board, settings.kill_after_s)
-        steps_link = self._new_link("pg-supervisor steps")
+        steps_link = further_link("pg-supervisor steps")
         steps = workflow_engine.step_store(
             steps_link, settings.schema_, self._session, counts, limits, self._draining.begun.is_set
         )
@@ -172,7 +184,7 @@ class Worker:
         needs_main = partial(needs_main_thread, settings)
         executor = Executor if self._main_thread is None else partial(MainThreadExecutor, self._main_thread, needs_main)
         self._executor: Executor = executor(
-            slots=settings.concurrency,
+            slots=settings.most_slots if self._is_extra else settings.concurrency,  # the parent limits an extra worker
             prefetch=settings.prefetch,
             board=self._board,
             counts=counts,
@@ -193,10 +205,15 @@ class Worker:
             kill_after_s=settings.kill_after_s,
             needs=self._features.needs,
             guard=PrefetchGuard(guarded) if (guarded := guarded_kinds(self._handlers)) else None,
-            limits=self._limits if self._limits.apply else None,
+            limits=self._limits if self._limits.apply and not config.role.runs_once else None,
+            hand_overs=None if self._is_extra else HandOvers(self._send, lambda: self._session.id),
         )
         self._claim_loop.executor = self._executor
-        self._vitals = Vitals(self._board, self._executor, self._claim_loop, pools, self._replace_worker)
+        self._vitals = Vitals(self._board, self._executor, self._claim_loop, pools, self._links, self._replace_worker)
+        if self._is_extra:
+            self._vitals.has_slots = False
+            self._claim_loop.stop_claiming()
+            self._claim_loop.taken = TakenCalls(self._send, self._taken_calls_ended)
         loop = asyncio.get_running_loop()
         self._heed_sigterm()
         self._channel = Channel(self._sock, on_message=self._on_message, on_eof=self._parent_gone)
@@ -216,20 +233,26 @@ class Worker:
         try:
             if await self._open_session():
                 self._board.set_header(state=WorkerState.READY)
-                kinds, queues = tuple(sorted(self._handlers)), metrics.known_labels("queue")
-                entries = tuple(entry for kind in kinds for entry in self._handlers[kind].entries if entry.kind == kind)
-                declared = {
-                    kind: json.dumps(one.for_service(settings.kill_after_s) | declarations(one))
-                    for kind, one in sorted(self._handlers.items())
-                }
-                rss = self._limits.birth_rss = resident_bytes()
-                self._channel.send(Ready(os.getpid(), self._session.id, kinds, rss, queues, entries, declared))
+                self._channel.send(self._ready())
                 self._claim_loop.wake()
                 await self._until_draining()
             code = await self._shut_down(claim_loop, link, pools)
             return exit_codes.SOFTWARE if leaves == "start_hook" else code
         finally:
             ticker.cancel()
+
+    def _ready(self) -> Ready:
+        rss = self._limits.birth_rss = resident_bytes()
+        queues = metrics.known_labels("queue")
+        if self._is_extra:  # the regular workers have described the handlers
+            return Ready(os.getpid(), self._session.id, (), rss, queues)
+        kinds = tuple(sorted(self._handlers))
+        entries = tuple(entry for kind in kinds for entry in self._handlers[kind].entries if entry.kind == kind)
+        declared = {
+            kind: json.dumps(one.for_service(self._settings.kill_after_s) | declarations(one))
+            for kind, one in sorted(self._handlers.items())
+        }
+        return Ready(os.getpid(), self._session.id, kinds, rss, queues, entries, declared)
 
     def _heed_sigterm(self) -> None:
         def drain() -> None:
@@ -262,6 +285,25 @@ class Worker:
     def _stop_claiming(self) -> None:
         self._claim_loop.stop_claiming()
         self._executor.stop_starting()
+        if self._config.role is Role.QUARANTINE:
+            self._send(Retiring((), self._limits.reached))
+
+    def _retire_if_idle(self) -> None:
+        """Offer the idle slots of a worker that is being recycled to its replacement."""
+        if self._is_extra or self._has_retired or self._draining.is_shutdown:
+            return
+        executor = self._executor
+        has_stopped = self._limits.reached is not None or self._draining.begun.is_set()
+        if has_stopped and executor.running and executor.slots_used < executor.slots:
+            self._has_retired = True
+            calls = executor.running_calls()
+            self._claim_loop.taken = TakenCalls(self._send, lambda: None)
+            self._claim_loop.taken.watched += calls
+            self._send(Retiring(calls, self._limits.reached))
+
+    def _taken_calls_ended(self) -> None:
+        if self._config.role.runs_once:
+            self._drain("done")
 
     def _ask_for_recycling(self, limit: str) -> None:
         self._vitals.show_progress()  # the parent logs these figures
@@ -270,18 +312,28 @@ class Worker:
     async def _open_session(self) -> bool:
         """Open the session, and retry for as long as the database is unreachable; False if a drain begins first."""
         pauses, repeats = Pauses(0.05, 2.0), log.LogThrottle(5.0)
+        failures = 0
         while not self._draining.begun.is_set():
             try:
                 await self._session.open()
                 return True
             except DatabaseUnavailable as error:
-                repeats.tell(logger.debug, "database.unreachable", reason=error.reason, slot=self._config.number)
+                reason = error.reason
+                repeats.tell(logger.debug, "database.unreachable", reason=reason, slot=self._config.number)
             except Exception as error:
-                repeats.tell(logger.error, "session.refused", reason=first_line(error), slot=self._config.number)
+                reason = first_line(error)
+                repeats.tell(logger.error, "session.refused", reason=reason, slot=self._config.number)
+            failures += 1
+            if self._is_extra and failures == _EXTRA_ATTEMPTS:
+                self._send(BootFailed("", f"it could not open its session: {reason}", no_session=True))
+                self._drain("done")
             await wait_at_most(self._draining.begun, pauses.next_s() * (0.5 + jitter.random()))
         return False
 
     # ---- messages
+
+    def _send(self, message: Message) -> None:
+        self._channel.send(message)
 
     def _report(self, message: Hungry | More) -> None:
         if not self._draining.begun.is_set():
@@ -291,7 +343,6 @@ class Worker:
         match message:
             case Wake():
                 self._reports.woken()
-                self._limits.woken()
                 for point in message.set_back:
                     if self._marks.serves(point.queue):
                         self._marks.set_back(Lane(point.queue, point.priority), mark_at(point.at_us))
@@ -310,9 +361,24 @@ class Worker:
                     [Lane(gone.queue, gone.priority) for gone in message.remove],
                 )
             case Foreign():
-                self._marks.leave_to_others(message.kinds)
+                self._foreign = message.kinds
+                self._marks.leave_to_others((*self._foreign, *self._full))
+            case Apart():
+                self._executor.hand_overs.learn(message)
+                self._full = message.full
+                self._marks.leave_to_others((*self._foreign, *self._full))
+                self._claim_loop.wake()
+            case TakeOver():
+                self._claim_loop.take_over(message)
+            case HandedOver():
+                self._executor.handed_over(message.call, message.jobs)
+            case Lent():
+                self._executor.lend(message.call)
+            case CallEnded():
+                self._executor.loan_ended(message.call)
             case Slots():
                 self._executor.set_slots(message.count)
+                self._vitals.has_slots = message.count > 0
             case CancelJob():
                 run = self._executor.cancel(message.job_id, message.token)
                 if run is not None:
@@ -331,9 +397,7 @@ class Worker:
                 self._features.on_message(message)
 
     async def _isolate(self, asked: Isolate) -> None:
-        self._channel.send(
-            await isolate(self._executor, self._claim_loop, patience_s=asked.patience_s, spell_s=asked.spell_s)
-        )
+        self._channel.send(await isolate(self._executor, self._claim_loop, here=asked.here))
 
     def _parent_gone(self) -> None:
         """Drain, because the parent has died. This worker renews its own lease meanwhile."""
@@ -348,7 +412,7 @@ class Worker:
     def _drain(self, reason: str, deadline: float | None = None) -> None:
         self._draining.ask(reason, deadline)
         if not self._draining.begun.is_set():
-            logger.info(
+            (logger.debug if reason == "done" else logger.info)(
                 "worker.draining",
                 slot=self._config.number,
                 reason=reason,
@@ -394,12 +458,14 @@ class Worker:
     # ---- housekeeping
 
     def _new_link(self, name: str) -> Link:
-        return Link(
+        link = Link(
             self._config.database_url,
             name=name,
             statement_timeout_s=self._settings.statement_timeout_s,
             connect_timeout_s=self._settings.connect_timeout_s,
         )
+        self._links.append(link)
+        return link
 
     async def _tick(self) -> None:
         """Give each component its regular turn."""
@@ -407,8 +473,8 @@ class Worker:
             self._vitals.tick()
             if (patched := gevent_check.problem()) is not None:
                 self._replace_worker(patched)
-            if self._limits.tick(len(self._executor.running), self._executor.slots):
-                self._reports.short(None, False, False)
+            self._limits.tick(len(self._executor.running))
+            self._retire_if_idle()
             self._counts.tick()
             self._executor.tick()
             self._claim_loop.tick()

@@ -1,7 +1,8 @@
 """The executor for workers that have handlers with `main_thread=True`.
 
-Always true: while a main-thread job runs, no other job starts, although running jobs continue. Afterwards the worker
-claims as if it had one slot, because the next jobs probably need the main thread too, and other workers may be idle.
+Always true: while a main-thread job runs, here or in a lent slot, no other job starts, although running jobs continue.
+Afterwards the worker claims as if it had one slot, because the next jobs probably need the main thread too, and other
+workers may be idle.
 
 Elsewhere: the thread (main_thread.py).
 """
@@ -10,6 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 from supervisor.model.handler import Handler
+from supervisor.wire.hand_over_messages import CallKey, HandlerCall
 from supervisor.worker.executor import Executor
 from supervisor.worker.main_thread import MainThread
 from supervisor.worker.run import Run
@@ -24,14 +26,14 @@ class MainThreadExecutor(Executor):
         main.after_ends = self._finish_ended
         self._needs_main = needs_main
         self._all_slots = self._capacity.slots
-        self._in_main: Run | None = None
+        self._in_main: Run | CallKey | None = None
         self._one_by_one = True
         self._capacity.slots, self._capacity.keeps_spares = 1, False
 
     @property
     def slots_used(self) -> int:
         """How many of `slots` are taken."""
-        used = len(self.running) - self._sharing_slots
+        used = len(self.running) - self._sharing_slots + self._lent
         return int(self._in_main is not None or used >= self._all_slots) if self._one_by_one else used
 
     def room(self) -> int:
@@ -66,3 +68,24 @@ class MainThreadExecutor(Executor):
         super()._leave_slot(run)
         if run is self._in_main:
             self._in_main, self._threads = None, self._others
+
+    def _excludes_others(self, handler: Handler[...]) -> bool:
+        return self._empties or self._all_slots == 1 or self._needs_main(handler)
+
+    def _in_main_thread(self, handler: Handler[...]) -> bool:
+        return self._needs_main(handler)
+
+    def lend(self, call: HandlerCall) -> None:
+        """Count *call* as if it ran here."""
+        super().lend(call)
+        self._one_by_one = call.main_thread or self._in_main is not None
+        if call.main_thread:
+            self._in_main, self._capacity.slots = call.key, 1
+        elif not self._one_by_one:
+            self._capacity.slots = self._all_slots
+
+    def loan_ended(self, key: CallKey) -> None:
+        """Use the slot of a call again."""
+        if key == self._in_main:
+            self._in_main = None
+        super().loan_ended(key)

@@ -4,9 +4,8 @@
     a framework's memory limit, SUPERVISOR_MAX_RSS_MB    checked after each task
     a task was interrupted                               the exception may have left the process in any state
 
-A worker that has reached a limit claims nothing more. It asks to be recycled when its last job has ended. It asks
-earlier if it has an idle slot and new jobs arrive, because one long job would otherwise block the worker. The running
-jobs then get the drain timeout.
+A worker that has reached a limit claims nothing more, and asks to be recycled when its last job has ended. If that
+leaves slots idle for longer than a tick, the parent starts its replacement early (main.py sends Retiring).
 
 Elsewhere: the age of a worker, growth during a job, and the recycling itself (parent/workers/recycling.py).
 """
@@ -44,12 +43,12 @@ class WorkerLimits:
         """Whether there is anything to check."""
         self.birth_rss = 0
         self._max_growth = settings.max_rss_mb and settings.max_rss_mb * 2**20
-        self._max_jobs = self._jobs_left = settings.max_jobs or _UNLIMITED
+        self._jobs_left = settings.max_jobs or _UNLIMITED
         self._tasks_left = min((one.max_per_worker or _UNLIMITED for one in rules), default=_UNLIMITED)
         self._stop_claiming = stop_claiming
         self._recycle = recycle
-        self._reached: str | None = None
-        self._has_idle_slot = False
+        self.reached: str | None = None
+        """The name of the limit that the worker has reached."""
         self._has_asked = False
 
     @property
@@ -78,18 +77,9 @@ class WorkerLimits:
         if not running:
             self._ask()
 
-    def tick(self, running: int, slots: int) -> bool:
-        """Return True, once, if the limit keeps a slot idle. The caller should then ask to be woken for new jobs."""
+    def tick(self, running: int) -> None:
+        """Ask to be recycled if the last job was released or lost, so that `ended` was not called for it."""
         if not running:
-            self._ask()
-        elif self._reached is not None and not self._has_idle_slot and running < min(slots, self._max_jobs):
-            self._has_idle_slot = True
-            return True
-        return False
-
-    def woken(self) -> None:
-        """Note that jobs are waiting for a worker."""
-        if self._has_idle_slot:
             self._ask()
 
     def _growth(self) -> int:
@@ -99,11 +89,11 @@ class WorkerLimits:
             return 0
 
     def _reach(self, limit: str) -> None:
-        if self._reached is None:
-            self._reached = limit
+        if self.reached is None:
+            self.reached = limit
             self._stop_claiming()
 
     def _ask(self) -> None:
-        if self._reached is not None and not self._has_asked:
+        if self.reached is not None and not self._has_asked:
             self._has_asked = True
-            self._recycle(self._reached)
+            self._recycle(self.reached)

@@ -202,6 +202,17 @@ class Run:
         return None if self.handler is None else self.handler.task_rules
 
     @property
+    def protected(self) -> bool:
+        """Whether its worker must not be recycled, or killed because of another job, while it runs.
+
+        That is true of a Celery task, and of a job that is better lost than repeated.
+        """
+        handler = self.handler
+        if handler is None:
+            return False
+        return handler.task_rules is not None or (handler.max_crashes == 0 and self.job.max_attempts == 1)
+
+    @property
     def at_most_once(self) -> bool:
         """Whether the run has started, and its job would never run again after an interruption."""
         return (rules := self.task_rules) is not None and rules.at_most_once and bool(self.started)

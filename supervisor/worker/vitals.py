@@ -1,9 +1,10 @@
 """Publishes a worker's state: on its scoreboard for the parent, and in its gauges for Prometheus."""
 
 import errno
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 
 from supervisor.db.connections.handler_pools import HandlerPools
+from supervisor.db.connections.link import Link
 from supervisor.metrics import metrics
 from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.scoreboard import Scoreboard
@@ -20,20 +21,27 @@ class Vitals:
         executor: Executor,
         claim_loop: ClaimLoop,
         pools: HandlerPools,
+        links: Sequence[Link],
         on_spent: Callable[[str], None],
     ) -> None:
         self._board = board
         self._executor = executor
         self._claim_loop = claim_loop
         self._pools = pools
+        self._links = links
         self._on_spent = on_spent
         self._shown: object = None
+        self.has_slots = True
+        """False in an extra worker, whose jobs count against the slots of regular workers."""
 
     def tick(self) -> None:
         """Write a heartbeat and the progress to the scoreboard, and update the gauges."""
         self._board.tick()
         self.show_progress()
-        if (gauges := (self._executor.slots, self._executor.slots_used, self._pools.stats())) != self._shown:
+        pooled = self._pools.stats()
+        self._board.set_header(connections=pooled["open"] + sum([link.open for link in self._links]))
+        slots = (self._executor.slots, self._executor.slots_used) if self.has_slots else (0, 0)
+        if (gauges := (*slots, pooled)) != self._shown:
             _set_gauges(*gauges)
             self._shown = gauges
 

@@ -14,6 +14,8 @@
     report.py    what was done, how much was checked, the worst delays
     evidence.py  the logs and the dump that a run leaves in build/chaos if it is not clean
 
+neighbours.py is a separate scenario, in which the faults are jobs that hang, crash and leak.
+
 The seed decides which fault comes when and how hard. What the machine makes of it differs from run to
 run; a run that fails prints its seed, its faults and the rows in question.
 """

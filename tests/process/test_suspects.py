@@ -1,9 +1,14 @@
 """Jobs that shared a dying worker run alone next, and hold up the others no longer than they must."""
 
+import os
+import signal
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from supervisor.runtime import exit_codes
+from tests.process.apart import DEADLINE_S, most_at_once, pids, wait_started, wait_status
 from tests.support.database import Database
 from tests.support.jobs import enqueue, job, wait_done
 from tests.support.service import Service
@@ -11,13 +16,14 @@ from tests.support.service import Service
 Start = Callable[..., Service]
 
 
-def test_the_culprit_among_neighbours_is_found_by_running_each_alone(db: Database, service: Start) -> None:
+@pytest.mark.parametrize("extra_workers", [None, 0])
+def test_the_culprit_among_neighbours_is_found_by_running_each_alone(db, service, extra_workers):
     """No job is charged for the shared death. Then the culprit dies alone and is charged, and the others finish."""
     neighbours = enqueue(db, "t.sleep", {"seconds": 1.0}, count=5)
     [bad] = enqueue(db, "t.segv_read_sync", max_crashes=2, priority=1)
-    one = service(processes=1, concurrency=6, retry_base_s=0.02)
-    db.wait_for("select status from supervisor.jobs where id = %s", "dead", 20, [bad])
-    wait_done(db, 5, 20)
+    one = service(processes=1, concurrency=6, retry_base_s=0.02, extra_workers=extra_workers)
+    db.wait_for("select status from supervisor.jobs where id = %s", "dead", DEADLINE_S, [bad])
+    wait_done(db, 5, DEADLINE_S)
     assert job(db, bad)["crashes"] == 2
     assert db.rows("select id from supervisor.history where attempts <> 1 or crashes <> 0") == []
     shared = one.events("worker.recovered", suspect=6)
@@ -34,51 +40,68 @@ def test_the_culprit_among_neighbours_is_found_by_running_each_alone(db: Databas
     assert one.stop() == exit_codes.OK
 
 
-def test_a_suspect_does_not_idle_a_worker_for_as_long_as_a_long_job_runs(
-    db: Database, service: Start, tmp_path: Path
-) -> None:
-    """The worker goes on taking other jobs while the suspect waits for the long one to end."""
+def test_a_suspect_does_not_wait_for_a_long_job_to_end(db, service, tmp_path: Path):
     end = tmp_path / "end"
-    [long] = enqueue(db, "t.wait", {"file": str(end), "least_s": 12.0})
+    long = enqueue(db, "t.wait", {"file": str(end)})
     one = service(processes=1, concurrency=4)
-    db.wait_for("select count(*)::int from effects where note = 'start'", 1)
-    [suspect] = enqueue(db, "t.effect", {"note": "alone"}, delay=3600)
+    wait_started(db, long)
+    suspect = enqueue(db, "t.wait", {"file": "/"}, delay=3600)
     db.execute(
-        "update supervisor.job set priority = priority + 1000, run_at = clock_timestamp() where id = %s", [suspect]
+        "update supervisor.job set priority = priority + 1000, run_at = clock_timestamp() where id = %s", suspect
     )
-    others = enqueue(db, "t.effect", count=10)
-    wait_done(db, 10, 9)
-    assert set(db.effects("done")) == set(others)
+
+    wait_status(db, suspect + enqueue(db, "t.effect", count=10), "done")
     end.touch()
-    wait_done(db, 12, 20)
-    order = [
-        row[0] for row in db.rows("select note from effects where job_id in (%s, %s) order by at", [long, suspect])
-    ]
-    assert order == ["start", "done", "alone"], "the suspect ran beside another"
+    wait_status(db, long, "done")
+
+    assert len(set(pids(db, long + suspect))) == len(pids(db, long + suspect)) == 2
     assert one.stop() == exit_codes.OK
 
 
-def test_a_suspect_that_waits_is_released_by_a_stop(db: Database, service: Start) -> None:
-    enqueue(db, "t.sleep", {"seconds": 4.0})
-    one = service(processes=1, concurrency=4)
-    db.wait_for("select count(*)::int from effects where note = 'start'", 1)
+def test_long_suspects_run_side_by_side_and_leave_a_slot_free(db, service, tmp_path: Path):
+    end = tmp_path / "end"
+    long = enqueue(db, "t.wait", {"file": str(end)}, count=3)
+    one = service(processes=1, concurrency=3)
+    wait_started(db, long)
+    db.execute("truncate effects")
+
+    os.kill(one.wait_workers(1)[0], signal.SIGKILL)
+    wait_started(db, long, 2)
+    wait_status(db, enqueue(db, "t.effect", count=3), "done")
+    end.touch()
+    wait_status(db, long, "done")
+
+    assert len(set(pids(db, long))) == len(pids(db, long)) == 3
+    assert most_at_once(db, long) == 2
+    assert db.rows("select id from supervisor.history where attempts <> 1 or crashes <> 0") == []
+
+
+def test_a_suspect_that_waits_is_left_alone_by_a_stop(db, service, tmp_path: Path):
+    """Without extra workers, it waits for the worker to become empty."""
+    end = tmp_path / "end"
+    long = enqueue(db, "t.wait", {"file": str(end)})
+    one = service(processes=1, concurrency=4, extra_workers=0)
+    wait_started(db, long)
     [suspect] = enqueue(db, "t.effect", delay=3600)
     db.execute(
         "update supervisor.job set priority = priority + 1000, run_at = clock_timestamp() where id = %s", [suspect]
     )
-    enqueue(db, "t.effect")
-    wait_done(db, 1, 9)  # the suspect has been put aside
-    assert one.stop() == exit_codes.OK
+    one.wait_event("suspects.no_room", DEADLINE_S)
+    one.send(signal.SIGTERM)
+    one.wait_event("worker.draining", DEADLINE_S)
+    end.touch()
+    assert one.wait_exit() == exit_codes.OK
     row = job(db, suspect)
     assert (row["status"], row["attempts"], row["suspect"]) == ("queued", 0, True)
 
 
-def test_a_flood_of_suspects_does_not_starve_the_rest(db: Database, service: Start) -> None:
-    """Suspects wait in lanes of their own and take at most half of a lone worker's time."""
+@pytest.mark.parametrize("extra_workers", [None, 0])
+def test_a_flood_of_suspects_does_not_starve_the_rest(db, service, extra_workers):
+    """Suspects wait in lanes of their own, and never keep a lone worker to themselves."""
     flood = enqueue(db, "t.sleep", {"seconds": 0.2}, count=40)
     db.execute("update supervisor.job set priority = priority + 1000 where id = any(%s)", [flood])
     others = enqueue(db, "t.sleep", {"seconds": 0.02}, count=200)
-    one = service(processes=1, concurrency=4, prefetch=4)
+    one = service(processes=1, concurrency=4, prefetch=4, extra_workers=extra_workers)
     db.wait_for(
         "select count(*)::int from effects where note = 'done' and job_id >= %s",
         200,

@@ -22,8 +22,11 @@ from supervisor.model.handler import registry
 from supervisor.model.hooks import hooks
 from supervisor.model.new_job import NewJob
 from supervisor.settings import PREFETCH, PREFETCH_SHORT
+from supervisor.wire.hand_over_messages import Apart, HandlerCall, HandOver
 from supervisor.wire.scoreboard import Phase, Scoreboard
+from supervisor.wire.worker_config import Role
 from supervisor.worker.executor import Executor
+from supervisor.worker.hand_overs import HandOvers
 from supervisor.worker.run import Run
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.shared_services import SharedServices
@@ -134,7 +137,7 @@ async def test_a_timeout_without_end_is_none(board: Scoreboard) -> None:
 async def test_a_suspect_that_nobody_knows_leaves_room_for_others(board: Scoreboard) -> None:
     sink = Returned()
     slots = executor(board, sink)
-    assert await slots.make_idle(1.0)
+    await slots.reserve(empty=True)
     slots.take_alone(claimed(1, "no.such.kind", suspect=True))
     await slots.wait_idle()
     assert sink.events() == [(1, "unknown")]
@@ -146,14 +149,14 @@ async def test_becoming_quiet_hands_the_backlog_back_and_starts_nothing(board: S
     sink = Returned()
     slots = executor(board, sink, slots=1)
     slots.take([claimed(1), claimed(2), claimed(3)])
-    quiet = asyncio.ensure_future(slots.make_idle(5.0))
+    quiet = asyncio.ensure_future(slots.reserve(empty=True))
     await wait_until_async(lambda: len(sink.runs) == 2)
     assert sink.events() == [(2, "released"), (3, "released")]
     assert slots.room() == 0
     slots.take([claimed(4)])  # its claim was under way
     assert sink.events()[2:] == [(4, "released")]
     slots.running[1, 1].stop("cancel")
-    assert await quiet
+    await quiet
     slots.take_alone(claimed(5, "x.short", suspect=True))
     await slots.wait_idle()
     slots.resume()
@@ -161,21 +164,50 @@ async def test_becoming_quiet_hands_the_backlog_back_and_starts_nothing(board: S
     assert slots.room() > 0
 
 
-async def test_a_worker_that_does_not_become_quiet_goes_on(board: Scoreboard) -> None:
-    sink = Returned()
-    slots = executor(board, sink)
-    slots.take([claimed(1)])
-    assert not await slots.make_idle(0.01)
+async def test_a_suspect_gets_the_next_free_slot_and_is_handed_over(board: Scoreboard) -> None:
+    sink, sent = Returned(), []
+    slots = executor(board, sink, slots=2, hand_overs=HandOvers(sent.append, lambda: 77))
+    slots.take([claimed(1), claimed(2), claimed(3)])
+    reserved = asyncio.ensure_future(slots.reserve(empty=False))
+    await asyncio.sleep(0)
+    assert not reserved.done()
+
+    slots.running[1, 1].stop("cancel")
+    await reserved
+    slots.take_alone(claimed(4, suspect=True))
     slots.resume()
-    slots.take([claimed(2, "x.short")])
-    await wait_until_async(lambda: sink.events() == [(2, "done")])
-    assert list(slots.running) == [(1, 1)]
+
+    assert sent == [HandOver(HandlerCall(((4, 1),), ("default",), False), "x.wait", Role.SUSPECT, 77)]
+    assert (list(slots.running), slots.waiting, slots.held_by_queue()) == ([(2, 1)], 1, {"default": 3})
+    slots.handed_over((4, 1), [4])
+    assert [entry.job_id for entry in board.read().entries if entry.phase is not Phase.RETURNED] == [2, 3]
+    assert list(slots.running) == [(2, 1)], "the slot is lent until the call has ended"
+    slots.loan_ended((4, 1))
+    assert list(slots.running) == [(2, 1), (3, 1)]
+
+
+@pytest.mark.parametrize("why", ["not taken", "drain", "pause"])
+async def test_a_job_that_no_extra_worker_has_taken_is_released_once(board: Scoreboard, why: str) -> None:
+    sink = Returned()
+    slots = executor(board, sink, hand_overs=HandOvers(lambda _: None))
+    slots.hand_overs.learn(Apart(quarantined=("x.wait",)))
+    slots.take([claimed(1)])
+    assert [run.key for run in slots.held()] == [(1, 1)]
+
+    if why == "drain":
+        slots.stop_starting()
+    elif why == "pause":
+        slots.release_queue("default")
+    assert len(sink.runs) == (why != "not taken")
+    slots.handed_over((1, 1), [])
+
+    assert (sink.events(), slots.held()) == ([(1, "released")], [])
 
 
 async def test_a_suspect_that_arrives_in_a_stop_is_given_back(board: Scoreboard) -> None:
     sink = Returned()
     slots = executor(board, sink)
-    assert await slots.make_idle(1.0)
+    await slots.reserve(empty=True)
     slots.stop_starting()
     slots.take_alone(claimed(1, suspect=True))
     assert sink.events() == [(1, "released")]

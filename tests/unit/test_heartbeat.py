@@ -10,6 +10,7 @@ from supervisor.parent.dispatch.heartbeat import Heartbeat
 from supervisor.parent.health import HealthState
 from supervisor.parent.periodic import Periodic
 from supervisor.parent.workers.fleet import Fleet
+from supervisor.parent.workers.quarantine import Quarantine
 from supervisor.runtime.clock import DbClock
 from supervisor.settings import Settings
 from tests.support.waiting import wait_until_async
@@ -36,6 +37,7 @@ def heartbeat_on(link: Any) -> Heartbeat:
         periodic=Periodic(health), fleet=cast("Fleet", SimpleNamespace(living=list)), health=health, clock=DbClock(),
         throttle=cast("Any", SimpleNamespace(paused=False)), on_wanted=lambda: None,
         slots=cast("Any", SimpleNamespace(count=10, set=lambda _: None)),
+        quarantine=Quarantine(600),
     )  # fmt: skip
 
 

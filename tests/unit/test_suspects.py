@@ -1,88 +1,110 @@
-"""Which worker runs suspects alone, and when."""
+"""Which worker is asked to claim a suspect, and whether it hands the suspect over or runs it itself."""
 
-import asyncio
-from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
+import pytest
+
 from supervisor.parent.workers.crash_suspects import SuspectTurns
+from supervisor.runtime.callbacks import Callbacks
 from supervisor.wire.messages import Isolate, Isolated
 
 
 class Worker:
-    def __init__(self, pid: int, *, load: int = 0, hungry: bool = False):
-        self.pid, self.load, self.hungry = pid, load, hungry
-        self.asked: list[Isolate] = []
+    def __init__(self, number, load):
+        self.number, self.load, self.hungry, self.retiring = number, load, False, False
+        self.asked = []
 
-    def tell(self, message: Isolate):
+    def tell(self, message):
         self.asked.append(message)
 
 
-async def settled():
-    """Let timers without a delay ring."""
-    await asyncio.sleep(0.02)
+class World:
+    """Stands for the fleet, the extra workers and their loans."""
+
+    def __init__(self, *loads, slots=10):
+        self.workers = [Worker(number, load) for number, load in enumerate(loads)]
+        self.on_suspects, self.on_isolated, self.on_gone, self.on_room = (Callbacks() for _ in range(4))
+        self.loans = self
+        self.lent = dict.fromkeys(range(len(loads)), 0)
+        self.lacks = None
+        self.has_quarantine_workers = False
+        this: Any = self
+        self.turns = SuspectTurns(this, this, SimpleNamespace(count=slots), len(loads))
+
+    def ready(self):
+        return self.workers
+
+    def count(self, role):
+        return sum(self.lent.values())
+
+    def suspects_of(self, number):
+        return self.lent[number]
+
+    lent_by = suspects_of
+
+    def shortage(self, *, is_first):
+        return self.lacks
+
+    def make_room(self):
+        return self.has_quarantine_workers
+
+    def hands_over(self, worker):
+        self.lent[worker.number] += 1
+        self.on_isolated(worker, Isolated(True))
+
+    def asked(self):
+        return [len(worker.asked) for worker in self.workers]
 
 
-def run(story: Callable[[list[Any], list[bool], SuspectTurns], Any], *, processes: int = 4):
-    async def main():
-        workers: list[Any] = [Worker(pid, load=3) for pid in range(1, processes)]
-        expecting = [True]
-        turns = SuspectTurns(workers=lambda: workers, expecting=lambda: expecting[0], processes=processes)
-        try:
-            await story(workers, expecting, turns)
-        finally:
-            turns.close()
+def test_the_least_busy_worker_is_asked_until_no_suspect_is_left():
+    world = World(5, 3, 9)
+    world.turns.due()
+    world.turns.due()
+    assert world.workers[1].asked == [Isolate(here=False)]
 
-    asyncio.run(main())
+    world.hands_over(world.workers[1])
+    world.on_isolated(world.workers[1], Isolated(False))
+    world.on_room()
 
-
-def test_the_worker_that_replaces_the_dead_one_runs_its_suspects_first():
-    async def story(workers: list[Any], expecting: list[bool], turns: SuspectTurns):
-        turns.recovered(0.0, False)
-        await settled()
-        assert not any(worker.asked for worker in workers), "a busy worker was asked, though a new one comes"
-        new = Worker(9)
-        workers.append(new)
-        expecting[0] = False
-        turns.fresh(new)
-        assert len(new.asked) == 1
-        await asyncio.sleep(0.6)
-        assert [len(worker.asked) for worker in workers] == [0, 0, 0, 1], "more than a quarter of the workers"
-
-    run(story)
+    assert world.asked() == [0, 2, 0]
 
 
-def test_a_new_worker_takes_the_jobs_that_go_on_before_suspects():
-    async def story(workers: list[Any], expecting: list[bool], turns: SuspectTurns):
-        turns.recovered(0.0, True)
-        new = Worker(9)
-        await settled()
-        turns.fresh(new)
-        assert not new.asked
-        assert sum(len(worker.asked) for worker in workers) == 1, "the suspects wait for nothing else"
+def test_suspects_leave_one_slot_to_ordinary_jobs():
+    world = World(0, slots=3)
+    world.turns.due()
+    for _ in range(2):
+        world.hands_over(world.workers[0])
+    assert world.asked() == [2]
 
-    run(story)
+    world.lent[0] -= 1
+    world.on_room()
 
-
-def test_if_no_new_worker_comes_a_busy_one_is_asked():
-    async def story(workers: list[Any], expecting: list[bool], turns: SuspectTurns):
-        turns.recovered(0.0, False)
-        async with asyncio.timeout(5):
-            while not any(worker.asked for worker in workers):
-                await asyncio.sleep(0.01)
-
-    run(story)
+    assert world.asked() == [3]
 
 
-def test_spells_are_short_if_few_workers_are_left_for_ordinary_jobs():
-    spells = {}
-    for processes in (1, 3, 4):
+@pytest.mark.parametrize("by", ["a suspect", "a quarantine worker"])
+def test_no_regular_worker_is_emptied_while_the_room_is_only_in_use(by):
+    world = World(0)
+    world.lacks, world.lent[0], world.has_quarantine_workers = "full", int(by == "a suspect"), by != "a suspect"
+    world.turns.due()
+    assert world.asked() == [0]
 
-        async def story(workers: list[Any], expecting: list[bool], turns: SuspectTurns, processes: int = processes):
-            expecting[0] = False
-            workers[:] = [Worker(1, hungry=True)]
-            turns.due()
-            spells[processes] = workers[0].asked[0].spell_s
-            turns.answered(workers[0], Isolated(True, 0))
+    world.lacks = None
+    world.on_room()
 
-        run(story, processes=processes)
-    assert spells[1] == spells[3] < spells[4]
+    assert world.workers[0].asked == [Isolate(here=False)]
+
+
+def test_without_extra_workers_ordinary_jobs_get_a_turn_between_two_suspects():
+    world = World(4, 2)
+    world.lacks = "turned off"
+    world.turns.due()
+    assert world.workers[1].asked == [Isolate(here=True)]
+
+    world.on_isolated(world.workers[1], Isolated(True))
+    assert world.asked() == [0, 1]
+    world.workers[1].hungry = True
+    world.turns.idle(world.workers[1])
+
+    assert world.asked() == [0, 2]

@@ -47,6 +47,11 @@ class SharedLinks:
         self._kept_s = kept_s
         self._links = [make()]
 
+    @property
+    def opened(self) -> int:
+        """How many of the connections are open."""
+        return sum(link.open for link in self._links)
+
     def free(self) -> Link | None:
         """An open link that no call uses now."""
         return next((link for link in self._links if link.open and not link.busy), None)

@@ -88,6 +88,14 @@ class ParentRow(NamedTuple):
                 return problem, seconds
         return None
 
+    @property
+    def quarantined(self) -> dict[str, str]:
+        """Its quarantined kinds, each with the cause: timeout or crash."""
+        match self.detail:
+            case {"quarantined": dict(kinds)} if self.alive:
+                return {str(kind): str(cause) for kind, cause in kinds.items()}
+        return {}
+
 
 @dataclass(frozen=True, slots=True)
 class DeadJob:

@@ -161,6 +161,16 @@ async def connection_limits(conn: AsyncConnection, schema: str) -> list[Connecti
     return [ConnectionLimit(*row) for row in await rows(conn, schema, "connection_limits")]
 
 
+async def take_over(
+    conn: ServiceConnection, schema: str, *, session: int, origin: int, runs: Sequence[tuple[int, int]]
+) -> list[ClaimedJob]:
+    """Move *runs* (job id, token) from the session *origin* to *session*, and return their jobs. Raises like `work`."""
+    ids, claims = raw_numbers([run[0] for run in runs]), raw_numbers([run[1] for run in runs])
+    values = {"session": session, "origin": origin, "ids": ids, "claims": claims}
+    found = {row[0]: ClaimedJob(*row) for row in await conn.fetch(prepared("take_over", schema), values)}
+    return [found[job_id] for job_id, _ in runs if job_id in found]
+
+
 async def put_back(
     conn: AsyncConnection,
     schema: str,

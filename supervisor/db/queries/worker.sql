@@ -73,5 +73,14 @@ select l.allowed, l.used, (select count(*) from {schema}.session s where s.close
  where d.datname = current_database() and r.rolname = session_user and l.allowed >= 0
 
 
+-- take_over: move claimed jobs to an extra worker's session. See functions/052_take_over.sql.
+--
+-- Params   session, origin: the new and the old session. ids, claims: array literals of one length.
+-- Returns  the jobs that were moved.
+select id, claims, kind, queue, priority, payload, headers, attempts, max_attempts, crashes, suspect, timeout_s,
+       date_part('epoch', created_at), date_part('epoch', run_at), tid::text
+  from {schema}.take_over(%(session)s, %(origin)s, %(ids)s::bigint[], %(claims)s::bigint[])
+
+
 -- now: read the database's clock, in seconds since 1970.
 select extract(epoch from clock_timestamp())::float8

@@ -159,7 +159,7 @@ class Cancellations:
 
 
 def _may_kill(worker: WorkerProcess, doom: _Doom) -> bool:
-    """Return False while the worker is also running other Celery tasks."""
+    """Return False while the worker also has other protected runs (worker/run.py)."""
     entries = _started(worker, [doom[:2]])
     return not entries or worker.may_kill_for(entries, "cancel")
 

@@ -80,6 +80,7 @@ class Dispatch:
             throttle=self._throttle,
             on_wanted=self.poller.look_now,
             slots=workers.slots,
+            quarantine=workers.extras.quarantine,
         )
         flood_changed.add(self.heartbeat.beat_now)
         common.kinds.on_stored.add(self.heartbeat.name_handlers)
@@ -108,10 +109,12 @@ class Dispatch:
         )
         fleet = workers.fleet
         fleet.on_ready.add(self._worker_ready)
+        fleet.on_extra_ready.add(self.before_first_claim)
         fleet.on_hungry.add(self._worker_hungry)
         fleet.on_more.add(self._worker_full)
         fleet.on_due.add(self.waker.due_in)
         workers.on_idle.add(self.heartbeat.worker_idle)
+        workers.on_look.add(lambda: self.poller.look_now() if fleet.recycling.needs_poll else None)
         common.kinds.on_foreign.add(self._foreign_known)
 
     # ---- lifecycle
@@ -209,7 +212,6 @@ class Dispatch:
     def _let_claim(self, worker: WorkerProcess) -> None:
         """Send *worker* the lanes and wake it. It must already know the foreign kinds."""
         self.lanes.introduce(worker)
-        self._workers.suspects.fresh(worker)  # before it claims ordinary jobs
         worker.wake(Wake())
 
     def _worker_hungry(self, worker: WorkerProcess, message: Hungry) -> None:

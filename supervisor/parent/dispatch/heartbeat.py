@@ -23,12 +23,14 @@ from supervisor.parent.health import BEAT_PART, HealthState
 from supervisor.parent.periodic import Periodic
 from supervisor.parent.workers.concurrency import WorkerSlots
 from supervisor.parent.workers.fleet import Fleet
+from supervisor.parent.workers.quarantine import Quarantine
 from supervisor.runtime.clock import DbClock
 from supervisor.runtime.encryption import keyring
 from supervisor.runtime.notify_throttle import NotifyThrottle
 from supervisor.runtime.pauses import wait_at_most
 from supervisor.runtime.version import VERSION
 from supervisor.settings import Settings
+from supervisor.wire.worker_config import Role
 
 _SLACK_S: Final = 10.0
 _AGAIN_S: Final = 0.05
@@ -56,6 +58,7 @@ class Heartbeat:
         throttle: NotifyThrottle,
         on_wanted: Callable[[], None],
         slots: WorkerSlots,
+        quarantine: Quarantine,
     ) -> None:
         self._link = link
         self._settings = settings
@@ -67,6 +70,8 @@ class Heartbeat:
         self._throttle = throttle
         self._on_wanted = on_wanted
         self._slots = slots
+        self._quarantine = quarantine
+        quarantine.on_change.add(self.beat_now)
         self._slots_set: int | None = None
         self._handlers: str | None = None
         self._now = asyncio.Event()
@@ -114,7 +119,7 @@ class Heartbeat:
         wants = settings.wake and not self._throttle.paused and time.monotonic() - self._idle_at < recent_s
         turned_on = wants and not self._wanted
         workers = [
-            {"slot": worker.number, "pid": worker.pid, "state": worker.state, "running": worker.load}
+            (worker.role, {"slot": worker.number, "pid": worker.pid, "state": worker.state, "running": worker.load})
             for worker in self._fleet.living()
         ]
         slots_set = await self._link.call(
@@ -129,7 +134,9 @@ class Heartbeat:
                 state=self._health.facts.state,
                 detail=json.dumps(
                     {
-                        "workers": workers,
+                        "workers": [one for role, one in workers if role is Role.REGULAR],
+                        "extra_workers": [{**one, "role": role} for role, one in workers if role is not Role.REGULAR],
+                        "quarantined": self._quarantine.causes,
                         "listening": self._health.listening,
                         **self._of_celery_beat(),
                         "slots": self._slots.count,

@@ -83,9 +83,10 @@ class Poller:
                 self.looked_at = began
 
     async def _look(self) -> None:
-        if not any(worker.hungry for worker in self._fleet.ready()):
+        if not (has_room := any(worker.hungry for worker in self._fleet.ready())):
             self._waker.wake(Wake(), "poll")
-            return
+            if not self._fleet.recycling.needs_poll:
+                return
         # Include announced lanes, which are not in the table until the next tick.
         named = {**dict.fromkeys(self._lanes.announced, Mark()), **self._own_marks.higher}
         waters = await self._link.call(
@@ -98,5 +99,7 @@ class Poller:
                 self._waker.due_in(water.next_s)
         if any(water.due for water in waters if not water.lane.suspects):
             self._waker.wake(Wake(), "poll")
+            if not has_room:
+                self._fleet.recycling.jobs_wait()
         if any(water.due for water in waters if water.lane.suspects):
             self._suspects.due()

@@ -75,6 +75,7 @@ class RunningJobsReport:
             "slot": worker.number,
             "pid": worker.pid,
             "state": str(worker.state),
+            "role": str(worker.role),
             "running": len(started),
             "claimed": worker.board.glance().claimed,
             "jobs": [

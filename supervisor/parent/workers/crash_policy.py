@@ -5,7 +5,7 @@ That and the cause of death determine the outcome:
 
     entry                        the worker crashed                  the parent killed it, or interrupted the job
     claimed                      released                            released
-    started                      alone: crashed (charged)            its own timeout: failed (uses an attempt)
+    started                      alone: crashed (charged)            its own timeout or max_memory_mb: failed
                                  with others: suspect (uncharged;    cancelled by force: cancelled
                                  runs alone next)                    any other reason: interrupted (uncharged)
     started, with progress       alone: crashed, and due at once     the same as for started
@@ -16,6 +16,9 @@ That and the cause of death determine the outcome:
 If the worker's own code failed, a job may or may not have caused it, so all running jobs become suspects. A suspect is
 charged only if the worker's code fails again while it runs alone. Without that charge, a handler that breaks the
 worker's code would be retried forever.
+
+If another job caused the kill, the reason of the interruption is "killed". The database then makes a job with
+`max_attempts=1, max_crashes=0` dead instead of repeating it.
 
 A run has made *progress* if it has recorded a completed step. The next run resumes after that step, so a repeated crash
 at the same place is still detected: that run dies without progress. A job with progress therefore needs no backoff, and
@@ -34,6 +37,7 @@ from dataclasses import dataclass, field
 from supervisor.model.claims import Settlement
 from supervisor.model.outcome import CANCELLED_PREFIX, MAX_ERROR_BYTES, RECYCLED, TIMEOUT_PREFIX, Outcome
 from supervisor.model.transitions import JobEvent
+from supervisor.parent.workers.exit_reasons import OVER_LIMIT
 from supervisor.runtime.tracebacks import shorten_traceback
 from supervisor.wire.scoreboard import Phase, ScoreboardEntry, ScoreboardSnapshot
 
@@ -45,7 +49,7 @@ class Death:
     Attributes:
         why: The cause as text, with the exit code or the signal.
         caused: None for a crash. Otherwise why it was killed or exited: deadline, cancel, drain, fence,
-            recycle, or fault (an error in the worker's own code, which a job may or may not have caused).
+            recycle, max_memory, or fault (an error in the worker's own code, which a job may or may not have caused).
         trace: The stack traces of all threads, as the interpreter wrote them when it died.
         stacks: The stack traces of the runs that caused the kill, by job and token.
     """
@@ -79,12 +83,18 @@ def _outcome(entry: ScoreboardEntry, started: list[ScoreboardEntry], death: Deat
     if entry.killed:
         error = f"{TIMEOUT_PREFIX} did not stop in time; {death.why}"
         return Outcome(JobEvent.FAILED, error, None, "timeout").at(stack)
+    if death.caused == OVER_LIMIT:
+        return Outcome(JobEvent.FAILED, f"memory limit: {death.why}", None, "error")
     if death.caused == "fault" and not (entry.suspect and len(started) == 1):
         return Outcome(JobEvent.SUSPECT, f"its worker failed while running it: {death.why}", None, "suspect")
     if death.caused == "recycle":
         return Outcome(JobEvent.INTERRUPTED, f"{RECYCLED}\n{death.why}", reason="interrupted")
+    if guilty := [f"job {one.job_id} ({one.kind})" for one in started if one.killed]:
+        error = f"interrupted ({death.caused}): {death.why}, because {guilty[0]} did not stop in time"
+        return Outcome(JobEvent.INTERRUPTED, error, reason="killed")
     if death.caused not in (None, "fault"):
-        return Outcome(JobEvent.INTERRUPTED, f"interrupted ({death.caused}): {death.why}", reason="interrupted")
+        reason = "killed" if death.caused in ("deadline", "cancel") else "interrupted"  # the cause has ended meanwhile
+        return Outcome(JobEvent.INTERRUPTED, f"interrupted ({death.caused}): {death.why}", reason=reason)
     if len(started) == 1:
         trace = f"\n{shorten_traceback(death.trace, MAX_ERROR_BYTES)}" if death.trace else ""
         delay = 0.0 if entry.progressed else None
@@ -131,6 +141,12 @@ def uncounted(
         else:
             released.append(entry)
     return ended + stored[max(0, begun) :], released
+
+
+def crashing_kind(board: ScoreboardSnapshot, death: Death) -> str | None:
+    """Return the kind that has crashed the worker, if all running jobs had one kind. It is cut as on the scoreboard."""
+    kinds = {entry.kind for entry in board.entries if entry.phase is Phase.STARTED}
+    return kinds.pop() if len(kinds) == 1 and death.caused is None else None
 
 
 def culprit(settlements: list[Settlement]) -> int | None:

@@ -50,8 +50,7 @@ class CrashRecovery:
 
     Args:
         on_due: Called with the seconds until a recovered job is due again.
-        on_suspects: Called with the seconds until a suspect is due again, and whether the worker also had
-            interrupted jobs that resume now.
+        on_suspects: Called with the seconds until a suspect is due again.
         on_recovered: Called when a dead worker's session is closed. A claim that was in flight when it died has
             leased jobs that are on no scoreboard, and only a sweep finds them.
     """
@@ -63,7 +62,7 @@ class CrashRecovery:
         *,
         metrics_dir: Path,
         on_due: Callable[[float], None],
-        on_suspects: Callable[[float, bool], None],
+        on_suspects: Callable[[float], None],
         on_recovered: Callable[[], None],
     ) -> None:
         self._link = link
@@ -77,9 +76,9 @@ class CrashRecovery:
         self._done.set()
         self._repeats = LogThrottle()
 
-    def counted_by(self, number: int) -> float:
-        """Return how many runs the workers with this number have counted in their metrics files."""
-        return sum(totals(self._metrics_dir, "supervisor_jobs_total", "outcome", writer=f"w{number}").values())
+    def counted_by(self, identity: int) -> float:
+        """Return how many runs the workers with this identity have counted in their metrics files."""
+        return sum(totals(self._metrics_dir, "supervisor_jobs_total", "outcome", writer=f"w{identity}").values())
 
     @property
     def under_way(self) -> bool:
@@ -102,7 +101,7 @@ class CrashRecovery:
         started = time.monotonic()
         # Read this first: the replacement worker writes to the same metrics files, and may start before the database
         # replies.
-        begun = round(self.counted_by(worker.number) - worker.counted_before - board.counted)
+        begun = round(self.counted_by(worker.identity) - worker.counted_before - board.counted)
         settings = self._settings
         settlements = judge(board, death, base_s=settings.retry_base_s, cap_s=settings.retry_cap_s)
         try:
@@ -206,9 +205,8 @@ class CrashRecovery:
         """Announce when the jobs that were queued again are due."""
         events = {one.id: one.outcome.event for one in sorted(settlements, key=lambda one: one.token)}
         suspects = {entry.job_id for entry in board.entries if entry.suspect}
-        others = any(item.status == "queued" and events[item.id] == "interrupted" for item in moved)
         for item in moved:
             if item.due_in_s is not None and item.due_in_s > 0:
                 self._on_due(item.due_in_s)
             if item.status == "queued" and (item.id in suspects or events[item.id] == "suspect"):
-                self._on_suspects(max(0.0, item.due_in_s or 0.0), others)
+                self._on_suspects(max(0.0, item.due_in_s or 0.0))

@@ -1,133 +1,96 @@
-"""Schedules the isolated runs of crash suspects, without starving other jobs.
+"""Asks regular workers to claim suspects, each of which then runs alone.
 
-    a death with several running jobs, or a poll --> due --> ask a worker to isolate: the dead worker's
-    replacement, or the least busy one
-    its answer, or its death --> a pause as long as the spell --> the next spell
+    suspects are due --there is room for an extra worker--> the worker with the most free slots hands one over --> again
+                     |--other suspects or a quarantine worker have the room--> again when an extra worker has exited
+                     '--there are no extra workers--> the least busy worker empties itself and runs one
 
-A *spell* is a period in which a worker runs only suspects, one at a time. At most a quarter of the workers, and at
-least one, isolate at once. The pause after a spell is skipped if a worker is idle. With fewer than four workers, spells
-are short.
+In the last case, the next suspect waits until a worker is idle, or until the next sweep reports it. So ordinary jobs
+run between two suspects. At most half of the workers, and at least one, are emptied at once.
 
-A new worker has no jobs, so it can isolate immediately. It is not preferred if interrupted workflows of the dead worker
-need its slots to resume.
+Always true: suspects leave one slot of each worker to ordinary jobs, unless it has only one.
 
-Any other worker must first become *quiet* by finishing its running jobs, within a timeout (its *patience*). If that
-expires, a worker is asked again after ten times as long, with twice the patience, up to a minute. So suspects may wait
-for long jobs, but a worker never waits longer than its patience to become quiet.
-
-Elsewhere: what a worker does (worker/crash_suspects.py).
+Elsewhere: what a worker does (worker/crash_suspects.py); the extra workers (extra_workers.py).
 """
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable
 from typing import Final
 
+from supervisor.parent.workers.concurrency import WorkerSlots
+from supervisor.parent.workers.extra_policy import suspects_allowed
+from supervisor.parent.workers.extra_workers import ExtraWorkers
+from supervisor.parent.workers.fleet import Fleet
 from supervisor.parent.workers.worker_process import WorkerProcess
+from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.wire.messages import Isolate, Isolated
+from supervisor.wire.worker_config import Role
 
-_SPELL_S: Final = 1.0
-_LONG_SPELL_S: Final = 10.0  # while three other workers run ordinary jobs
-_BIRTH_S: Final = 0.5
-_PATIENCE_S: Final = 1.0
-_MOST_PATIENCE_S: Final = 60.0
-_NOISE_PER_QUIET: Final = 10.0
+_ANSWER_S: Final = 0.5  # a worker that takes longer has no free slot, so another one is asked too
+
+log = get_logger("fleet")
 
 
 class SuspectTurns:
-    """Decides which worker isolates, and when the next spell may start.
+    """Decides which worker claims the next suspect. *processes* is the number of regular workers."""
 
-    Args:
-        workers: Returns the workers that are ready.
-        expecting: Returns whether a worker is being started.
-        processes: How many workers there should be.
-    """
-
-    def __init__(
-        self, *, workers: Callable[[], Iterable[WorkerProcess]], expecting: Callable[[], bool], processes: int
-    ) -> None:
-        self._workers = workers
-        self._expecting = expecting
-        self._at_once = max(1, processes // 4)
-        self._spell_s = _SPELL_S if processes < 4 else _LONG_SPELL_S
+    def __init__(self, fleet: Fleet, extras: ExtraWorkers, slots: WorkerSlots, processes: int) -> None:
+        self._fleet = fleet
+        self._extras = extras
+        self._slots = slots
+        self._most_emptied = max(1, processes // 2)
         self._due = False
-        self._begun: dict[int, float] = {}  # pid -> when it was asked
-        self._patience_s = _PATIENCE_S
-        self._not_before = 0.0
-        self._new_until = 0.0  # until then, prefer a new worker
-        self._timer: asyncio.TimerHandle | None = None
+        self._asked: dict[WorkerProcess, tuple[Isolate, float]] = {}
+        self._repeats = LogThrottle(600.0)
+        fleet.on_suspects.add(lambda seconds: asyncio.get_running_loop().call_later(seconds, self.due))
+        fleet.on_isolated.add(self._answered)
+        fleet.on_gone.add(lambda worker: self._asked.pop(worker, None))
+        extras.on_room.add(self._ask)
 
     def due(self) -> None:
-        """Ask a worker to isolate when possible, because suspects may be due."""
+        """Have a worker claim a suspect when possible, because some may be due."""
         self._due = True
-        self._grant()
-
-    def recovered(self, seconds: float, others: bool) -> None:
-        """Schedule isolation for a suspect that is due in *seconds*. *others* is whether the dead worker also had
-        interrupted jobs that resume now.
-        """
-        self._new_until = 0.0 if others else time.monotonic() + seconds + _BIRTH_S
-        asyncio.get_running_loop().call_later(seconds, self.due)
-
-    def fresh(self, worker: WorkerProcess) -> None:
-        """Ask the new *worker* to isolate before its first claim, if suspects are waiting for it."""
-        now = time.monotonic()
-        if self._due and self._not_before <= now < self._new_until and len(self._begun) < self._at_once:
-            self._ask(worker)
+        self._ask()
 
     def idle(self, worker: WorkerProcess) -> None:
-        """Note that *worker* found no more jobs. If it runs none, it may isolate at once."""
-        if self._due and worker.load == 0 and worker.hungry:
-            self._grant()
+        """Note that *worker* has found no more jobs, so a suspect would delay none."""
+        if self._due and worker.hungry:
+            self._ask()
 
-    def _grant(self) -> None:
-        if not self._due or len(self._begun) >= self._at_once:
+    def _ask(self) -> None:
+        extras, now = self._extras, time.monotonic()
+        if not self._due or any(now - since < _ANSWER_S for _, since in self._asked.values()):
             return
-        free = [worker for worker in self._workers() if worker.pid not in self._begun]
-        if not free:
+        running, slots = extras.count(Role.SUSPECT), self._slots.count
+        shortage = extras.shortage(is_first=not running)
+        if slots > 1 and shortage is not None and (running or extras.make_room()):
             return
-        worker = min(free, key=lambda one: one.load)
-        quiet = worker.hungry and worker.load == 0
-        until = max(self._not_before, self._new_until if self._expecting() else 0.0)
-        left = until - time.monotonic()
-        if left > 0 and not quiet:
-            self._again_in(left)
+        here = slots == 1 or shortage is not None
+        if here and sum(asked.here for asked, _ in self._asked.values()) >= self._most_emptied:
             return
-        self._ask(worker)
+        able = [
+            worker
+            for worker in self._fleet.ready()
+            if worker not in self._asked
+            and not worker.retiring
+            and extras.loans.suspects_of(worker.number) < suspects_allowed(slots)
+        ]
+        if not able:
+            return
+        worker = min(able, key=lambda one: one.load + extras.loans.lent_by(one.number))
+        if here and slots > 1:
+            self._repeats.tell(
+                log.warning,
+                "suspects.no_room",
+                slot=worker.number,
+                reason=f"jobs must run alone after a crash, but no extra worker can start: {shortage}",
+                did="letting this worker finish its jobs, and running them there one at a time",
+            )
+        self._asked[worker] = Isolate(here), now
+        worker.tell(Isolate(here))
 
-    def _ask(self, worker: WorkerProcess) -> None:
-        self._begun[worker.pid] = time.monotonic()
-        worker.tell(Isolate(self._patience_s, self._spell_s))
-
-    def answered(self, worker: WorkerProcess, answer: Isolated) -> None:
-        """Handle the end of *worker*'s spell, and schedule the next one."""
-        took = time.monotonic() - self._begun.pop(worker.pid, time.monotonic())
-        if not answer.quiet:
-            self._idle(_NOISE_PER_QUIET * self._patience_s)
-            self._patience_s = min(_MOST_PATIENCE_S, 2 * self._patience_s)
-            return
-        self._patience_s = _PATIENCE_S
-        if answer.ran == 0:
+    def _answered(self, worker: WorkerProcess, answer: Isolated) -> None:
+        asked, _ = self._asked.pop(worker, (Isolate(True), 0.0))
+        if not answer.found:
             self._due = False
-            return
-        self._idle(took)
-
-    def gone(self, worker: WorkerProcess) -> None:
-        """Note that *worker* has died, perhaps because of the suspect that it ran."""
-        begun = self._begun.pop(worker.pid, None)
-        if begun is not None:
-            self._idle(time.monotonic() - begun)
-
-    def _idle(self, seconds: float) -> None:
-        self._not_before = time.monotonic() + seconds
-        self._again_in(0.0 if any(worker.hungry for worker in self._workers()) else seconds)
-
-    def _again_in(self, seconds: float) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_later(seconds, self._grant)
-
-    def close(self) -> None:
-        """Stop the timer."""
-        if self._timer is not None:
-            self._timer.cancel()
+        elif not asked.here:
+            self._ask()

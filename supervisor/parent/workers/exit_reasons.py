@@ -7,6 +7,8 @@ from supervisor.runtime import exit_codes
 
 OUT_OF_MEMORY: Final = "memory"
 """The parent killed a worker to forestall the kernel's OOM killer. This counts as a crash."""
+OVER_LIMIT: Final = "max_memory"
+"""The parent killed the process of an isolated run that exceeded its `max_memory_mb`."""
 
 _CODES = {
     exit_codes.OK: "it exited with code 0: something in it called os._exit(0)",
@@ -32,12 +34,13 @@ def death_word(code: int | None) -> str:
     return f"exit {code}" if code in _CODES else "exit"
 
 
-def say_death(number: int, pid: int, code: int | None, *, oom: bool, ahead: bool = False) -> str:
+def say_death(number: int, pid: int, code: int | None, *, oom: bool, ahead: bool = False, orderly: bool = False) -> str:
     """Return one line that says which worker ended, by which signal or exit code, and whether memory was the reason.
 
     Args:
         oom: Whether the kernel has killed a process because memory ran out.
         ahead: Whether the parent killed the worker before the kernel would have.
+        orderly: Whether the worker had drained. Otherwise a handler may have chosen the exit code.
     """
     if code is not None and code < 0:
         try:
@@ -49,6 +52,8 @@ def say_death(number: int, pid: int, code: int | None, *, oom: bool, ahead: bool
             how += "; the container's memory was nearly used up, and this worker had grown most"
         elif code == -signal.SIGKILL and oom:
             how += "; the kernel reports an out-of-memory kill in this control group"
+    elif orderly and code == exit_codes.OK:
+        how = "it exited after its last job"
     else:
         how = _CODES.get(code, f"exited with code {code}")
     return f"worker {number} (pid {pid}): {how}"

@@ -1,4 +1,4 @@
-"""The pool of worker processes. Each worker has a number, which its replacement inherits.
+"""The pool of worker processes. Each regular worker has a number, which its replacement inherits.
 
     spawn --------> starting --> ready --> ... --> exited
                                                      |-- recover its jobs   (crash_recovery.py)
@@ -6,7 +6,9 @@
 
 Log lines and stored reports call this number `slot`. That name is public, so it stays.
 
-Always true: at most one living worker has each number. A restart never waits for the database: the replacement is
+Extra workers get higher numbers, and are not restarted. A retired worker keeps its number until it exits.
+
+Always true: at most one regular worker has each number. A restart never waits for the database: the replacement is
 forked at once, while the recovery is retried until it succeeds.
 
 A crashed worker restarts immediately while its restart budget lasts, and then with exponential backoff, indefinitely.
@@ -14,12 +16,15 @@ Failed starts also back off, and a supervisor that never had a ready worker even
 
 Elsewhere: one worker (worker_process.py); failed starts (failed_starts.py); how long a worker may stay in a state
 (stuck_workers.py); what happens to its jobs (crash_policy.py, crash_recovery.py); when a worker is replaced before it
-dies (recycling.py).
+dies (recycling.py); when extra workers start (extra_workers.py); why a worker has died (deaths.py).
 """
 
 import asyncio
+import itertools
+import signal
 import time
 from collections.abc import Callable, Coroutine
+from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
@@ -27,10 +32,11 @@ from supervisor.db.connections.shared_links import Caller
 from supervisor.errors import HandlersFailed
 from supervisor.metrics import clear_gauges, metrics, register_labels
 from supervisor.model.batch import MAX_BATCH
-from supervisor.parent.workers.crash_policy import Death
+from supervisor.parent.workers.crash_policy import Death, crashing_kind
 from supervisor.parent.workers.crash_recovery import CrashRecovery
-from supervisor.parent.workers.exit_reasons import OUT_OF_MEMORY, death_word, say_death
+from supervisor.parent.workers.deaths import Autopsy, log_exit, routine_level
 from supervisor.parent.workers.failed_starts import FailedStarts
+from supervisor.parent.workers.fleet_events import FleetEvents
 from supervisor.parent.workers.recycling import Recycling
 from supervisor.parent.workers.recycling_warnings import memory_there_is, senseless
 from supervisor.parent.workers.restart_backoff import RestartBudget
@@ -39,13 +45,12 @@ from supervisor.parent.workers.stuck_workers import StuckWorkers
 from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.parent.workers.worker_states import Happened, ProcessState, Restart, restart
 from supervisor.runtime import exit_codes
-from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.clock import remaining
 from supervisor.runtime.log import LogThrottle, get_logger
-from supervisor.runtime.platform.cgroup import oom_kills
 from supervisor.runtime.stop_budget import KILL_AFTER_DRAIN_S
 from supervisor.settings import Settings
 from supervisor.wire import program_marks
+from supervisor.wire.hand_over_messages import CallEnded, HandOver, Retiring, TookOver
 from supervisor.wire.messages import (
     BootFailed,
     CompanionWanted,
@@ -56,20 +61,18 @@ from supervisor.wire.messages import (
     Message,
     More,
     Ready,
+    Slots,
     Starting,
 )
-from supervisor.wire.scoreboard import WorkerState
-from supervisor.wire.worker_config import WorkerConfig
+from supervisor.wire.worker_config import Role, WorkerConfig
 
 _SPAWN_RETRY_S: Final = 1.0
 _BOARD_SLACK: Final = 64 + MAX_BATCH
-# These series start at 0, because Prometheus sees no increase in a series that begins at 1.
-_DEATHS: Final = ("SIGKILL", "SIGSEGV", "SIGABRT", "SIGBUS", "exit")
 
 log = get_logger("fleet")
 
 
-class Fleet:
+class Fleet(FleetEvents):
     """All workers of one parent.
 
     Args:
@@ -88,37 +91,19 @@ class Fleet:
         metrics_dir: Path,
         once_declared: Callable[[Callable[[], object]], None],
     ) -> None:
+        super().__init__()
         self._settings = settings
         self._config = config
         self._spawner = spawner
         self._once_declared = once_declared
         self._metrics_dir = metrics_dir
-        self.on_started: Callbacks[[WorkerProcess]] = Callbacks()
-        """Called with a worker whose process has just started."""
-        self.on_ready: Callbacks[[WorkerProcess, Ready]] = Callbacks()
-        """Called with a worker that became ready, and its message about its handlers."""
-        self.on_hungry: Callbacks[[WorkerProcess, Hungry]] = Callbacks()
-        """Called with a worker that has room for more jobs and found none."""
-        self.on_more: Callbacks[[WorkerProcess]] = Callbacks()
-        """Called with a worker that claimed all it could take."""
-        self.on_isolated: Callbacks[[WorkerProcess, Isolated]] = Callbacks()
-        """Called with a worker and its answer to Isolate."""
-        self.on_gone: Callbacks[[WorkerProcess]] = Callbacks()
-        """Called with a worker whose process has ended."""
-        self.on_due: Callbacks[[float]] = Callbacks()
-        """Called with the seconds until a job of a dead worker is due again."""
-        self.on_suspects: Callbacks[[float, bool]] = Callbacks()
-        """Called with the seconds until a suspect is due, and whether its worker also had interrupted jobs."""
-        self.on_recovered: Callbacks[[]] = Callbacks()
-        """Called when the jobs of a dead worker have been recovered."""
-        self.on_fatal: Callbacks[[HandlersFailed]] = Callbacks()
-        """Called when the handlers cannot be imported, so that no worker can run."""
-        self.on_hopeless: Callbacks[[str]] = Callbacks()
-        """Called with the reason if no worker has ever become ready and the fleet gives up."""
-        self.on_companion_wanted: Callbacks[[]] = Callbacks()
-        """Called by each new worker whose handlers need a companion process."""
+        self.may_retire: Callable[[], bool] = lambda: False
+        """Returns whether there is room for another retired worker."""
         self.entries = settings.most_slots + settings.most_prefetched + settings.max_unacked + _BOARD_SLACK
         self._workers: dict[int, WorkerProcess] = {}
+        self._extras: list[WorkerProcess] = []
+        self._predecessors: dict[int, WorkerProcess] = {}  # retired workers whose replacements are not ready yet
+        self._forking: dict[int, Role] = {}  # by identity
         self._spawning = 0
         self._births = FailedStarts(settings)
         self._last_exit = ""
@@ -126,8 +111,8 @@ class Fleet:
         self._forking_since: float | None = None
         self._budgets = [RestartBudget(settings) for _ in range(settings.processes)]
         self._tasks: set[asyncio.Task[None]] = set()
-        self._stopping = False
-        self._recycling = Recycling(settings)
+        self.stopping = False
+        self.recycling = Recycling(settings, self._retire)
         self._recovery = CrashRecovery(
             link,
             settings,
@@ -137,9 +122,7 @@ class Fleet:
             on_recovered=self.on_recovered,
         )
         self._limits_seen = False
-        self._ooms = oom_kills()
-        for word in _DEATHS:
-            metrics().crashes.labels(word)
+        self._autopsy = Autopsy()
         self._repeats = LogThrottle()
         self.cut = 0
         """How many workers had to exit before their jobs had finished."""
@@ -149,15 +132,26 @@ class Fleet:
 
     def living(self) -> list[WorkerProcess]:
         """Return every worker whose process exists."""
-        return [worker for worker in self._workers.values() if worker.alive]
+        return [worker for worker in (*self._workers.values(), *self._extras) if worker.alive]
 
     def ready(self) -> list[WorkerProcess]:
-        """Return the workers that take jobs."""
+        """Return the regular workers that are ready."""
         return [worker for worker in self._workers.values() if worker.state is ProcessState.READY]
 
-    def expecting(self) -> bool:
-        """Return whether a worker is being started."""
-        return self._spawning > 0 or any(worker.state is ProcessState.STARTING for worker in self._workers.values())
+    def regular(self, number: int) -> WorkerProcess | None:
+        """Return the regular worker with *number*, if its process exists."""
+        worker = self._workers.get(number)
+        return worker if worker is not None and worker.alive else None
+
+    def extra_roles(self) -> list[Role]:
+        """Return the role of each extra worker, including those that are being forked."""
+        forking = [role for role in self._forking.values() if role is not Role.REGULAR]
+        return [worker.role for worker in self._extras] + forking
+
+    @property
+    def starting(self) -> int:
+        """How many workers are being forked, or are not ready yet."""
+        return len(self._forking) + sum(worker.state is ProcessState.STARTING for worker in self.living())
 
     @property
     def spawner_pid(self) -> int | None:
@@ -193,27 +187,101 @@ class Fleet:
             self._left.set()
 
     async def _start_worker(self, number: int) -> None:
-        while not self._stopping:
-            counted = self._recovery.counted_by(number)
-            self._forking_since = self._forking_since or time.monotonic()
+        while not self.stopping:
             try:
-                spawned = await self._spawner.spawn(self._config(number), self.entries)
+                await self._fork(self._reserve(number, Role.REGULAR))
             except SpawnFailed as error:
-                self._forking_since = None
                 await self._spawn_failed(number, error)
-                continue
+            else:
+                return
+
+    def start_extra(self, role: Role, kind: str, started: Callable[[WorkerProcess | None], None]) -> None:
+        """Start an extra worker for jobs of *kind*. *started* gets its process, or None if it could not be forked."""
+        config = self._reserve(None, role)
+        self._spawning += 1
+
+        async def start() -> None:
+            worker = None
+            try:
+                worker = await self._fork(config, kind=kind)
+            except SpawnFailed as error:
+                if not self.stopping:  # else the fleet has ended the fork server itself
+                    self.on_extra_failed(str(error), False)
+            finally:
+                self._spawning -= 1
+                self._left.set()
+                started(worker)
+
+        self._later(start())
+
+    def _reserve(self, number: int | None, role: Role) -> WorkerConfig:
+        """Return the configuration of a new worker, with an identity that no other has. None means any number."""
+        taken = {*self._forking, *(worker.identity for worker in self.living())}
+        above = itertools.count(self._settings.processes + 1)  # the companion has the first number after the workers
+        identity = next(one for one in itertools.chain(() if number is None else (number,), above) if one not in taken)
+        self._forking[identity] = role
+        return replace(self._config(identity if number is None else number), role=role, alias=identity)
+
+    async def _fork(self, config: WorkerConfig, **facts: str) -> WorkerProcess:
+        counted = self._recovery.counted_by(config.identity)
+        self._forking_since = self._forking_since or time.monotonic()
+        try:
+            spawned = await self._spawner.spawn(config, self.entries)
+        finally:
             self._forking_since = None
-            worker = WorkerProcess(number, spawned, on_message=self._received, on_exit=self._exited)
-            worker.counted_before = counted
-            self._workers[number] = worker
-            self._recycling.born(worker)
-            self.on_started(worker)
-            log.info("worker.started", slot=number, pid=worker.pid)
-            self._drain_if_stopping(worker)
-            return
+            del self._forking[config.identity]
+        worker = WorkerProcess(
+            config,
+            spawned,
+            on_message=self._received,
+            on_exit=self._exited,
+            on_overdue=lambda worker, kind: self.on_culprit(worker, kind, "timeout"),
+        )
+        worker.counted_before = counted
+        if config.role is Role.REGULAR:
+            self._workers[config.number] = worker
+            log.info("worker.started", slot=worker.number, pid=worker.pid)
+        else:
+            self._extras.append(worker)
+            log.log(
+                routine_level(worker),
+                "extra_worker.started",
+                slot=worker.number,
+                pid=worker.pid,
+                role=config.role,
+                **facts,
+            )
+        self.recycling.born(worker)
+        self.on_started(worker)
+        self._drain_if_stopping(worker)
+        return worker
+
+    def _retire(self, worker: WorkerProcess) -> bool:
+        """Make *worker* an extra worker and start its replacement, if there is room. Return whether there was."""
+        if self.stopping or worker.state is ProcessState.KILLED or not self.may_retire():
+            return False
+        self._predecessors[worker.number] = self._workers.pop(worker.number)
+        self._extras.append(worker)
+        worker.role = Role.RETIRED
+        worker.tell(Slots(0))
+        log.info("worker.retired", slot=worker.number, pid=worker.pid, running=worker.load)
+        metrics().restarts.labels(worker.caused or "recycle").inc()
+        self._later(self._spawn(worker.number, 0.0))
+        return True
+
+    def _reinstate(self, number: int, why: str) -> bool:
+        """Undo a retirement whose replacement has failed to start: the two may need the same port, for example."""
+        old = self._predecessors.pop(number, None)
+        if old is None or not old.alive:
+            return False
+        self._extras.remove(old)
+        self._workers[number], old.role = old, Role.REGULAR
+        self.recycling.not_replaced(old)
+        self.on_extra_failed(why, True)
+        return True
 
     async def _spawn_failed(self, number: int, error: SpawnFailed) -> None:
-        if not self._stopping:  # else the fleet has ended the fork server itself
+        if not self.stopping:  # else the fleet has ended the fork server itself
             delay_s = max(_SPAWN_RETRY_S, self._births.died())
             self._repeats.tell(
                 log.error, "worker.spawn_failed", slot=number, reason=str(error), again_in_s=round(delay_s, 2)
@@ -224,13 +292,13 @@ class Fleet:
     def _gave_up(self, why: str) -> bool:
         """Return whether to stop starting workers. If every start has failed, call `on_hopeless`."""
         if self._births.hopeless:
-            self._stopping = True
+            self.stopping = True
             self.on_hopeless(f"{self._births.deaths} starts in a row failed and none succeeded; the last one: {why}")
-        return self._stopping
+        return self.stopping
 
     def _drain_if_stopping(self, worker: WorkerProcess) -> None:
         """Drain *worker* if the drain began while it was being forked."""
-        if self._stopping:
+        if self.stopping:
             worker.stop_now("drain")
 
     # ---- messages from workers
@@ -243,10 +311,14 @@ class Fleet:
                 self.on_companion_wanted()
             case Ready():
                 worker.happened(Happened.READY)
-                self._births.lived()
                 worker.session = message.session
                 worker.birth_rss = message.rss
                 worker.queues = message.queues
+                if worker.role is not Role.REGULAR:
+                    self.on_extra_ready(worker)
+                    return
+                self._births.lived()
+                self._predecessors.pop(worker.number, None)
                 register_labels("kind", message.kinds)
                 register_labels("queue", message.queues)
                 kinds, mb = len(message.kinds), round(message.rss / 2**20)
@@ -255,16 +327,24 @@ class Fleet:
                 )
                 self._say_odd_limits(worker)
                 self.on_ready(worker, message)
-            case Hungry():
+            case Hungry() if not worker.retiring and worker.role is Role.REGULAR:
                 self.on_hungry(worker, message)
             case More():
                 self.on_more(worker)
             case Isolated():
                 self.on_isolated(worker, message)
             case LimitReached():
-                self._recycling.at_limit(worker, message.limit)
+                self.recycling.at_limit(worker, message.limit)
+            case Retiring():
+                worker.retiring, worker.hungry = True, False
+                self.on_hand_over(worker, message)
+                if worker.role is Role.REGULAR and worker.alive:
+                    self.recycling.retiring(worker, message.limit)
+            case HandOver() | TookOver() | CallEnded():
+                self.on_hand_over(worker, message)
             case Drained():
-                log.info(
+                log.log(
+                    routine_level(worker),
                     "worker.drained",
                     slot=worker.number,
                     finished=message.finished,
@@ -286,38 +366,36 @@ class Fleet:
 
     def _exited(self, worker: WorkerProcess, code: int | None) -> None:
         # Kill its subprocesses first: a job must not run again while those of its previous run are still alive.
-        if pids := program_marks.kill(program_marks.of_worker(self._config(worker.number).parent, worker.number)):
+        if pids := program_marks.kill(program_marks.of_worker(self._config(worker.number).parent, worker.identity)):
             log.info("programs.ended", slot=worker.number, pids=pids[:20], reason="their worker has died")
         board = worker.snapshot()
-        # A handler can call os._exit with any code, so only the state on the scoreboard proves an orderly exit.
-        orderly = board.state is WorkerState.DRAINED or (
-            code == exit_codes.CONFIG and board.state is WorkerState.STARTING
-        )
-        caused = worker.caused if orderly or worker.state is ProcessState.KILLED else None
-        if orderly and caused is None:
-            # The worker got a signal from outside and drained, or its own code failed.
-            caused = "drain" if code in (exit_codes.OK, exit_codes.CUT) else "fault"
-        ahead = caused == OUT_OF_MEMORY and not orderly
-        if ahead:
-            caused = None  # treated like the kernel's kill that it prevented
-        worker.gone()
+        death, orderly = self._autopsy.examine(worker, board, code)
+        if worker in self._extras:
+            self._extras.remove(worker)
         self.on_gone(worker)
-        clear_gauges(self._metrics_dir, f"w{worker.number}")
-        self._recycling.gone(worker)
-        ooms = oom_kills()
-        why = say_death(worker.number, worker.pid, code, oom=ooms > self._ooms, ahead=ahead)
-        if worker.boot_failure is not None and worker.boot_failure.reason:
-            why += f": {worker.boot_failure.reason}"
-        death = Death(why, caused, worker.board.fault(), worker.last_stacks)
-        self._ooms = ooms
-        if orderly and code == exit_codes.CUT and self._stopping:
+        clear_gauges(self._metrics_dir, f"w{worker.identity}")
+        self.recycling.gone(worker)
+        if orderly and code == exit_codes.CUT and self.stopping:
             self.cut += 1
-        if caused is None or caused == "fault":
-            metrics().crashes.labels(death_word(code)).inc()
         self._later(self._recovery.run(worker, board, death))
-        self._restart(worker, code, death, orderly)
-        self._recycling.take_turns()
+        if (kind := crashing_kind(board, death)) is not None:
+            self.on_culprit(worker, kind, "crash")
+        if worker.role is Role.REGULAR:
+            self._restart(worker, code, death, orderly)
+        else:
+            self._extra_exited(worker, code, death)
+        self.recycling.take_turns()
         self._left.set()
+
+    def _extra_exited(self, worker: WorkerProcess, code: int | None, death: Death) -> None:
+        if not worker.session:
+            if not self.stopping:
+                no_session = worker.boot_failure is not None and worker.boot_failure.no_session
+                self.on_extra_failed(death.why, not no_session and code != -signal.SIGKILL)
+            return
+        is_routine = death.caused not in (None, "fault") and code == exit_codes.OK
+        level = routine_level(worker) if is_routine else 30 if death.caused in (None, "fault") else 20
+        log_exit(level, worker, code, death, death.trace, role=worker.role)
 
     def _restart(self, worker: WorkerProcess, code: int | None, death: Death, orderly: bool) -> None:
         what = restart(code, death.caused, orderly=orderly)
@@ -330,22 +408,14 @@ class Fleet:
         if what is Restart.STOP_SERVICE:
             self.on_fatal(HandlersFailed(", ".join(self._settings.modules), failure or death.why))
             return
-        if self._stopping:
+        if self.stopping:
             return
         delay, at_birth = 0.0, not worker.session
+        if at_birth and self._reinstate(worker.number, death.why):
+            return
         if what is Restart.WITHIN_BUDGET:
             delay = self._births.died() if at_birth else self._budgets[worker.number].delay()
-        log.log(
-            30 if what is Restart.WITHIN_BUDGET else 20,
-            "worker.exited",
-            slot=worker.number,
-            pid=worker.pid,
-            code=code,
-            why=death.why,
-            caused=death.caused,
-            restart_in_s=round(delay, 2),
-            **({"traceback": trace} if trace else {}),
-        )
+        log_exit(30 if what is Restart.WITHIN_BUDGET else 20, worker, code, death, trace, restart_in_s=round(delay, 2))
         metrics().restarts.labels(death.caused or ("crash" if what is Restart.WITHIN_BUDGET else "exit")).inc()
         self._last_exit = death.why
         if not (at_birth and self._gave_up(death.why)):
@@ -355,7 +425,7 @@ class Fleet:
 
     async def drain(self, deadline: Callable[[], float], reason: str) -> None:
         """Ask all workers to exit by *deadline*, which may be moved earlier. Returns when all have exited."""
-        self._stopping = True
+        self.stopping = True
         for worker in self.living():
             worker.drain(deadline(), reason)
         sent = deadline()
@@ -395,12 +465,12 @@ class Fleet:
 
     def recycle(self) -> None:
         """Recycle workers that are past a limit."""
-        if not self._stopping:
-            self._recycling.look(self.ready())
+        if not self.stopping:
+            self.recycling.look([worker for worker in self.living() if worker.state is ProcessState.READY])
 
     def keep_limits(self, *, database_away: bool) -> None:
         """Kill workers that are stuck in one state for too long."""
-        self._overdue.look(self.living(), database_away=database_away, stopping=self._stopping)
+        self._overdue.look(self.living(), database_away=database_away, stopping=self.stopping)
         self._overdue.forking(self._forking_since)
 
     def _later(self, work: Coroutine[None, None, None]) -> None:

@@ -32,7 +32,9 @@ _STALE_S: Final = 2.0  # an event loop that has not run for this long counts as 
 
 
 class Housekeeping:
-    """The periodic check of the child processes. *on_idle* is called while any worker is hungry."""
+    """The periodic check of the child processes. *on_idle* is called while any worker is hungry, and *on_look*
+    at each check.
+    """
 
     def __init__(
         self,
@@ -44,6 +46,7 @@ class Housekeeping:
         companion: CompanionProcess,
         leases: Leases,
         on_idle: Callable[[], None],
+        on_look: Callable[[], None],
     ) -> None:
         self._settings = settings
         self._fleet = fleet
@@ -52,6 +55,7 @@ class Housekeeping:
         self._companion = companion
         self._leases = leases
         self._on_idle = on_idle
+        self._on_look = on_look
         self._turned_at = time.monotonic()
         self._dropped = 0
 
@@ -72,6 +76,7 @@ class Housekeeping:
         if any(worker.hungry for worker in ready):
             self._on_idle()
         self._fleet.recycle()
+        self._on_look()
         self._fleet.keep_limits(database_away=Degraded.DATABASE_UNREACHABLE in self._health.facts.degraded)
         others = (self._fleet.spawner_pid, self._companion.pid, *(process.pid for process in self._side_processes))
         reap_strangers({worker.pid for worker in self._fleet.living()} | {pid for pid in others if pid})

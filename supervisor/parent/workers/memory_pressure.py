@@ -15,6 +15,7 @@ Elsewhere: the files (runtime/platform/cgroup.py); which job is charged (crash_p
 """
 
 import asyncio
+import math
 import os
 import signal
 from collections.abc import Callable, Iterable, Sequence
@@ -70,8 +71,7 @@ class MemoryWatch:
             self._relieve()
         else:
             self._killed_programs = []
-        soonest, latest = _LOOK_S
-        return min(latest, max(soonest, room / _FASTEST))
+        return next_look_s(room)
 
     def _relieve(self) -> None:
         """Kill the worker that has grown most, unless processes that are already exiting may free enough memory."""
@@ -82,7 +82,7 @@ class MemoryWatch:
         ending = sum(map(resident_bytes, programs))
         grown: list[tuple[int, WorkerProcess, list[int]]] = []
         for worker in workers:
-            beneath = _beneath(worker.pid, started)
+            beneath = descendants(worker.pid, started)
             size = sum(resident_bytes(pid) for pid in (worker.pid, *beneath))
             if worker.state is ProcessState.KILLED:
                 ending += size
@@ -125,12 +125,23 @@ class MemoryWatch:
         )
 
 
+def next_look_s(room: float) -> float:
+    """Return the seconds until memory must be checked again, if *room* more bytes may be used."""
+    soonest, latest = _LOOK_S
+    return min(latest, max(soonest, room / _FASTEST))
+
+
+def free_bytes() -> float:
+    """Return how many more bytes this container may use before a worker is killed. Infinite without a limit."""
+    return math.inf if (found := memory()) is None else _room(found)
+
+
 def _room(found: Memory) -> float:
     """Return how many more bytes may be used before a worker is killed."""
     least, most = _RESERVE
     return found.limit - min(max(least, found.limit * _SHARE), most, found.limit / 4) - found.used
 
 
-def _beneath(pid: int, started: dict[int, list[int]]) -> list[int]:
+def descendants(pid: int, started: dict[int, list[int]]) -> list[int]:
     """Return all descendants of a process."""
-    return [one for child in started.get(pid, ()) for one in (child, *_beneath(child, started))]
+    return [one for child in started.get(pid, ()) for one in (child, *descendants(child, started))]

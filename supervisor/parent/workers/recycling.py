@@ -1,15 +1,20 @@
 """Recycles (drains and replaces) workers that exceed a limit on jobs, age or memory.
 
-    it reports a limit (worker/recycling.py) --.
-    it is too old, or has grown too much ------+--> drain --> gone
-                                                      '-- still there after the drain timeout --> killed
+    it has reached a limit, and its last job has ended (worker/recycling.py) --.
+    it is too old, or has grown too much --------------------------------------+--> drain --> gone
+                                                                                      '-- still there after the drain
+                                                                                          timeout --> killed
+
+A worker that starts no more jobs, but has idle slots, *retires*: it becomes an extra worker, and its replacement starts
+at once. If there is no room for an extra worker, it is *stalled*. The drain timeout then begins when jobs are waiting
+for it, and is called off if it can retire after all.
 
 For the limits in the supervisor's settings, one worker is recycled at a time, so that the others keep working. The age
 limit also varies by up to a tenth between workers. A worker that has reached SUPERVISOR_MAX_JOBS takes no more jobs
 anyway, so it waits for its turn only briefly. The limits of Celery take effect at once.
 
-Always true: recycling never interrupts a Celery task. The drain timeout begins when the last one has ended, and other
-workers are recycled in the meantime.
+Always true: recycling never interrupts a protected run (worker/run.py). The drain timeout begins when the last one has
+ended, and other workers are recycled in the meantime.
 
 A job that outlives every worker would restart forever. So its third consecutive interruption uses an attempt, as does
 each further one (`move_jobs` in db/schema/functions/060_settle.sql).
@@ -19,7 +24,8 @@ Elsewhere: how the next worker starts (fleet.py); limits that make no sense (rec
 
 import random
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass
 from typing import Final
 
 from supervisor.metrics import metrics
@@ -29,6 +35,7 @@ from supervisor.runtime.clock import remaining
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.stop_budget import KILL_AFTER_DRAIN_S
 from supervisor.settings import Settings
+from supervisor.wire.worker_config import Role
 
 _SPREAD: Final = (0.9, 1.1)
 _TURN_S: Final = 3.0
@@ -37,10 +44,19 @@ _TURN_S: Final = 3.0
 log = get_logger("fleet")
 
 
-class Recycling:
-    """Decides which worker is recycled next."""
+@dataclass(slots=True)
+class _Stall:
+    limit: str | None  # None if the worker is draining already
+    deadline: float | None = None
 
-    def __init__(self, settings: Settings) -> None:
+
+class Recycling:
+    """Decides which worker is recycled next. *retire* replaces a worker early, and returns False if it cannot."""
+
+    def __init__(self, settings: Settings, retire: Callable[[WorkerProcess], bool]) -> None:
+        self._retire = retire
+        self._stalled: dict[WorkerProcess, _Stall] = {}
+        self._logged: dict[WorkerProcess, str] = {}  # with the limit
         self._settings = settings
         self._max_age_s: dict[WorkerProcess, float] = {}
         self._waiting_since: dict[WorkerProcess, float] = {}  # those at SUPERVISOR_MAX_JOBS
@@ -52,16 +68,49 @@ class Recycling:
 
     def gone(self, worker: WorkerProcess) -> None:
         """Note that a worker has exited. The next one may take its turn."""
-        for known in (self._max_age_s, self._waiting_since, self._leaves_by):
+        for known in (self._max_age_s, self._waiting_since, self._leaves_by, self._stalled, self._logged):
             known.pop(worker, None)
 
     def at_limit(self, worker: WorkerProcess, limit: str) -> None:
         """Recycle a worker that has reported a limit."""
-        if limit == "max_jobs":
+        self._stalled.pop(worker, None)
+        if limit == "max_jobs" and worker.role is Role.REGULAR:
             self._waiting_since[worker] = time.monotonic()
             self.take_turns()
         else:
             self._recycle(worker, limit)
+
+    def retiring(self, worker: WorkerProcess, limit: str | None) -> None:
+        """Replace a regular worker early if possible. It starts no more jobs, but some are still running."""
+        if not self._retire(worker):
+            self._stalled.setdefault(worker, _Stall(limit))
+            return
+        self._stalled.pop(worker, None)
+        if limit is not None:
+            self._log(worker, limit)
+
+    def not_replaced(self, worker: WorkerProcess) -> None:
+        """Note that a retired worker is a regular one again, because its replacement cannot start next to it."""
+        self._stalled[worker] = _Stall(self._logged.get(worker) if worker.state is ProcessState.READY else None)
+
+    @property
+    def needs_poll(self) -> bool:
+        """Whether `jobs_wait` would begin a drain timeout."""
+        return bool(self._blocking())
+
+    def jobs_wait(self) -> None:
+        """Begin the drain timeout of the stalled workers, because due jobs have no other worker."""
+        for stall in self._blocking():
+            stall.deadline = time.monotonic() + self._settings.drain_timeout_s
+
+    def _blocking(self) -> list[_Stall]:
+        """The stalled workers without a deadline whose replacements could start more jobs than they still run."""
+        most = self._settings.max_jobs
+        return [
+            stall
+            for worker, stall in self._stalled.items()
+            if stall.limit is not None and stall.deadline is None and (most is None or worker.load < most)
+        ]
 
     def take_turns(self) -> None:
         """Recycle the workers at SUPERVISOR_MAX_JOBS whose turn has come."""
@@ -74,11 +123,17 @@ class Recycling:
         """Recycle one of *ready* that is too old or too large, unless another worker is leaving."""
         for worker in self._leaves_by:
             self._end_if_late(worker)
+        for worker, stall in list(self._stalled.items()):
+            self.retiring(worker, stall.limit)
+            if worker in self._stalled and stall.limit and stall.deadline and not remaining(stall.deadline):
+                self._recycle(worker, stall.limit, is_due=True)
         self.take_turns()
         if self._one_is_leaving():
             return
         most_mb = self._settings.max_rss_mb
         for worker in ready:
+            if worker.role.runs_once:
+                continue
             if most_mb is not None and _grown_mb(worker) > most_mb:
                 self._recycle(worker, "max_rss")
                 return
@@ -87,11 +142,18 @@ class Recycling:
                 return
 
     def _one_is_leaving(self) -> bool:
-        return any(not worker.runs_task for worker in self._leaves_by)
+        return any(not worker.runs_protected for worker in self._leaves_by)
 
-    def _recycle(self, worker: WorkerProcess, reason: str) -> None:
-        if worker.state is not ProcessState.READY:
+    def _recycle(self, worker: WorkerProcess, reason: str, *, is_due: bool = False) -> None:
+        if worker.state is ProcessState.READY:
+            self._log(worker, reason)
+            self._leaves_by[worker] = time.monotonic() + (0.0 if is_due else self._settings.drain_timeout_s)
+            worker.drain(self._leaves_by[worker], "recycle")
+
+    def _log(self, worker: WorkerProcess, reason: str) -> None:
+        if worker in self._logged:
             return
+        self._logged[worker] = reason
         log.info(
             "worker.recycling",
             slot=worker.number,
@@ -101,15 +163,13 @@ class Recycling:
             grown_mb=round(_grown_mb(worker), 1),
             age_s=round(time.monotonic() - worker.born, 1),
         )
-        self._leaves_by[worker] = time.monotonic() + self._settings.drain_timeout_s
-        worker.drain(self._leaves_by[worker], "recycle")
 
     def _end_if_late(self, worker: WorkerProcess) -> None:
         """Kill a worker that is past its drain deadline. It cannot read messages while a handler holds the GIL.
 
         Otherwise it would keep its jobs for ever, and no other worker could be replaced.
         """
-        if worker.runs_task:
+        if worker.runs_protected:
             self._leaves_by[worker] = time.monotonic() + self._settings.drain_timeout_s
         if worker.state is ProcessState.KILLED or remaining(self._leaves_by[worker] + KILL_AFTER_DRAIN_S) > 0:
             return

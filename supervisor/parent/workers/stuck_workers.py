@@ -5,7 +5,7 @@
                 start hook of the application: its timeout
     ready       60 s with a stalled loop and no running job  killed; the jobs it had claimed are queued again
     draining    the drain timeout, and a few seconds, from   killed; the jobs it ran are queued again, uncharged
-                the end of its last Celery task
+                the end of its last protected run
     killed      5 s                                          killed again, and logged each time
 
 The fork server has its own timeouts (spawning.py). This module only logs that it is slow.
@@ -113,7 +113,7 @@ class StuckWorkers:
                         "CPU time",
                         "see what sends it signals (SIGSTOP), and whether the machine has CPU time left",
                     )
-            case ProcessState.DRAINING if worker.runs_task:
+            case ProcessState.DRAINING if worker.runs_protected:
                 stay.since = time.monotonic()
             case ProcessState.DRAINING if for_s > self._leave_s and not stopping:
                 self._end(

@@ -2,7 +2,7 @@
 
 `timeout` asks a handler to stop. `kill_after` seconds later its process is killed, even if the handler is in C code.
 First the job's stack trace is requested and its scoreboard entry is marked, so that recovery charges only this job. The
-kill is deferred while the worker runs other Celery tasks.
+kill is deferred while the worker has other protected runs (worker/run.py).
 
 Elsewhere: releasing the unstarted jobs of a blocked worker (unstarted_jobs.py).
 """
@@ -19,6 +19,7 @@ from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import get_logger
 from supervisor.wire.scoreboard import Glance, ScoreboardEntry
+from supervisor.wire.worker_config import Role
 
 LOOK_EVERY_S: Final = 0.1
 _REST_S: Final = 0.25  # while no worker holds a job
@@ -66,7 +67,8 @@ class TimeoutWatchdog:
                 if overdue := _overdue(worker, glance):
                     late.append(self._kill(worker, overdue))
                 self._blocked(worker)
-                self._starved(worker, glance)
+                if worker.role is Role.REGULAR:
+                    self._starved(worker, glance)
             if late:
                 await asyncio.gather(*late)
             await asyncio.sleep(LOOK_EVERY_S if some else _REST_S)

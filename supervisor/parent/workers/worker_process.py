@@ -7,6 +7,7 @@ jobs, and the process handle reports its exit.
 import signal
 import time
 from collections.abc import Awaitable, Callable, Iterable
+from typing import Final
 
 from supervisor.metrics import OTHER
 from supervisor.parent.workers.spawning import Spawned
@@ -14,6 +15,7 @@ from supervisor.parent.workers.worker_states import NEXT, Happened, ProcessState
 from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import get_logger
 from supervisor.wire.channel import Channel
+from supervisor.wire.hand_over_messages import HandOverMessage
 from supervisor.wire.messages import (
     BootFailed,
     Drain,
@@ -25,6 +27,9 @@ from supervisor.wire.messages import (
     Wake,
 )
 from supervisor.wire.scoreboard import ScoreboardEntry, ScoreboardSnapshot
+from supervisor.wire.worker_config import WorkerConfig
+
+_BLOCKED_S: Final = 30.0
 
 log = get_logger("fleet")
 
@@ -39,17 +44,21 @@ class WorkerProcess:
     Args:
         on_message: Called with each message of the worker.
         on_exit: Called once it is gone, with the exit code; None means unknown.
+        on_overdue: Called with the kind of each run that has ignored its timeout, before the kill.
     """
 
     def __init__(
         self,
-        number: int,
+        config: WorkerConfig,
         spawned: Spawned,
         *,
         on_message: Callable[["WorkerProcess", Message], None],
         on_exit: Callable[["WorkerProcess", int | None], None],
+        on_overdue: Callable[["WorkerProcess", str], None],
     ) -> None:
-        self.number = number
+        self.number = config.number
+        self.identity = config.identity
+        self.role = config.role
         self.pid = spawned.pid
         self.state = ProcessState.STARTING
         self.born = time.monotonic()
@@ -66,6 +75,12 @@ class WorkerProcess:
         """Whether it has room for jobs and is waiting to be woken."""
         self.woken_at = 0.0
         """When it was last woken, or 0 if it has answered since."""
+        self.retiring = False
+        """Whether it has said that it starts no more jobs."""
+        self.max_memory_mb: int | None = None
+        self.over_limit = ""
+        """By how much it has exceeded `max_memory_mb`, as a clause, if it was killed for that."""
+        self._on_overdue = on_overdue
         self.blocked_since: float | None = None
         self.waited_ns = 0
         """When jobs last waited while all its slots were taken, in monotonic nanoseconds."""
@@ -104,9 +119,14 @@ class WorkerProcess:
         return bool(self.board.glance().started)
 
     @property
-    def runs_task(self) -> bool:
-        """Whether it runs a task of another framework (model/task_rules.py). Only a shutdown cuts its drain short."""
-        return any(entry.task for entry in self.board.started())
+    def runs_protected(self) -> bool:
+        """Whether it has a protected run (worker/run.py). Only a shutdown then cuts its drain short."""
+        return bool(self._protected())
+
+    def _protected(self) -> list[ScoreboardEntry]:
+        """The protected runs. If the event loop has long been blocked, waiting is unlikely to help most of them."""
+        is_hopeless = self.blocked_since is not None and time.monotonic() - self.blocked_since > _BLOCKED_S
+        return [entry for entry in self.board.started() if entry.at_most_once or (entry.protected and not is_hopeless)]
 
     @property
     def runs_at_most_once(self) -> bool:
@@ -116,10 +136,13 @@ class WorkerProcess:
     def may_kill_for(self, entries: Iterable[ScoreboardEntry], reason: str) -> bool:
         """Whether the worker may be killed now because these runs do not stop.
 
-        Not while it runs other Celery tasks. In that case it is drained, and the caller asks again later.
+        Not while it has other protected runs. In that case it is drained, and the caller asks again later.
         """
-        self._overdue.update((entry.job_id, entry.token) for entry in entries)
-        if not any(entry.task and (entry.job_id, entry.token) not in self._overdue for entry in self.board.started()):
+        for entry in entries:
+            if (entry.job_id, entry.token) not in self._overdue and reason == "deadline":
+                self._on_overdue(self, entry.kind)
+            self._overdue.add((entry.job_id, entry.token))
+        if all((entry.job_id, entry.token) in self._overdue for entry in self._protected()):
             return True
         if self.state is ProcessState.READY:
             log.warning(
@@ -127,8 +150,8 @@ class WorkerProcess:
                 slot=self.number,
                 pid=self.pid,
                 job_ids=sorted(job_id for job_id, _ in self._overdue)[:20],
-                reason="these jobs do not stop, but the worker also runs other Celery tasks",
-                did="stopped it from claiming jobs; it is killed when those tasks have finished",
+                reason="these jobs do not stop, but the worker also runs Celery tasks or unrepeatable jobs",
+                did="stopped it from claiming jobs; it is killed when those have finished",
             )
             self.drain(time.monotonic(), reason)
         return False
@@ -141,7 +164,7 @@ class WorkerProcess:
         """Tell it to claim jobs."""
         self.channel.send(message)
 
-    def tell(self, message: ToWorker) -> None:
+    def tell(self, message: ToWorker | HandOverMessage) -> None:
         """Send a message that needs no answer."""
         self.channel.send(message)
 

@@ -2,8 +2,9 @@
 
     fleet             starts, watches and ends workers, and passes on their messages
     leases            renews their leases
-    crash_suspects    isolates jobs that may have killed a worker
-    unstarted_jobs, timeout_watchdog, stuck_workers, memory_pressure
+    extra_workers     runs suspects, quarantined kinds and isolated jobs in temporary workers
+    crash_suspects    asks workers for the jobs that may have killed a worker
+    unstarted_jobs, timeout_watchdog, stuck_workers, memory_pressure, run_memory
                       release the jobs of a worker in trouble, or kill it
     celery_companion  the process of Celery's beat and of its signals for the main process
     side_process      the dashboard, the relay and the consumer
@@ -23,6 +24,8 @@ from supervisor.parent.health import Degraded
 from supervisor.parent.workers.celery_companion import CompanionProcess
 from supervisor.parent.workers.concurrency import WorkerSlots
 from supervisor.parent.workers.crash_suspects import SuspectTurns
+from supervisor.parent.workers.extra_room import ExtraRoom
+from supervisor.parent.workers.extra_workers import ExtraWorkers
 from supervisor.parent.workers.fleet import Fleet
 from supervisor.parent.workers.fork_server import ForkServer
 from supervisor.parent.workers.head_start import can_fork
@@ -30,6 +33,7 @@ from supervisor.parent.workers.housekeeping import Housekeeping
 from supervisor.parent.workers.leases import LeaseHolder, Leases
 from supervisor.parent.workers.lost_claims import LostClaims
 from supervisor.parent.workers.memory_pressure import MemoryWatch
+from supervisor.parent.workers.run_memory import RunMemoryWatch
 from supervisor.parent.workers.side_process import SideProcess, side_processes
 from supervisor.parent.workers.spare import Spare
 from supervisor.parent.workers.timeout_watchdog import TimeoutWatchdog
@@ -38,7 +42,7 @@ from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.wire.messages import Wake
-from supervisor.wire.worker_config import WorkerConfig
+from supervisor.wire.worker_config import Role, WorkerConfig
 
 _FOR_TRACES: Final = ("opentelemetry.sdk.trace.export",)  # imported once, before the fork
 
@@ -54,6 +58,8 @@ class Workers:
         self._background = BackgroundTasks()
         self.on_idle: Callbacks[[]] = Callbacks()
         """Called regularly while some worker has nothing to do."""
+        self.on_look: Callbacks[[]] = Callbacks()
+        """Called twice a second."""
         spawner = (ForkServer if can_fork() else Spare)(
             settings.modules,
             str(common.metrics_dir),
@@ -75,17 +81,18 @@ class Workers:
             on_closed=self._session_closed,
             on_fenced=lambda fenced: common.health.set_degraded(Degraded.FENCED, fenced),
         )
-        self.suspects = SuspectTurns(
-            workers=self.fleet.ready, expecting=self.fleet.expecting, processes=settings.processes
-        )
         self.slots = WorkerSlots(settings, self.fleet)
+        room = ExtraRoom(settings, self.fleet, lambda: common.connections)
+        self.extras = ExtraWorkers(settings, self.fleet, room)
+        self.suspects = SuspectTurns(self.fleet, self.extras, self.slots, settings.processes)
+        self.fleet.on_extra_failed.add(lambda reason, lasting: room.failed(reason, lasting=lasting))
+        self.fleet.may_retire = lambda: not self.extras.shortage(is_first=Role.RETIRED not in self.fleet.extra_roles())
+        self.on_look.add(self.extras.look)
         self.lost_claims = LostClaims(common.lease_link, settings, common.id)
         self.dashboard, self.roles = side_processes(settings, common.database_url, str(common.metrics_dir))
         self._companion = CompanionProcess(spawner, self.fleet.entries, common.health)
         self._companion_imports = settings.celery is not None and isinstance(spawner, Spare)
         self.fleet.on_companion_wanted.add(self._start_companion)
-        self.fleet.on_suspects.add(self.suspects.recovered)
-        self.fleet.on_isolated.add(self.suspects.answered)
         self.fleet.on_gone.add(self._gone)
 
     # ---- lifecycle
@@ -102,12 +109,14 @@ class Workers:
             companion=self._companion,
             leases=self.leases,
             on_idle=self.on_idle,
+            on_look=self.on_look,
         )
         start("leases", self.leases.run, longest_pause_s=common.settings.renew_every_s / 10)
         start("house", housekeeping.run)
         start("giveback", unstarted.run)
         start("deadlines", TimeoutWatchdog(fleet.living, self.slots, unstarted.blocked).run)
         start("memory", MemoryWatch(fleet.living).run)
+        start("memory", RunMemoryWatch(fleet).run)
 
     def fill(self) -> None:
         """Start every worker, the relay and the consumer."""
@@ -125,7 +134,6 @@ class Workers:
 
     async def stop(self) -> None:
         """Stop the monitoring tasks. Recoveries of dead workers continue."""
-        self.suspects.close()
         await self._background.stop()
 
     async def stop_beside(self) -> None:
@@ -153,7 +161,6 @@ class Workers:
         self._companion.start(replace(self._config(self._common.settings.processes), is_companion=True))
 
     def _gone(self, worker: WorkerProcess) -> None:
-        self.suspects.gone(worker)
         self.lost_claims.gone(worker, worker.board.read_header())
 
     def _session_closed(self, holder: LeaseHolder, session: int) -> None:

@@ -61,14 +61,14 @@ def run_worker(config: WorkerConfig, sock: socket.socket, board: Scoreboard, sta
         this_worker.facts = this_worker.WorkerFacts(
             config.number, config.database_url, settings.schema_, config.metrics_dir
         )
-        metrics.setup(config.metrics_dir, COMPANION if config.is_companion else f"w{config.number}")
+        metrics.setup(config.metrics_dir, COMPANION if config.is_companion else f"w{config.identity}")
         if faulthandler.is_enabled() or not handles(signal.SIGSEGV):  # some runtimes use it in their normal work
             faulthandler.enable(board.fault_fd())
         board.set_header(pid=os.getpid(), rss=resident_bytes(), state=WorkerState.STARTING)
         forks.keep_from_forks([sock.fileno(), stack_socket.fileno(), *hold_on(settings.run_dir, config.parent)])
         forks.prepare(board)
         program_marks.share_through(config.metrics_dir)
-        if marks := program_marks.of_worker(config.parent, config.number):  # only the first 1024 workers have marks
+        if marks := program_marks.of_worker(config.parent, config.identity):  # only the first 1024 workers have marks
             subprocesses.follow(marks)
         preload = sys.modules.get("supervisor.worker.starting.preload")
         if preload is None:

@@ -136,11 +136,17 @@ begin
             select j.tid, j.id, j.queue, j.run_at, j.started_at, j.claims, j.attempts, j.max_attempts, j.crashes, j.max_crashes,
                    j.priority, j.unknown_since, j.cancel_at, j.kind, j.gated, j.fair_key,
                    m.event, m.reason, m.delay_s, m.base_s, m.cap_s, o.overdue,
-                   coalesce({seam.deadline_error(j, m.event, m.error, o.overdue)}, left(m.error, 10000)) as error,
+                   coalesce({seam.deadline_error(j, m.event, m.error, o.overdue)}, left(m.error, 10000),
+                            case when o.once and m.reason = 'result_lost'
+                                 then 'its handler finished, but its worker died before the result was stored' end
+                   ) as error,
                    j.attempts - (j.lease is not null)::integer as uncharged,
                    -- The worker died while running a job with max_crashes = 0. After a finished step, the event is
-                   -- 'interrupted'.
-                   j.max_crashes = 0 and (m.event = 'suspect' or m.event = 'interrupted' and m.reason = 'progress') as last,
+                   -- 'interrupted'. A job that also has one attempt is not repeated because of another job either.
+                   j.max_crashes = 0 and (m.event = 'suspect' or m.event = 'interrupted' and m.reason = 'progress')
+                   or o.once and (m.event = 'released' and m.reason = 'result_lost'
+                                  or m.event = 'interrupted'
+                                     and (m.reason = 'killed' or starts_with(m.error, {recycled_prefix}))) as last,
                    case when m.event = 'unavailable' then {seam.fails_alone(j.id, j.started_at, m.reason)}
                         -- Its worker was recycled during this run and the previous two, and no step finished meanwhile.
                         when m.event = 'interrupted' and starts_with(m.error, {recycled_prefix})
@@ -151,9 +157,11 @@ begin
               from unnest(p_ids, p_events, p_errors, p_reasons, p_delays_s, p_bases_s, p_caps_s)
                    as m (id, event, error, reason, delay_s, base_s, cap_s)
              cross join lateral (select x.ctid as tid, x.* from {schema}.job x where x.id = m.id offset 0) j
-             cross join lateral (select {seam.is_overdue(j, m.event)} as overdue) o),
+             cross join lateral (select {seam.is_overdue(j, m.event)} as overdue,
+                                        j.max_attempts = 1 and j.max_crashes = 0 as once) o),
         counted as (
-            select x.*, case when x.charged then 'failed' else x.event end as ends,
+            select x.*, case when x.charged then 'failed' when x.last and x.event = 'released' then 'crashed'
+                             else x.event end as ends,
                    case when x.charged or x.event in ('failed', 'dead') then x.attempts
                         when x.event <> 'waiting' then x.uncharged
                         when {seam.wait_is_no_progress(x.id)} then x.uncharged

@@ -1,0 +1,90 @@
+"""Remembers which kinds have had a worker killed. Their jobs run apart from other kinds.
+
+    a timeout kills a worker, or a crash is counted --> quarantine --the period passes without another kill,
+                                                                     and a run has ended since--> released
+
+A kind that hangs once a night must not be released only because time has passed, hence the run. The period doubles each
+time that a released kind is quarantined again, up to a day.
+
+Always true: this is the memory of one parent process. Other supervisors learn from their own workers.
+
+Elsewhere: where these jobs run (extra_workers.py).
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Final
+
+from supervisor.metrics import bounded_label, metrics
+from supervisor.runtime.callbacks import Callbacks
+from supervisor.runtime.log import get_logger
+from supervisor.wire.scoreboard_layout import kind_on_board
+
+_LONGEST_S: Final = 86400.0
+
+log = get_logger("fleet")
+
+
+@dataclass(slots=True)
+class _Term:
+    cause: str
+    period_s: float
+    until: float
+    has_run: bool = False
+
+
+class Quarantine:
+    """The quarantined kinds of one supervisor. Times are monotonic seconds."""
+
+    def __init__(self, period_s: float) -> None:
+        self._period_s = period_s
+        self._terms: dict[str, _Term] = {}
+        self._earlier: dict[str, _Term] = {}
+        self._declared: tuple[str, ...] = ()
+        self.on_change: Callbacks[[]] = Callbacks()
+        """Called when a kind is quarantined or released."""
+
+    @property
+    def causes(self) -> dict[str, str]:
+        """The quarantined kinds, each with the cause of its last kill: timeout or crash."""
+        return {kind: term.cause for kind, term in sorted(self._terms.items())}
+
+    def declare(self, kinds: Iterable[str]) -> None:
+        """Note the kinds that have handlers, in order to complete the names that a scoreboard has cut."""
+        self._declared = tuple(kinds)
+
+    def killed(self, on_board: str, cause: str, now: float) -> None:
+        """Begin or extend the quarantine of the kind that a scoreboard shows as *on_board*."""
+        for kind in [one for one in self._declared if kind_on_board(one) == on_board] or [on_board]:
+            if (term := self._terms.get(kind)) is None:
+                earlier = self._earlier.pop(kind, None)
+                again = earlier is not None and now < earlier.until + _LONGEST_S
+                period_s = max(self._period_s, min(2 * earlier.period_s, _LONGEST_S) if earlier and again else 0.0)
+                metrics().quarantined.labels(bounded_label("kind", kind)).inc()
+                log.warning(
+                    "kind.quarantined",
+                    kind=kind,
+                    cause=cause,
+                    for_s=period_s,
+                    did="running its jobs apart from other kinds, until they have behaved for this long",
+                    remedy="fix the handler, or declare it with isolated=True",
+                )
+            else:
+                period_s = term.period_s
+            self._terms[kind] = _Term(cause, period_s, now + period_s)
+            if term is None:
+                self.on_change()
+
+    def ran(self, kind: str) -> None:
+        """Note that a run of *kind* has ended, and its worker has survived."""
+        if (term := self._terms.get(kind) or self._terms.get(kind_on_board(kind))) is not None:
+            term.has_run = True
+
+    def release_due(self, now: float, *, observed: bool) -> None:
+        """Release the kinds that have behaved. Unless their runs are *observed*, in extra workers, time is enough."""
+        for kind, term in list(self._terms.items()):
+            if now >= term.until and (term.has_run or not observed):
+                self._earlier[kind] = self._terms.pop(kind)
+                metrics().quarantined.labels(bounded_label("kind", kind)).dec()
+                log.info("kind.released", kind=kind, did="running its jobs in the regular workers again")
+                self.on_change()

@@ -1,0 +1,90 @@
+"""The calls that a regular worker hands over to extra workers, and the slots that it lends them (README.md).
+
+    begin --> pending: the jobs are still leased to this worker --answered--> lent --ended--> the slot is free
+
+Always true: a job that was pending never starts here under the same token. An extra worker takes it, or it is released.
+
+Elsewhere: when a job's turn comes (executor.py); the other side (taken_calls.py); finding an extra worker
+(parent/workers/extra_workers.py).
+"""
+
+import time
+from collections.abc import Callable, Iterator
+from typing import NamedTuple
+
+from supervisor.model.handler import Handler
+from supervisor.wire.hand_over_messages import Apart, CallKey, HandlerCall, HandOver
+from supervisor.wire.scoreboard_layout import kind_on_board
+from supervisor.wire.worker_config import Role
+from supervisor.worker.run import Run
+
+
+class LentSlot(NamedTuple):
+    """A slot that *call* has used since a monotonic time."""
+
+    call: HandlerCall
+    since: float
+
+
+def call_of(runs: list[Run], *, main_thread: bool) -> HandlerCall:
+    """Describe the call that consists of *runs*."""
+    return HandlerCall(tuple(run.key for run in runs), tuple(run.job.queue for run in runs), main_thread)
+
+
+class HandOvers:
+    """The hand-overs of one worker.
+
+    Args:
+        send: Sends a request to the parent. It is None in an extra worker, which runs every job itself.
+        session: Returns the id of the worker's session.
+    """
+
+    def __init__(self, send: Callable[[HandOver], object] | None = None, session: Callable[[], int] = int) -> None:
+        self._send = send
+        self._session = session
+        self._isolates = True
+        self._pending: dict[CallKey, list[Run]] = {}
+        self.quarantined: frozenset[str] = frozenset()
+        self.loans: dict[CallKey, LentSlot] = {}
+
+    def learn(self, apart: Apart) -> None:
+        """Use what the parent has said about extra workers."""
+        self.quarantined, self._isolates = frozenset(apart.quarantined), apart.isolates
+
+    def role_for(self, run: Run, handler: Handler[...], *, alone: bool) -> Role | None:
+        """Which extra worker *run* needs, or None if it runs here. *alone* means that no job would run next to it."""
+        if self._send is None:
+            return None
+        if handler.isolated and self._isolates:
+            return Role.ISOLATED
+        if alone:
+            return None
+        if run.job.suspect:
+            return Role.SUSPECT
+        kind = run.job.kind
+        return Role.QUARANTINE if kind in self.quarantined or kind_on_board(kind) in self.quarantined else None
+
+    def begin(self, call: HandlerCall, runs: list[Run], handler: Handler[...], role: Role) -> None:
+        """Ask the parent for an extra worker for *call*, which consists of *runs*."""
+        assert self._send is not None
+        self._send(HandOver(call, runs[0].job.kind, role, self._session(), handler.max_memory_mb))
+        self._pending[call.key] = runs
+
+    def lend(self, call: HandlerCall) -> None:
+        """Count *call* against the worker's slots."""
+        self.loans[call.key] = LentSlot(call, time.monotonic())
+
+    def pending(self) -> Iterator[Run]:
+        """The runs that no extra worker is known to have taken."""
+        return (run for runs in self._pending.values() for run in runs)
+
+    def answered(self, key: CallKey) -> list[Run]:
+        """Stop waiting for an extra worker for this call, and return its runs."""
+        return self._pending.pop(key, [])
+
+    def withdraw(self, which: Callable[[Run], bool]) -> list[Run]:
+        """Stop waiting for the runs that *which* selects, and return them. Their slots stay lent."""
+        found = [run for run in self.pending() if which(run)]
+        if found:
+            self._pending = {key: [run for run in runs if run not in found] for key, runs in self._pending.items()}
+        return found

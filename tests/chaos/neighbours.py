@@ -1,0 +1,136 @@
+"""Healthy jobs next to kinds that hang, crash and leak: how often does a healthy job have to start again?
+
+    python -m tests.chaos.neighbours --seconds 600 --processes 1 4 --release 0.5.0          (make bad-neighbours)
+
+Healthy jobs take from 10 ms to two minutes, and fill about half of the slots. Only the leaking kind is declared with
+`isolated=True`. On a release without that option, SUPERVISOR_MAX_RSS_MB recycles its workers. All runs go on at once.
+"""
+
+import argparse
+import math
+import random
+import sys
+import time
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass
+from pathlib import Path
+
+from tests.support.database import Database
+from tests.support.jobs import enqueue
+from tests.support.servers import Servers
+from tests.support.service import ROOT, Service
+from tests.upgrade import releases
+
+_BAD = ("bad.hangs", "bad.crashes", "bad.leaks")
+_BUSY_SLOTS = 5
+_SHORTEST_S = 0.01
+_CALM_S = 1800.0
+
+# A run that was followed by another one, with the bad jobs that had started in its process.
+_REPEATED = """
+select array(select array[b.kind, extract(epoch from b.at)::text]
+               from effects b where b.pid = e.pid and b.kind like 'bad.%%')
+  from effects e
+ where e.kind like 'healthy.%%' and exists (select from effects later where later.job_id = e.job_id and later.at > e.at)
+"""
+
+
+@dataclass(frozen=True)
+class Counts:
+    healthy: int
+    finished: int
+    repeated_starts: int
+    by_kinds_kept_apart: int
+    """Repeated starts in whose process a job of a quarantined or isolated kind had started."""
+    bad_starts: int
+    most_connections: int
+
+
+def run(
+    db: Database,
+    *,
+    processes: int,
+    seconds: float,
+    longest_s: float,
+    bad_every_s: float,
+    seed: int,
+    root: Path = ROOT,
+    memory_group: Path | None = None,
+) -> Counts:
+    """Run the scenario on *db* with the package in *root*, in the control group *memory_group* if given."""
+    rng = random.Random(seed)
+    mean_s = longest_s / math.log(longest_s / _SHORTEST_S)
+    plan = [(rng.uniform(0, seconds), kind, {}) for kind in _BAD for _ in range(round(seconds / bad_every_s))]
+    for _ in range(healthy := round(seconds * processes * _BUSY_SLOTS / mean_s)):
+        length = _SHORTEST_S * (longest_s / _SHORTEST_S) ** rng.random()
+        plan.append((rng.uniform(0, seconds), rng.choice(["healthy.waits", "healthy.works"]), {"seconds": length}))
+    under = ["sh", "-c", 'echo $$ > "$0/cgroup.procs" && exec "$@"', str(memory_group)] if memory_group else []
+    handlers = "tests.chaos.neighbour_handlers"
+    with Service(db, root=root, under=under, handlers=handlers, processes=processes, max_rss_mb=200) as service:
+        service.wait_ready(120)
+        began, connections = time.monotonic(), 0
+        for at, kind, payload in sorted(plan, key=lambda one: one[0]):
+            time.sleep(max(0.0, began + at - time.monotonic()))
+            enqueue(db, kind, payload)
+            connections = max(connections, len(db.server_sessions("pg-supervisor%")))
+        db.wait_for("select count(*)::int from supervisor.job where kind like 'healthy.%%'", 0, _CALM_S)
+        assert service.alive, service.tail()
+        apart = {
+            event["kind"]: db.value("select extract(epoch from %s::timestamptz)::float8", [event["timestamp"]])
+            for event in reversed(service.events("kind.quarantined"))
+        }
+        service.stop()
+    if root == ROOT:
+        apart["bad.leaks"] = 0.0
+    repeated = [bad for (bad,) in db.rows(_REPEATED, [])]
+    return Counts(
+        healthy=healthy,
+        finished=db.value("select count(*)::int from supervisor.history where kind like 'healthy.%%'", []),
+        repeated_starts=len(repeated),
+        by_kinds_kept_apart=sum(any(float(at) > apart.get(kind, math.inf) for kind, at in bad) for bad in repeated),
+        bad_starts=db.value("select count(*)::int from effects where kind like 'bad.%%'", []),
+        most_connections=connections,
+    )
+
+
+def main() -> int:
+    words = argparse.ArgumentParser(prog="python -m tests.chaos.neighbours", description=__doc__)
+    words.add_argument("--seconds", type=float, default=600.0)
+    words.add_argument("--processes", type=int, nargs="+", default=[1, 4])
+    words.add_argument("--release", help="also run this release, such as 0.5.0")
+    words.add_argument("--seed", type=int, default=1)
+    words.add_argument(
+        "--memory-group", type=Path, help="run this tree in this control group, which has a memory limit"
+    )
+    asked = words.parse_args()
+    trees = {"this tree": ROOT} | ({asked.release: releases.of(asked.release).root} if asked.release else {})
+    servers = Servers()
+    try:
+        server = servers.get("18")
+        with ThreadPoolExecutor(len(trees) * len(asked.processes)) as pool:
+            runs = {
+                (name, processes): pool.submit(
+                    run,
+                    Database.create(server),
+                    processes=processes,
+                    seconds=asked.seconds,
+                    longest_s=min(120.0, asked.seconds / 2),
+                    bad_every_s=15.0,
+                    seed=asked.seed,
+                    root=root,
+                    memory_group=asked.memory_group if root == ROOT else None,
+                )
+                for name, root in trees.items()
+                for processes in asked.processes
+            }
+        counts = {key: one.result() for key, one in runs.items()}
+    finally:
+        servers.close()
+    for (name, processes), one in counts.items():
+        print(f"{name}, {processes} worker{'s' * (processes > 1)}: {one}")
+    ours = [one for (name, _), one in counts.items() if name == "this tree"]
+    return int(any(one.finished < one.healthy or one.by_kinds_kept_apart for one in ours))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,131 @@
+"""Kinds that hang, crash or grow, isolated kinds, and healthy neighbours. Each runs until a file exists."""
+
+import asyncio
+import ctypes
+import logging
+import os
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+
+from supervisor import AsyncJob, Batch, Job, handler, on_worker_start, workflow
+from tests.support.handlers import record
+
+
+def until(job: Job, file: str) -> None:
+    record(job, "start")
+    while not os.path.exists(file):
+        time.sleep(0.02)
+    record(job, "done")
+
+
+def misbehave(job: Job, how: str, file: str) -> None:
+    if how == "wait":
+        until(job, file)
+        return
+    record(job, "start")
+    if how == "hang":
+        time.sleep(600)
+    elif how == "crash":
+        ctypes.string_at(0)
+    record(job, "done")
+
+
+@on_worker_start
+def bind_port() -> Iterator[None]:
+    """Only one process can do this at a time."""
+    if port := os.environ.get("BIND_PORT"):
+        with socket.create_server(("127.0.0.1", int(port))):
+            yield
+    else:
+        yield
+
+
+@handler("a.flaky", timeout=1, kill_after=0.2, max_attempts=1, max_crashes=1)
+def flaky(job: Job, how: str = "well", file: str = "") -> None:
+    misbehave(job, how, file)
+
+
+@handler("a.fragile", max_attempts=1, max_crashes=1)
+def fragile(job: Job, how: str = "well", file: str = "") -> None:
+    misbehave(job, how, file)
+
+
+@handler("a." + "long_" * 12, max_crashes=1)
+def long_name(job: Job, how: str = "well") -> None:
+    misbehave(job, how, "")
+
+
+@handler("a.main", main_thread="MAIN_THREAD" in os.environ, max_crashes=1)
+def in_main(job: Job, how: str = "well", file: str = "") -> None:
+    misbehave(job, how, file)
+
+
+@handler("a.fax", max_attempts=1, max_crashes=0)
+def fax(job: Job, file: str) -> None:
+    until(job, file)
+
+
+@handler("a.healthy")
+def healthy(job: Job, file: str) -> None:
+    until(job, file)
+
+
+@handler("a.alone", isolated=True, kill_after=0.2, max_attempts=1, max_crashes=1)
+def alone(job: Job, how: str = "well", file: str = "") -> None:
+    misbehave(job, how, file)
+
+
+@handler("a.polite", isolated=True)
+async def polite(job: Job) -> None:
+    record(job, "start")
+    try:
+        await asyncio.sleep(600)
+    finally:
+        record(job, "stopped")
+
+
+@handler("a.commit", isolated=True, result_for=60, max_attempts=2)
+def commit(job: Job, value: int) -> int:
+    logging.getLogger("shop").warning("doubling %s", value)
+    if job.attempt == 1:
+        raise ConnectionError("not yet")
+    with job.transaction() as conn:
+        conn.execute(
+            "insert into effects (job_id, kind, attempt, pid, note) values (%s, 'a.commit', 0, 0, 'done')", [job.id]
+        )
+        job.set_result(2 * value)
+    return 2 * value
+
+
+@handler("a.grow", isolated=True, max_memory_mb=60, max_attempts=1)
+def grow(job: Job, mib: int, file: str, in_child: bool = False) -> None:
+    if in_child:
+        subprocess.run(
+            [sys.executable, "-c", f"import time; kept = b'x' * ({mib} * 2**20); time.sleep(600)"], check=True
+        )
+    kept = b"x" * (mib * 2**20)
+    until(job, file)
+    del kept
+
+
+@dataclass
+class Item:
+    file: str
+
+
+@handler("a.batch", isolated=True, batch=10)
+def together(items: Batch[Item]) -> None:
+    with Path(items[0].file).open("a") as file:
+        file.write(f"{len(items)}\n")
+
+
+@workflow("a.flow", isolated=True)
+async def flow(job: AsyncJob) -> None:
+    await job.step("first", record, job, "first")
+    await job.sleep("pause", 0.1)
+    await job.step("second", record, job, "second")

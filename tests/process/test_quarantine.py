@@ -1,0 +1,168 @@
+"""A kind that has had a worker killed runs apart from other kinds, and a job that must not be repeated is not."""
+
+import pytest
+
+from bench.tools.ports import free_port
+from supervisor import cancel_jobs
+from supervisor.queues import set_queue
+from supervisor.runtime import exit_codes
+from tests.process.apart import DEADLINE_S, most_at_once, pids, start, wait_started, wait_status
+from tests.support.jobs import enqueue, job
+from tests.support.waiting import wait_until
+
+
+def quarantine(db, one, kind="a.fragile", how="crash"):
+    wait_status(db, enqueue(db, kind, {"how": how}), "dead")
+    return one.wait_event("kind.quarantined", DEADLINE_S, kind=kind)
+
+
+@pytest.mark.parametrize(("how", "cause"), [("hang", "timeout"), ("crash", "crash")])
+def test_a_kind_that_has_cost_one_worker_costs_healthy_jobs_nothing_more(db, service, tmp_path, how, cause):
+    one = start(service, health_port="auto")
+    assert quarantine(db, one, "a.flaky", how)["cause"] == cause
+    healthy = enqueue(db, "a.healthy", {"file": str(tmp_path / "end")})
+    wait_started(db, healthy)
+
+    for _ in range(2):
+        wait_status(db, enqueue(db, "a.flaky", {"how": how}), "dead")
+    (tmp_path / "end").touch()
+    wait_status(db, healthy, "done")
+
+    assert len(pids(db, healthy)) == 1
+    assert one.metric("supervisor_quarantined", kind="a.flaky") == 1
+    db.wait_for("select detail -> 'quarantined' from supervisor.parent", {"a.flaky": cause}, DEADLINE_S)
+    assert one.stop() == exit_codes.OK
+
+
+def test_quarantined_jobs_share_processes_and_use_the_slots_of_the_regular_worker(db, service, tmp_path):
+    one = start(service, concurrency=5)
+    quarantine(db, one)
+    waits = {"how": "wait", "file": str(tmp_path / "end")}
+    apart = enqueue(db, "a.fragile", waits, count=4)
+    wait_started(db, apart)
+    healthy = enqueue(db, "a.healthy", {"file": waits["file"]}, count=4)
+    wait_started(db, healthy, 1)
+    one.wait_event("worker.ready", count=2)
+
+    (tmp_path / "end").touch()
+    wait_status(db, apart + healthy, "done")
+
+    assert most_at_once(db, apart + healthy) == 5
+    assert len(set(pids(db, apart))) == 2
+    assert not set(pids(db, apart)) & set(pids(db, healthy))
+    assert db.rows("select id from supervisor.history where attempts <> 1") == []
+
+
+def test_the_limits_of_a_queue_count_jobs_in_extra_workers(db, service, tmp_path):
+    one = start(service)
+    quarantine(db, one)
+    set_queue(db.connect(), "video", max_per_worker=2)
+    jobs = enqueue(db, "a.fragile", {"how": "wait", "file": str(tmp_path / "end")}, count=6, queue="video")
+    wait_started(db, jobs, 2)
+    wait_status(db, enqueue(db, "a.healthy", {"file": "/"}), "done")
+
+    (tmp_path / "end").touch()
+    wait_status(db, jobs, "done")
+
+    assert most_at_once(db, jobs) == 2
+
+
+def test_a_job_for_the_main_thread_blocks_its_worker_from_an_extra_worker_too(db, service, tmp_path):
+    one = start(service, env={"MAIN_THREAD": "1"})
+    quarantine(db, one, "a.main")
+    end = {"file": str(tmp_path / "end")}
+    healthy = enqueue(db, "a.healthy", end)
+    wait_started(db, healthy)
+    jobs = enqueue(db, "a.main", {"how": "wait", **end}, count=3)
+    wait_started(db, jobs, 1)
+
+    (tmp_path / "end").touch()
+    wait_status(db, jobs + healthy, "done")
+
+    assert most_at_once(db, jobs) == 1
+    assert pids(db, jobs)[0] not in pids(db, healthy)
+
+
+def test_kinds_take_turns_if_there_is_room_for_only_one(db, service, tmp_path):
+    one = start(service, extra_workers=1)
+    long = "a." + "long_" * 12
+    quarantine(db, one)
+    quarantine(db, one, long)
+    first = enqueue(db, "a.fragile", {"how": "wait", "file": str(tmp_path / "end")})
+    wait_started(db, first)
+    second = enqueue(db, long, count=30)
+    healthy = enqueue(db, "a.healthy", {"file": "/"})
+    wait_status(db, healthy, "done")
+    assert pids(db, second) == []
+
+    (tmp_path / "end").touch()
+    wait_status(db, first + second, "done")
+
+    assert not set(pids(db, second)) & set(pids(db, first + healthy))
+
+
+def test_a_kind_is_released_once_it_has_behaved(db, service):
+    one = start(service, quarantine_s=0.2)
+    quarantine(db, one)
+    wait_status(db, apart := enqueue(db, "a.fragile"), "done")
+    one.wait_event("kind.released", DEADLINE_S, kind="a.fragile")
+    wait_status(db, enqueue(db, "a.healthy", {"file": "/"}), "done")
+
+    wait_status(db, later := enqueue(db, "a.fragile"), "done")
+
+    assert pids(db, later) == one.worker_pids() != pids(db, apart)
+
+
+def test_without_extra_workers_nothing_is_quarantined(db, service):
+    one = start(service, extra_workers=0)
+    wait_status(db, enqueue(db, "a.fragile", {"how": "crash"}), "dead")
+
+    wait_status(db, later := enqueue(db, "a.fragile"), "done")
+
+    assert pids(db, later) == one.wait_workers(1)
+    assert one.events("kind.quarantined") == []
+
+
+def test_if_a_start_hook_binds_a_port_the_supervisor_says_so_once_and_goes_on(db, service):
+    one = start(service, env={"BIND_PORT": str(free_port())})
+    quarantine(db, one)
+
+    later = enqueue(db, "a.fragile", count=3) + enqueue(db, "a.alone", count=3)
+    wait_status(db, later, "done")
+
+    assert set(pids(db, later)) == set(one.wait_workers(1))
+    [said] = one.events("extra_workers.unavailable")
+    assert "bind_port" in said["reason"]
+    assert db.rows("select id from supervisor.history where attempts <> 1 or crashes <> 0") == []
+    assert one.stop() == exit_codes.OK
+
+
+@pytest.mark.parametrize("reason", ["timeout", "cancel"])
+def test_a_worker_is_killed_only_after_its_unrepeatable_job_has_finished(db, service, tmp_path, reason):
+    one = start(service)
+    fax = enqueue(db, "a.fax", {"file": str(tmp_path / "end")})
+    hung = enqueue(db, "a.flaky" if reason == "timeout" else "a.fragile", {"how": "hang"})
+    wait_started(db, fax + hung)
+    if reason == "cancel":
+        cancel_jobs(db.connect(), hung[0], force=True, grace=0)
+    one.wait_event("worker.kill_deferred", DEADLINE_S)
+    wait_status(db, other := enqueue(db, "a.healthy", {"file": "/"}), "done")
+
+    (tmp_path / "end").touch()
+    wait_status(db, fax, "done")
+    wait_until(lambda: job(db, hung[0])["status"] in ("dead", "cancelled"), DEADLINE_S)
+
+    assert len(pids(db, fax)) == 1
+    assert pids(db, other) != pids(db, fax), "the replacement had to wait"
+
+
+def test_a_job_that_is_unrepeatable_only_by_its_own_options_is_dead_with_the_cause(db, service, tmp_path):
+    start(service)
+    [fax] = enqueue(db, "a.healthy", {"file": str(tmp_path / "end")}, max_attempts=1, max_crashes=0)
+    wait_started(db, [fax])
+
+    [hung] = enqueue(db, "a.flaky", {"how": "hang"})
+    wait_status(db, [fax, hung], "dead")
+
+    assert len(pids(db, [fax])) == 1
+    assert f"because job {hung} (a.flaky) did not stop in time" in job(db, fax)["last_error"]

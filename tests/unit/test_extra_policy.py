@@ -1,0 +1,79 @@
+"""When an extra worker may start, where a quarantined job goes, and how long a quarantine lasts."""
+
+import math
+
+import pytest
+
+from supervisor.parent.workers.extra_policy import Headroom, host_for, may_isolate, shortage, suspects_allowed
+from supervisor.parent.workers.quarantine import Quarantine
+
+
+@pytest.mark.parametrize(
+    ("spare", "first", "further"),
+    [
+        (Headroom(2, 4, math.inf), None, None),
+        (Headroom(1, 4, math.inf), None, "SUPERVISOR_EXTRA_WORKERS"),
+        (Headroom(0, 4, math.inf), "SUPERVISOR_EXTRA_WORKERS", "SUPERVISOR_EXTRA_WORKERS"),
+        (Headroom(2, 3, math.inf), None, "connections"),
+        (Headroom(2, 1, math.inf), "connections", "connections"),
+        (Headroom(2, 4, 1.9), None, "memory"),
+        (Headroom(2, 4, 0.9), "memory", "memory"),
+    ],
+)
+def test_only_the_first_worker_for_a_purpose_may_take_the_last_place(spare, first, further):
+    for is_first, expected in ((True, first), (False, further)):
+        found = shortage(spare, is_first=is_first)
+        assert found is None if expected is None else expected in found
+
+
+def test_one_isolated_run_may_always_start_and_further_ones_need_memory():
+    assert may_isolate(running=0, limit=1, memory=-1)
+    assert may_isolate(running=1, limit=2, memory=1)
+    assert not may_isolate(running=1, limit=2, memory=0.9)
+    assert not may_isolate(running=2, limit=2, memory=math.inf)
+
+
+@pytest.mark.parametrize(
+    ("loads", "may_start", "processes", "chosen"),
+    [
+        ([], True, 1, 0),
+        ([], False, 1, None),
+        ([1, 0], True, 4, 1),
+        ([1], True, 1, 1),
+        ([2, 1], True, 1, 1),
+        ([2, 1], True, 4, 2),
+        ([1, 2], False, 4, 0),
+        ([3, 3], False, 4, None),
+    ],
+)
+def test_a_quarantined_kind_spreads_before_it_shares(loads, may_start, processes, chosen):
+    assert host_for(loads, may_start=may_start, processes=processes, most_calls=3) == chosen
+
+
+def test_suspects_leave_a_slot_free_unless_it_is_the_only_one():
+    assert [suspects_allowed(slots) for slots in (1, 2, 10)] == [1, 1, 9]
+
+
+def test_a_kind_is_released_after_its_period_and_a_run():
+    quarantine = Quarantine(600)
+    quarantine.killed("feed", "timeout", now=0)
+    quarantine.ran("feed")
+    quarantine.killed("feed", "crash", now=100)
+
+    quarantine.release_due(10_000, observed=True)
+    assert quarantine.causes == {"feed": "crash"}, "no run has ended since the last kill"
+    quarantine.ran("feed")
+    quarantine.release_due(699, observed=True)
+    assert quarantine.causes
+    quarantine.release_due(700, observed=True)
+    assert not quarantine.causes
+
+
+def test_the_period_doubles_for_a_kind_that_returns_within_a_day():
+    quarantine = Quarantine(600)
+    for now, period_s in ((0, 600), (1000, 1200), (3000, 2400), (200_000, 600)):
+        quarantine.killed("feed", "timeout", now)
+        quarantine.release_due(now + period_s - 1, observed=False)
+        assert quarantine.causes
+        quarantine.release_due(now + period_s, observed=False)
+        assert not quarantine.causes
