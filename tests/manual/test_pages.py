@@ -1,13 +1,11 @@
-"""The index has the titles of the pages, old links still work, and generated pages name their source."""
+"""The index has the titles of the pages, and generated pages name their source."""
 
 import re
-import subprocess
 
 import pytest
 
-from manual.pages import DOCS, GENERATED, INDEX, ROOT, anchor, anchors, targets
+from manual.pages import DOCS, GENERATED, INDEX, ROOT, anchor
 from manual.words import report
-from tests.upgrade.releases import COMMITS
 
 
 def test_the_word_count_covers_the_written_pages_only() -> None:
@@ -35,19 +33,3 @@ def test_the_index_lists_each_page_by_its_title() -> None:
     titles = [(DOCS / page).read_text(encoding="utf-8").partition("\n")[0] for _, page in entries]
     assert len(entries) > 60
     assert titles == [f"# {title}" for title, _ in entries]
-
-
-def test_links_to_the_sections_of_the_last_release_still_work() -> None:
-    """If you rename a heading, keep its anchor with `<a id="old-name"></a>`."""
-
-    def git(*words: str) -> str:
-        return subprocess.check_output(["git", *words], cwd=ROOT, encoding="utf-8")
-
-    *_, commit = COMMITS.values()
-    pages = [name for name in git("ls-tree", "--name-only", commit, "README.md", "docs/").split() if ".md" in name]
-    lost = []
-    for page in pages:
-        _title, *sections = anchors(git("show", f"{commit}:{page}"))
-        lost += [f"{page}#{one}" for one in set(sections) - targets((ROOT / page).read_text(encoding="utf-8"))]
-    assert "docs/durable.md" in pages
-    assert sorted(lost) == []

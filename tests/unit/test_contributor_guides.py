@@ -1,11 +1,14 @@
 """The guides for contributors and the "Elsewhere" notes name files that exist, and the guides leave nothing out."""
 
+import os
 import re
-import subprocess
+from collections.abc import Iterator
+from fnmatch import fnmatch
 from pathlib import Path
 
 import pytest
 
+from supervisor.compatibility import POINTS
 from tests.support.selection import TESTS
 from tests.support.service import ROOT
 
@@ -22,12 +25,24 @@ NOT_IN_THE_REPOSITORY = re.compile(r"[A-Z]{3,}(?![A-Z]*\.md)|^build/|^tests/proc
 """Placeholders such as NAME, generated files, and the test that the reader is asked to write."""
 
 
+def source_files() -> Iterator[str]:
+    """The paths that .gitignore leaves. This does not ask git, because a source archive has no repository."""
+    ignored = [".git", *(line.rstrip("/") for line in read(ROOT / ".gitignore").split())]
+
+    def is_source(path: Path) -> bool:
+        return not any(fnmatch(f"/{path.as_posix()}" if one[0] == "/" else path.name, one) for one in ignored)
+
+    for directory, folders, files in os.walk(ROOT):
+        here = Path(directory).relative_to(ROOT)
+        folders[:] = [name for name in folders if is_source(here / name)]
+        yield from ((here / name).as_posix() for name in files if is_source(here / name))
+
+
 @pytest.fixture(scope="module")
 def known() -> set[str]:
     """Each file and folder of the repository, by every ending of its path: `db/schema/`, `schema/`, and so on."""
-    command = ["git", "ls-files", "--cached", "--others", "--exclude-standard"]
     endings = set()
-    for path in subprocess.check_output(command, cwd=ROOT, text=True).splitlines():
+    for path in source_files():
         parts = re.findall(r"[^/]+/?", path)
         endings |= {"".join(parts[start:end]) for end in range(len(parts) + 1) for start in range(end)}
     return endings
@@ -89,3 +104,7 @@ def test_the_design_notes_list_each_package_and_feature() -> None:
     packages = [*(ROOT / "supervisor").glob("*/__init__.py"), *(ROOT / "supervisor/features").glob("*/__init__.py")]
     layout = read(ROOT / "supervisor/README.md").split("## Layout")[1].split("\n## ")[0]
     assert [file.parent.name for file in packages if f"{file.parent.name}/`" not in layout] == []
+
+
+def test_the_list_of_compatibility_switches_is_closed() -> None:
+    assert len(POINTS) == 25, "see CONTRIBUTING.md: correct the result for everyone, or add an option"
