@@ -2,7 +2,7 @@
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
 from typing import Any
 
@@ -26,10 +26,13 @@ LANE = Lane("default", 0)
 
 
 @asynccontextmanager
-async def tending(db: Database, *, resting: bool = False, **flags: Any) -> AsyncIterator[Sweeper]:
+async def tending(
+    db: Database, *, resting: bool = False, living: Sequence[int] = (), **flags: Any
+) -> AsyncIterator[Sweeper]:
     link = Link(db.conninfo, name="test tend", statement_timeout_s=15, connect_timeout_s=5)
     try:
-        yield Sweeper(link, Settings.load(database_url=db.conninfo, **flags), 1, resting=lambda: resting)
+        settings = Settings.load(database_url=db.conninfo, **flags)
+        yield Sweeper(link, settings, 1, resting=lambda: resting, living=lambda: living)
     finally:
         await link.close()
 
@@ -186,6 +189,14 @@ async def test_a_published_mark_never_passes_a_queued_job(db: Database, monkeypa
         assert marks(db)[LANE][1] > first
         holder.settle(held, "released")  # the mark has passed it, so it moves to the mark
     assert sorted(Holder(db).claim(5, marks={LANE: Mark(_text(db), 0)}).ids) == sorted([first, first + 1])
+
+
+async def test_a_sweeper_spares_the_expired_sessions_of_its_own_living_workers(db: Database) -> None:
+    own, other = Holder(db), Holder(db)
+    async with tending(db, living=[own.session]) as sweeper:
+        expire(db, own.session, other.session)
+        await sweeper.tick()
+    assert db.rows("select id from supervisor.session where closed_at is null") == [(own.session,)]
 
 
 async def test_only_one_of_many_tends_and_the_others_learn_the_lanes(db: Database) -> None:

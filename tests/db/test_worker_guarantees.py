@@ -9,7 +9,7 @@ from collections import defaultdict
 
 import pytest
 
-from supervisor import Job, handler
+from supervisor import Job, cancel_jobs, handler
 from supervisor.metrics import metrics
 from supervisor.runtime.clock import to_ns
 from supervisor.wire.scoreboard import Phase
@@ -226,13 +226,28 @@ async def test_nothing_is_claimed_together_with_as_many_results_as_may_wait(db, 
     assert len(db.rows(written_by)) == 2
 
 
-# ---- drain
+# ---- drain and cancellation
+
+
+async def test_a_prefetched_job_that_is_cancelled_never_starts(db, runs):
+    running, waiting = enqueue(db, "g.gated", count=2)
+    async with worker(db.conninfo, concurrency=1, prefetch=5) as inside:
+        await until(lambda: runs.started and waiting in phases(inside))
+        assert cancel_jobs(db.connect(), waiting) == (0, 1)
+        assert inside.executor.cancel(waiting, 2) is None, "that is the token of another run"
+        inside.executor.cancel(waiting, 1)
+        runs.end(running)
+        await until(lambda: db.statuses() == {"done": 1, "cancelled": 1})
+    assert runs.started == [running]
 
 
 async def test_a_drain_releases_the_prefetched_jobs_to_their_places_while_others_still_run(db, runs):
     running, *waiting = enqueue(db, "g.gated", count=3)
     async with worker(db.conninfo, concurrency=1, prefetch=5) as inside:
         await until(lambda: runs.started and len(phases(inside)) == 3)
+        assert db.rows("select id from supervisor.job where had_slot") == [(running,)], (
+            "for a sweep after a lost machine"
+        )
         enqueue(db, "g.gated")
         inside.claim_loop.stop_claiming()
         inside.executor.stop_starting()

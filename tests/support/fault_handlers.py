@@ -2,8 +2,10 @@
 
 import asyncio
 import contextlib
+import os
 import random
 import time
+from pathlib import Path
 
 from supervisor import Job, handler
 from tests.support.handlers import record
@@ -33,6 +35,14 @@ def slow_sync(job: Job, seconds: float) -> None:
             job.raise_if_cancelled()
         time.sleep(0.01)
     record(job, "done")
+
+
+@handler("f.between_files")
+async def between_files(began: str, end: str) -> None:
+    """Create the file *began*, and run until *end* exists. This needs no database."""
+    Path(began).touch()
+    while not os.path.exists(end):
+        await asyncio.sleep(0.1)
 
 
 _INSERT = "insert into effects (job_id, kind, attempt, pid, note) values (%s, %s, %s, pg_backend_pid(), %s)"

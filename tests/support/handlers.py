@@ -78,13 +78,34 @@ def sleep_sync(job: Job, seconds: float) -> None:
 
 
 @handler("t.wait")
-async def wait(job: Job, file: str, least_s: float = 0.0) -> None:
-    """Run for *least_s* seconds, and then until *file* exists."""
+async def wait(job: Job, file: str, least_s: float = 0.0, then_s: float = 0.0) -> None:
+    """Run for *least_s* seconds, then until *file* exists, and then for *then_s* seconds."""
     record(job, "start")
     await asyncio.sleep(least_s)
     while not os.path.exists(file):
         await asyncio.sleep(0.1)
+    await asyncio.sleep(then_s)
     record(job, "done")
+
+
+@handler("t.wait_sync")
+def wait_sync(job: Job, file: str, then_s: float = 0.0) -> None:
+    """The same in a thread, which never checks for cancellation."""
+    record(job, "start")
+    while not os.path.exists(file):
+        time.sleep(0.1)
+    time.sleep(then_s)
+    record(job, "done")
+
+
+@handler("t.wait_and_crash")
+async def wait_and_crash(job: Job, file: str) -> None:
+    """Run until *file* exists. The first run then kills its worker."""
+    record(job, "start")
+    while not os.path.exists(file):
+        await asyncio.sleep(0.1)
+    if not job.crashes:
+        os.kill(os.getpid(), signal.SIGKILL)
 
 
 @handler("t.shut_down")

@@ -108,6 +108,14 @@ class Proxy:
         """Reset the connections there are (of this application); how many."""
         return int(self._call(lambda: self._each(application_name, _Link.reset)))
 
+    def disconnect(self) -> None:
+        """Reset all connections, and refuse new ones until `reconnect`."""
+        self.refuse = lambda _: True
+        self.cut()
+
+    def reconnect(self) -> None:
+        self.refuse = lambda _: False
+
     def lose(self, rule: LoseRule | None) -> None:
         """Lose the answers of statements as *rule* says; None: of none."""
         self._call(lambda: setattr(self, "_lose", rule))
