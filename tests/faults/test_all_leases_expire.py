@@ -30,7 +30,7 @@ def test_pauses_longer_than_the_lease_cost_no_job_a_crash(db: Database, service:
     services = [service(**settings) for _ in range(supervisors)]
     conn = db.connect()
     jobs = [enqueue(conn, "f.slow", {"seconds": 12.0}).id for _ in range(2 * supervisors)]
-    db.wait_for(STARTED, len(jobs), 10)
+    db.wait_for(STARTED, len(jobs))
     for _ in range(3):
         stopped = [process.pid for one in services for process in one.processes()]
         for pid in stopped:
@@ -40,7 +40,7 @@ def test_pauses_longer_than_the_lease_cost_no_job_a_crash(db: Database, service:
         db.wait_for("select looked_at < clock_timestamp() - interval '2.2 s' from supervisor.look", True)
         for pid in stopped:
             proc.kill(pid, signal.SIGCONT)
-        db.wait_for(OVERDUE, 0, 10)
+        db.wait_for(OVERDUE, 0)
         time.sleep(1)  # at least one tick of a reaper
     db.wait_for("select count(*) from supervisor.history", len(jobs), 30)
     assert db.rows("select id from supervisor.history where attempts <> 1 or crashes <> 0") == []
@@ -65,7 +65,7 @@ def test_an_outage_longer_than_the_lease_charges_nobody_whoever_is_back_first(
         service(**settings, processes=2, database_url=proxy.conninfo)
         conn = db.connect()
         jobs = [enqueue(conn, "f.slow", {"seconds": 60.0}).id for _ in range(4)]
-        db.wait_for(STARTED, len(jobs), 10)
+        db.wait_for(STARTED, len(jobs))
         poller = Service(db, **settings, processes=1, run_dir=tmp_path / "other", database_url=others.conninfo)
         if other == "was there":
             poller.start()
@@ -78,7 +78,9 @@ def test_an_outage_longer_than_the_lease_charges_nobody_whoever_is_back_first(
         try:
             db.wait_for(f"{OVERDUE} and opened_at < %s", 2 + (other == "was there"), 3 * lease_s, [down])
             others.thaw()
-            db.wait_for("select looked_at > %s from supervisor.look", True, 10, [db.value("select clock_timestamp()")])
+            db.wait_for(
+                "select looked_at > %s from supervisor.look", True, params=[db.value("select clock_timestamp()")]
+            )
             time.sleep(2)
             proxy.thaw()
             db.wait_for(f"{OVERDUE} and opened_at < %s", 0, 30, [down])
@@ -94,13 +96,13 @@ def test_what_runs_is_stopped_before_its_lease_passes_to_others(
     db: Database, service: Start, proxy: Proxy, how: str
 ) -> None:
     """A connection to the same machine is refused without a turn of the event loop. Fencing must still happen."""
-    lease_s = 6.0
+    lease_s = 10.0
     settings: dict[str, Any] = {
         "handlers": MODULES, "processes": 1, "concurrency": 2, "lease_s": lease_s, "retry_base_s": 0.1
     }  # fmt: skip
     first = service(**settings, env={"SUPERVISOR_DATABASE_URL": proxy.conninfo})
-    job = enqueue(db.connect(), "f.slow", {"seconds": 30}).id
-    db.wait_for(STARTED, 1, 10)
+    job = enqueue(db.connect(), "f.slow", {"seconds": 600}).id
+    db.wait_for(STARTED, 1)
     second = service(**settings)
     if how == "silent":
         proxy.freeze()

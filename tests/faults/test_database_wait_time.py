@@ -11,7 +11,7 @@ from tests.support.waiting import wait_until_async
 
 async def test_what_the_database_owes_is_known_until_it_answers(db: Database) -> None:
     """A refusal is no answer: with the table locked each try ends with one, and no job can run."""
-    async with worker(db.conninfo, statement_timeout_s=0.2) as one:
+    async with worker(db.conninfo, statement_timeout_s=2) as one:
         await wait_until_async(lambda: one.board.read().owed_ns == 0, what="the first claim is answered")
         locker = db.connect(autocommit=False)
         locker.execute("lock table supervisor.job")

@@ -185,7 +185,7 @@ def test_behind_a_transaction_pooler_it_says_so_and_polls(db: Database, server: 
             handlers=MODULES, processes=2, concurrency=5, poll_without_listen_s=0.5,
             env={"SUPERVISOR_DATABASE_URL": pooler.conninfo(db.name)},
         )  # fmt: skip
-        told = one.wait_event("listener.deaf", 15)
+        told = one.wait_event("listener.deaf", 40)
         assert "SUPERVISOR_LISTEN_DATABASE_URL" in str(told["remedy"])
         status, page = one.get("/readyz")
         assert (status, json.loads(page)["degraded"]) == (200, ["polling"])

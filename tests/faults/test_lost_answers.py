@@ -93,12 +93,9 @@ def test_jobs_of_a_lost_claim_are_back_within_seconds_untouched(db: Database, se
         before = proxy.lost["work"]
         proxy.lose_next("work")
         jobs = [added.id for added in enqueue_many(conn, [NewJob("t.effect")] * 3)]
-        wait_until(lambda seen=before: proxy.lost["work"] > seen, 10, "a claim's answer is lost")  # type: ignore[misc]
-        began = time.monotonic()
-        db.wait_for("select count(*) from supervisor.jobs where status = 'done' and id = any(%s)", 3, 10, [jobs])
-        took = time.monotonic() - began
-        print(f">>> back and done {took:.2f} s after the loss")
-        assert took < within(6, busy_s=9)
+        wait_until(lambda seen=before: proxy.lost["work"] > seen, what="a claim's answer is lost")  # type: ignore[misc]
+        done = "select count(*) from supervisor.jobs where status = 'done' and id = any(%s)"
+        db.wait_for(done, 3, within(6, busy_s=20), [jobs])  # sooner than the lease
     assert db.rows("select distinct attempts, crashes from supervisor.jobs") == [(1, 0)]
     assert one.metric("supervisor_leases_lost_total") == 0
 
@@ -108,12 +105,12 @@ def test_jobs_of_a_lost_claim_come_back_while_every_hand_is_busy(db: Database, s
     service(**through(proxy, processes=1, concurrency=1, prefetch=1))
     conn = db.connect()
     long = enqueue(conn, "t.sleep", {"seconds": 60}).id
-    db.wait_for("select count(*) from effects where job_id = %s", 1, 10, [long])
+    db.wait_for("select count(*) from effects where job_id = %s", 1, params=[long])
     proxy.lose_next("work")
     other = enqueue(conn, "t.effect").id
-    wait_until(lambda: proxy.lost["work"], 10, "a claim's answer is lost")
+    wait_until(lambda: proxy.lost["work"], what="a claim's answer is lost")
     service(processes=1, handlers=MODULES)
-    db.wait_for("select status from supervisor.jobs where id = %s", "done", 10, [other])
+    db.wait_for("select status from supervisor.jobs where id = %s", "done", params=[other])
     assert db.rows("select attempts, crashes from supervisor.jobs where id = %s", [other]) == [(1, 0)]
     assert db.value("select status from supervisor.jobs where id = %s", [long]) == "running"
 
@@ -123,12 +120,12 @@ def test_a_half_open_connection_costs_no_lease(db: Database, service: Start, pro
 
     The lease would expire if the driver waited for the server to cancel the unanswered renewal.
     """
-    one = service(**through(proxy, processes=2, concurrency=2, lease_s=6, statement_timeout_s=2))
+    one = service(**through(proxy, processes=2, concurrency=2, lease_s=12, statement_timeout_s=2))
     conn = db.connect()
-    jobs = [enqueue(conn, "t.sleep", {"seconds": 12}).id for _ in range(3)]
-    db.wait_for("select count(*) from effects", 3, 10)
+    jobs = [enqueue(conn, "t.sleep", {"seconds": 16}).id for _ in range(3)]
+    db.wait_for("select count(*) from effects", 3)
     assert proxy.strand() >= 4
-    db.wait_for("select count(*) from supervisor.jobs where status = 'done'", 3, 30)
+    db.wait_for("select count(*) from supervisor.jobs where status = 'done'", 3, 45)
     assert db.effects("done") == dict.fromkeys(jobs, 1)
     assert db.effects("start") == dict.fromkeys(jobs, 1)
     assert one.metric("supervisor_leases_lost_total") == 0
@@ -141,7 +138,7 @@ def test_a_stored_result_of_a_dead_and_reaped_worker_is_no_lost_lease(db, servic
     [worker] = one.wait_workers(1)
     conn = db.connect()
     unfinished = enqueue(conn, "t.sleep", {"seconds": 60}).id
-    db.wait_for("select count(*) from effects where job_id = %s", 1, 10, [unfinished])
+    db.wait_for("select count(*) from effects where job_id = %s", 1, params=[unfinished])
     db.execute(
         "create function hold() returns trigger language plpgsql as"
         " $$begin perform pg_advisory_xact_lock(7); return null; end$$;"
@@ -150,10 +147,10 @@ def test_a_stored_result_of_a_dead_and_reaped_worker_is_no_lost_lease(db, servic
     conn.execute("select pg_advisory_lock(7)")
     stored = enqueue(conn, "t.effect").id
     held = "select count(*) from pg_stat_activity where datname = current_database() and wait_event = 'advisory'"
-    db.wait_for(held, 1, 10)
+    db.wait_for(held, 1)
     proxy.freeze()
     conn.execute("select pg_advisory_unlock(7)")
-    db.wait_for("select status from supervisor.jobs where id = %s", "done", 10, [stored])
+    db.wait_for("select status from supervisor.jobs where id = %s", "done", params=[stored])
     db.execute("update supervisor.session set closed_at = now(), closed_as = 'reaped'")
     proc.kill(worker)
     service(processes=1, retry_base_s=0.05)

@@ -32,7 +32,7 @@ def freeze(service: Service) -> list[int]:
             thaw(pids)
         return free
 
-    wait_until(stopped_between_sweeps, 10, "it is stopped between two sweeps")
+    wait_until(stopped_between_sweeps, what="it is stopped between two sweeps")
     return pids
 
 
@@ -47,20 +47,20 @@ def test_a_run_that_lost_its_lease_is_told_to_stop_and_changes_nothing(db: Datab
 
     A has no free slot, so it sends no claim. It must still notice the loss before its handler ends.
     """
-    settings = {"handlers": MODULES, "processes": 1, "concurrency": 1, "prefetch": 0, "lease_s": 2, "retry_base_s": 0.1}
+    settings = {"handlers": MODULES, "processes": 1, "concurrency": 1, "prefetch": 0, "lease_s": 6, "retry_base_s": 0.1}
     first = service(**settings, name="pod-0")
     conn = db.connect()
-    job = enqueue(conn, kind, {"seconds": 20}).id
-    db.wait_for("select count(*) from effects where note = 'start'", 1, 10)
+    job = enqueue(conn, kind, {"seconds": 600}).id
+    db.wait_for("select count(*) from effects where note = 'start'", 1)
     pids = freeze(first)
     db.execute("update supervisor.job set payload = '{\"seconds\": 3}'")  # for B
     second = service(**{**settings, "lease_s": KEPT}, name="pod-0")  # the same name: identity is not the name
-    second.wait_event("lease.reaped", 10)
-    db.wait_for("select count(*) from effects where note = 'start'", 2, 10)
+    second.wait_event("lease.reaped", 30)
+    db.wait_for("select count(*) from effects where note = 'start'", 2)
     thaw(pids)
 
-    db.wait_for("select count(*) from effects where note = 'stopped'", 1, 8)  # it would be done after 20 s
-    wait_until(lambda: first.metric("supervisor_leases_lost_total") == 1, 10, "A counts one lost lease")
+    db.wait_for("select count(*) from effects where note = 'stopped'", 1)
+    wait_until(lambda: first.metric("supervisor_leases_lost_total") == 1, what="A counts one lost lease")
     db.wait_for("select status from supervisor.jobs where id = %s", "done", 20, [job])
     after = db.rows("select attempts, crashes, claims, locked_by from supervisor.jobs where id = %s", [job])
     assert after == [(1, 1, 2, None)], "one attempt counted, one crash for the lost lease, the result of the second run"
@@ -73,7 +73,7 @@ def test_a_run_that_lost_its_lease_is_told_to_stop_and_changes_nothing(db: Datab
     assert [process.pid for process in first.processes()] == pids
     assert second.stop() == 0
     again = enqueue(conn, "t.effect").id
-    db.wait_for("select status from supervisor.jobs where id = %s", "done", 10, [again])
+    db.wait_for("select status from supervisor.jobs where id = %s", "done", params=[again])
     assert db.value("select pid from effects where job_id = %s", [again]) in pids
     assert first.stop() == 0
 
@@ -85,15 +85,15 @@ def test_a_result_that_comes_after_the_lease_is_dropped(db: Database, service: S
     first = service(**settings)
     conn = db.connect()
     job = enqueue(conn, kind, {"seconds": 4}).id
-    db.wait_for("select count(*) from effects where note = 'start'", 1, 10)
+    db.wait_for("select count(*) from effects where note = 'start'", 1)
     pids, [worker] = freeze(first), first.worker_pids()
     second = service(**{**settings, "lease_s": KEPT})
-    db.wait_for("select count(*) from effects where note = 'start'", 2, 10)
+    db.wait_for("select count(*) from effects where note = 'start'", 2)
     # Its worker first: the handler ends and has its result stored before the parent knows that time has passed.
     thaw([worker])
-    db.wait_for("select count(*) > 0 from effects where note <> 'start' and pid = %s", True, 10, [worker])
+    db.wait_for("select count(*) > 0 from effects where note <> 'start' and pid = %s", True, params=[worker])
     thaw(pids)
-    wait_until(lambda: first.metric("supervisor_leases_lost_total") == 1, 10, "A counts one lost lease")
+    wait_until(lambda: first.metric("supervisor_leases_lost_total") == 1, what="A counts one lost lease")
     db.wait_for("select status from supervisor.jobs where id = %s", "done", 20, [job])
     assert db.rows("select attempts, crashes, claims from supervisor.jobs where id = %s", [job]) == [(1, 1, 2)]
     assert db.value("select pid from effects where note = 'done' order by at desc limit 1") == second.worker_pids()[0]
@@ -107,11 +107,11 @@ def test_a_release_after_the_lease_changes_nothing(db: Database, service: Start)
     first = service(**settings, prefetch=4, drain_timeout_s=0.5)
     conn = db.connect()
     jobs = [enqueue(conn, "f.slow", {"seconds": 2.5}).id for _ in range(3)]
-    db.wait_for("select count(*) from effects where note = 'start'", 1, 10)
+    db.wait_for("select count(*) from effects where note = 'start'", 1)
     pids = freeze(first)
     second = service(**{**settings, "lease_s": KEPT}, prefetch=0)
-    second.wait_event("lease.reaped", 10)
-    db.wait_for("select count(*) from effects where note = 'start'", 2, 10)
+    second.wait_event("lease.reaped", 30)
+    db.wait_for("select count(*) from effects where note = 'start'", 2)
     first.send(signal.SIGTERM)
     # The parent goes first. A worker that does not know of the stop yet would rightly claim the jobs again.
     thaw([first.parent_pid])

@@ -39,7 +39,7 @@ def test_jobs_of_a_claim_whose_answer_was_lost(db: Database, service: Start, pro
     one = service(processes=1, concurrency=13, env={"SUPERVISOR_DATABASE_URL": proxy.conninfo})
     proxy.lose_next("work")
     enqueue_many(db.connect(), [NewJob("t.effect")] * 13)
-    wait_until(lambda: proxy.lost["work"], 10, "the answer is lost")
+    wait_until(lambda: proxy.lost["work"], what="the answer is lost")
     assert one.stop() == exit_codes.OK
     assert db.value("select count(*)::int from supervisor.jobs where status = 'running'") == 0
     assert db.value("select count(*)::int from supervisor.jobs where crashes > 0 or attempts > 1") == 0
@@ -74,7 +74,7 @@ def test_a_database_that_does_not_take_them_back_shows_in_the_exit_code(
     one = service(processes=1, concurrency=4, drain_timeout_s=1, env={"SUPERVISOR_DATABASE_URL": proxy.conninfo})
     proxy.lose_next("work")
     enqueue_many(db.connect(), [NewJob("t.effect")] * 4)
-    wait_until(lambda: proxy.lost["work"], 10, "the answer is lost")
+    wait_until(lambda: proxy.lost["work"], what="the answer is lost")
     proxy.freeze()
     assert one.stop() == exit_codes.CUT
     assert "SUPERVISOR_LEASE_S" in one.wait_event("stop.jobs_left")["remedy"]
@@ -85,7 +85,7 @@ def test_the_last_statements_are_sent_again_if_their_connection_breaks(db, servi
     one = service(processes=1, concurrency=4, env={"SUPERVISOR_DATABASE_URL": proxy.conninfo})
     proxy.lose_next("work")
     enqueue_many(db.connect(), [NewJob("t.effect")] * 4)
-    wait_until(lambda: proxy.lost["work"], 10, "the answer is lost")
+    wait_until(lambda: proxy.lost["work"], what="the answer is lost")
     last = {"sweep": "sweep_ended(", "row": 'delete from "supervisor".parent'}
     proxy.lose(lambda sql: next((name for name, text in last.items() if text in sql and not proxy.lost[name]), None))
 

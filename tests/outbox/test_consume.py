@@ -9,6 +9,7 @@ import pytest
 from cryptography.fernet import Fernet
 
 from supervisor import NewEvent, publish, publish_many
+from supervisor.outbox.brokers import nats_subscriber
 from supervisor.outbox.consumer import matches
 from supervisor.outbox.process import make_subscriber
 from supervisor.settings import Settings
@@ -16,10 +17,12 @@ from tests.support.arrivals import ground
 from tests.support.brokers import Broker, Kafka, Nats, Rabbit
 from tests.support.database import Database
 from tests.support.relay import Role, impatient
+from tests.support.waiting import wait_until_async
 
 Starter = Callable[..., Role]
 
 
+@pytest.mark.parametrize("broker", ["nats", "rabbit", pytest.param("kafka", marks=pytest.mark.release)], indirect=True)
 async def test_each_event_becomes_one_job_though_the_consumer_is_killed(
     db: Database, broker: Broker, name: str, role: Starter
 ) -> None:
@@ -54,6 +57,33 @@ async def test_each_event_becomes_one_job_though_the_consumer_is_killed(
     assert second.stop() == 0
 
 
+async def test_a_broker_delivers_an_event_again_unless_it_was_acknowledged(
+    db: Database, broker: Broker, name: str, role: Starter, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(nats_subscriber, "_ACK_WAIT_S", 3.0)
+    place = ground(broker, name)
+    await place.open()
+    role("relay", outbox_url=place.url)
+    settings = Settings.load(consume_url=place.url, consume=f"{place.topic}=k", consumer=f"c-{name}")
+
+    async def first_received(*, acknowledge: bool) -> str:
+        subscriber = make_subscriber(settings)
+        await subscriber.connect()
+        try:
+            [delivery] = await wait_until_async(lambda: subscriber.receive(1, 0.5), 60)
+            if acknowledge:
+                await subscriber.ack([delivery])
+            return delivery.event_id
+        finally:
+            await subscriber.close()
+
+    first = str(publish(db.connect(), place.topic).event_id)
+    assert await first_received(acknowledge=False) == first
+    assert await first_received(acknowledge=True) == first
+    second = str(publish(db.connect(), place.topic).event_id)
+    assert await first_received(acknowledge=True) == second
+
+
 async def test_an_event_published_twice_is_one_job(db: Database, nats: Nats, name: str, role: Starter) -> None:
     """Two rows of one event id, as after a relay's death."""
     place = ground(nats, name)
@@ -66,7 +96,7 @@ async def test_an_event_published_twice_is_one_job(db: Database, nats: Nats, nam
     last = publish(conn, place.topic, {"n": 2})
     role("consume", consume_url=place.url, consume=f"{place.topic}=k", consumer=f"c-{name}")
     db.wait_for("select count(*)::int from supervisor.inbox where event_id = %s", 1, 40, [str(last.event_id)])
-    db.wait_for("select count(*)::int from supervisor.job", 2, 10)
+    db.wait_for("select count(*)::int from supervisor.job", 2)
 
 
 async def test_with_the_option_the_key_of_an_event_is_the_ordering_key_of_its_job(
@@ -166,7 +196,7 @@ async def test_poison_is_parked_and_not_delivered_again(db: Database, nats: Nats
     await js.publish(f"{name}.a", b'{"n": 2}')
     consumer = role("consume", consume_url=nats.url, consume=f"{name}.*=k", consumer=f"c-{name}")
     db.wait_for("select count(*)::int from supervisor.job", 2, 20)
-    db.wait_for("select count(*)::int from supervisor.inbox_parked", len(poison), 10)
+    db.wait_for("select count(*)::int from supervisor.inbox_parked", len(poison))
     rows = db.rows("select event_id, reason, body from supervisor.inbox_parked order by id")
     assert [row[2] for row in rows] == [body for _, body, _ in poison]
     assert rows[0][0].startswith(f"{name}:1@20")

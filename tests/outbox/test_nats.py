@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import socket
 import subprocess
 from collections.abc import AsyncIterator, Callable, Iterator
@@ -182,8 +183,10 @@ async def test_tls_connects_where_the_server_offers_it(
     command = [program("openssl", "apt install openssl"), *words.split(), "-keyout", str(key), "-out", str(certificate)]
     subprocess.run(command, check=True, capture_output=True)
     secure = own_nats(
-        f"tls {{ cert_file: '{certificate}', key_file: '{key}' }}\nauthorization {{ user: u, password: p }}\n"
+        f"tls {{ cert_file: '{certificate}', key_file: '{key}', timeout: 60 }}\n"
+        "authorization { user: u, password: p, timeout: 60 }\n"
     )
+    monkeypatch.setenv("SSL_CERT_FILE", os.devnull)  # loading the system's certificates takes a busy machine seconds
     address = Address.parse(secure.url.replace("nats://", "tls://u:p@"), "URL")
     with pytest.raises(BrokerDown, match="certificate verify failed"):
         await NatsPublisher(address, "/s").connect()

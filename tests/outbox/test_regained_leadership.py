@@ -47,7 +47,7 @@ class SlowBroker:
 async def relaying(db: Database, broker: SlowBroker, **settings: object) -> AsyncIterator[Relay]:
     """A relay in this process, stopped at the end."""
     made = Relay(
-        Settings.model_validate({"outbox_lease_s": 1.5, "retry_base_s": 0.1, "poll_every_s": 0.2, **settings}),
+        Settings.model_validate({"outbox_lease_s": 4, "retry_base_s": 0.1, "poll_every_s": 0.2, **settings}),
         db.conninfo,
         broker,
         broker="slow",

@@ -90,7 +90,7 @@ async def test_an_event_committed_after_later_ones_went_out_is_published(
     assert first.id < quick.id
     db.wait_for("select id from supervisor.outbox_sent", quick.id, 10)  # B is published while A is open
     slow.commit()
-    db.wait_for("select count(*)::int from supervisor.outbox", 0, 3)
+    db.wait_for("select count(*)::int from supervisor.outbox", 0)
     assert [payload["who"] for _, payload, _ in await arrived(nats.url, name)] == ["B", "A"]
 
 
@@ -108,7 +108,7 @@ async def test_whoever_waited_for_anothers_commit_is_published_after_it(
         late.commit()
         publish(early, f"{name}.a", {"n": 2 * turn + 1}, key="k")
         early.commit()
-    db.wait_for("select count(*)::int from supervisor.outbox", 0, 10)
+    db.wait_for("select count(*)::int from supervisor.outbox", 0)
     assert [payload["n"] for _, payload, _ in await arrived(nats.url, name)] == list(range(60))
 
 
@@ -116,12 +116,12 @@ async def test_an_idle_relay_sends_an_event_at_once(db: Database, nats: Nats, na
     """A notification wakes the relay long before its next poll."""
     await make_stream(nats.url, name)
     role("relay", outbox_url=nats.url, poll_every_s=60, outbox_lease_s=30)
-    db.wait_for("select count(*)::int from supervisor.relay where waiting", 1, 15)
+    db.wait_for("select count(*)::int from supervisor.relay where waiting", 1)
     conn = db.connect()
     for turn in range(3):
-        db.wait_for("select count(*)::int from supervisor.relay where waiting", 1, 5)
+        db.wait_for("select count(*)::int from supervisor.relay where waiting", 1)
         publish(conn, f"{name}.a", {"n": turn})
-        db.wait_for("select count(*)::int from supervisor.outbox", 0, 2)
+        db.wait_for("select count(*)::int from supervisor.outbox", 0)
 
 
 async def test_bad_events_are_parked_and_the_good_ones_behind_them_go_out(
@@ -137,8 +137,8 @@ async def test_bad_events_are_parked_and_the_good_ones_behind_them_go_out(
     follower = publish(conn, f"{name}.good", {"n": -1}, key="bad1")
     relay = role("relay", outbox_url=nats.url, outbox_batch=10, outbox_max_attempts=3, retry_base_s=0.1)
     wait_until(lambda: relay.events("broker.connected"), 20)
-    db.wait_for("select count(*)::int from supervisor.outbox_sent where topic like '%.good'", 1000, 10)
-    db.wait_for("select count(*)::int from supervisor.outbox_parked", 15, 15)
+    db.wait_for("select count(*)::int from supervisor.outbox_sent where topic like '%.good'", 1000)
+    db.wait_for("select count(*)::int from supervisor.outbox_parked", 15)
     rows = db.rows("select distinct attempts, last_error from supervisor.outbox_parked")
     assert rows == [(3, f"no stream captures the subject 'no.{name}'")]
     # The key of a parked event is held, and goes on in order when that is replayed.
@@ -148,7 +148,7 @@ async def test_bad_events_are_parked_and_the_good_ones_behind_them_go_out(
     await client.close()
     ids = [row[0] for row in db.rows("select id from supervisor.outbox_parked order by id")]
     assert db.rows("select supervisor.replay_events(%s)", [ids]) == [(each,) for each in ids]
-    db.wait_for("select count(*)::int from supervisor.outbox", 0, 10)
+    db.wait_for("select count(*)::int from supervisor.outbox", 0)
     sent = db.rows("select id from supervisor.outbox_sent where key = 'bad1' order by sent_at")
     assert sent == [(ids[1],), (follower.id,)]
     assert min(*ids, follower.id) >= 3_000_000_000
@@ -164,7 +164,7 @@ async def test_a_dropped_event_lets_its_key_go_on(db: Database, nats: Nats, name
     db.wait_for("select id from supervisor.outbox_parked", bad.id, 20)
     assert pending(db) == 200
     assert db.value("select supervisor.drop_events(%s)", [[bad.id]]) == bad.id
-    db.wait_for("select count(*)::int from supervisor.outbox", 0, 10)
+    db.wait_for("select count(*)::int from supervisor.outbox", 0)
     assert [payload["n"] for _, payload, _ in await arrived(nats.url, name)] == list(range(200))
 
 
@@ -193,7 +193,7 @@ async def test_what_the_broker_refuses_is_that_events_fault(db: Database, nats: 
     ]
     for topic, payload, _ in cases:
         publish(conn, topic, payload)
-    db.wait_for("select count(*)::int from supervisor.outbox_parked", len(cases), 15)
+    db.wait_for("select count(*)::int from supervisor.outbox_parked", len(cases))
     errors = [row[0] for row in db.rows("select last_error from supervisor.outbox_parked order by id")]
     for error, (_, _, said) in zip(errors, cases, strict=True):
         assert error.endswith(said), (error, said)
@@ -208,7 +208,7 @@ async def test_an_outage_of_the_broker_parks_nothing(db: Database, nats: Nats, n
     nats.stop(signal.SIGKILL)
     publish_many(conn, [NewEvent(f"{name}.a", {"n": n + 1}, key="k") for n in range(300)])
     relay.wait_event("broker.unreachable")
-    db.wait_for("select (detail ->> 'broker_error') is not null from supervisor.relay", True, 5)
+    db.wait_for("select (detail ->> 'broker_error') is not null from supervisor.relay", True)
     assert pending(db) == 300
     nats.start()
     db.wait_for("select count(*)::int from supervisor.outbox", 0, 20)
@@ -227,7 +227,7 @@ async def test_a_broker_that_hangs_charges_no_event(db: Database, nats: Nats, na
         " supervisor.publish(%s, jsonb_build_object('n', n), key => 'k' || n %% 5000)"
     )
     db.execute(add, [1, early, f"{name}.a"])
-    relay = role("relay", outbox_url=nats.url, outbox_max_attempts=1, publish_timeout_s=1)
+    relay = role("relay", outbox_url=nats.url, outbox_max_attempts=1, publish_timeout_s=3)
     db.wait_for("select count(*) < %s from supervisor.outbox", True, 30, [early - 1000])
     nats.freeze()
     try:
@@ -258,14 +258,14 @@ async def test_parts_are_shared_and_move_when_a_relay_dies(db: Database, nats: N
     shares = (
         "select array_agg(n order by n) from (select count(*)::int as n from supervisor.outbox_part group by holder) s"
     )
-    relays = [role("relay", outbox_url=nats.url, outbox_lease_s=1) for _ in range(4)]
+    relays = [role("relay", outbox_url=nats.url, outbox_lease_s=3) for _ in range(4)]
     db.wait_for(shares, [16] * 4, 20)
     relays[0].kill9()
-    wait_until(lambda: sum(db.value(shares)) == 64 and len(db.value(shares)) == 3 and min(db.value(shares)) >= 20, 10)
+    wait_until(lambda: sum(db.value(shares)) == 64 and len(db.value(shares)) == 3 and min(db.value(shares)) >= 20)
     assert relays[1].stop() == 0
-    db.wait_for(shares, [32, 32], 2)
+    db.wait_for(shares, [32, 32])
     publish_many(db.connect(), [NewEvent(f"{name}.a", {"n": n}) for n in range(128)])
-    db.wait_for("select count(*)::int from supervisor.outbox", 0, 10)
+    db.wait_for("select count(*)::int from supervisor.outbox", 0)
     assert await count(nats.url, name) == 128
 
 
@@ -273,17 +273,17 @@ def test_a_relay_that_is_stopped_for_long_changes_nothing_afterwards(
     db: Database, nats: Nats, name: str, role: Starter
 ) -> None:
     """SIGSTOP it past its lease: another leads, and what the first one still writes matches nothing."""
-    first = role("relay", outbox_url=nats.url, outbox_lease_s=1)
-    db.wait_for("select count(holder)::int from supervisor.outbox_part", 64, 15)
+    first = role("relay", outbox_url=nats.url, outbox_lease_s=3)
+    db.wait_for("select count(holder)::int from supervisor.outbox_part", 64)
     first.process.send_signal(signal.SIGSTOP)  # type: ignore[union-attr]
-    second = role("relay", outbox_url=nats.url, outbox_lease_s=1)
+    second = role("relay", outbox_url=nats.url, outbox_lease_s=3)
     second_holds = (
         "select count(*)::int from supervisor.outbox_part p join supervisor.relay r on r.id = p.holder where r.pid = %s"
     )
-    db.wait_for(second_holds, 64, 15, [second.pid])
+    db.wait_for(second_holds, 64, 30, [second.pid])
     first.process.send_signal(signal.SIGCONT)  # type: ignore[union-attr]
-    db.wait_for(second_holds, 32, 15, [second.pid])
-    db.wait_for(second_holds, 32, 5, [first.pid])
+    db.wait_for(second_holds, 32, 30, [second.pid])
+    db.wait_for(second_holds, 32, 30, [first.pid])
 
 
 def test_an_address_that_cannot_be_used_ends_it_at_the_start(db: Database, role: Starter) -> None:

@@ -23,7 +23,7 @@ async def test_a_service_relays_and_consumes_beside_its_workers(
     await place.open()
     settings: dict[str, Any] = {
         "outbox_url": place.url, "consume_url": place.url, "consume": f"{name}=t.effect", "consumer": f"c-{name}",
-        "outbox_lease_s": 1, "health_port": "auto",
+        "outbox_lease_s": 3, "health_port": "auto",
     }  # fmt: skip
     running = service(processes=1, **settings)
     conn = db.connect()
@@ -42,7 +42,7 @@ async def test_a_service_relays_and_consumes_beside_its_workers(
     wait_until(lambda: running.metric("supervisor_consumers", broker="down") == 1, 20, "and says what is away")
     assert running.metric("supervisor_consumers", broker="up") == 0
     assert running.stop() == 0
-    wait_until(lambda: db.value("select count(holder)::int from supervisor.outbox_part") == 0, 5)
+    wait_until(lambda: db.value("select count(holder)::int from supervisor.outbox_part") == 0)
 
 
 def test_a_service_refuses_a_broker_it_cannot_use(db: Database, role: Callable[..., Role]) -> None:

@@ -44,7 +44,7 @@ def services_of(owner: int) -> list[int]:
 
 def ran(db: Database, kind: str = "t.effect") -> None:
     [job] = enqueue(db, kind)
-    db.wait_for("select count(*) from effects where job_id = %s", 1, 20, [job])
+    db.wait_for("select count(*) from effects where job_id = %s", 1, 60, [job])
 
 
 @pytest.mark.usefixtures("forked")
@@ -166,7 +166,7 @@ def test_the_processes_of_a_web_server_share_one_and_it_ends_with_them(db: Datab
             assert wait_until(lambda: owner() not in (None, first) and owner(), 20) != first
 
             [job] = enqueue(db, "t.sleep", {"seconds": 0.5})
-            db.wait_for("select count(*) from effects where job_id = %s", 1, 20, [job])
+            db.wait_for("select count(*) from effects where job_id = %s", 1, 60, [job])
             [service] = services_of(owner() or 0)
         finally:
             os.killpg(server.pid, signal.SIGKILL)

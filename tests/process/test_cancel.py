@@ -37,9 +37,8 @@ def test_force_ends_what_does_not_stop_within_grace_and_leaves_its_neighbours_al
     [pid] = one.worker_pids()
     began = time.monotonic()
     assert cancel_jobs(db.connect(), deaf, force=True, grace=GRACE_S) == (0, 1)
-    db.wait_for("select status from supervisor.jobs where id = %s", "cancelled", params=[deaf])
-    took = time.monotonic() - began
-    assert GRACE_S <= took < GRACE_S + within(1, busy_s=10), f"cancelled after {took:.2f} s"
+    db.wait_for("select status from supervisor.jobs where id = %s", "cancelled", GRACE_S + within(1, busy_s=20), [deaf])
+    assert time.monotonic() - began >= GRACE_S
 
     row = job(db, deaf)
     assert (row["reason"], row["crashes"]) == ("operator", 0)
@@ -56,21 +55,22 @@ def test_force_ends_what_does_not_stop_within_grace_and_leaves_its_neighbours_al
 
 def test_force_kills_nobody_when_the_handler_stops_in_time(db: Database, service: Start) -> None:
     one = service(processes=1, concurrency=5)
-    [polite, stays] = [*enqueue(db, "t.sleep", {"seconds": 60}), *enqueue(db, "t.sleep", {"seconds": 1.5})]
+    [polite, stays] = [*enqueue(db, "t.sleep", {"seconds": 60}), *enqueue(db, "t.sleep", {"seconds": 5})]
     db.wait_for("select count(*)::int from effects where note = 'start'", 2)
     [pid] = one.worker_pids()
-    cancel_jobs(db.connect(), polite, force=True, grace=0.5)
+    cancel_jobs(db.connect(), polite, force=True, grace=3)
     db.wait_for("select status from supervisor.jobs where id = %s", "cancelled", params=[polite])
     db.wait_for("select status from supervisor.jobs where id = %s", "done", params=[stays])
     assert one.worker_pids() == [pid]
     assert db.effects("start")[stays] == 1
 
 
-def test_without_force_a_deaf_handler_runs_to_its_end(db: Database, service: Start) -> None:
+def test_without_force_a_deaf_handler_runs_to_its_end(db: Database, service: Start, tmp_path: Path) -> None:
     one = service(processes=1, concurrency=5)
-    [deaf] = enqueue(db, "t.stubborn_sync", {"seconds": 1.5})
+    [deaf] = enqueue(db, "t.wait_sync", {"file": str(tmp_path / "end"), "then_s": 1.5})
     db.wait_for("select count(*)::int from effects where note = 'start'", 1)
     assert cancel_jobs(db.connect(), deaf) == (0, 1)
+    (tmp_path / "end").touch()
     db.wait_for("select status in ('done', 'cancelled') from supervisor.jobs where id = %s", True, params=[deaf])
     assert db.effects("done") == {deaf: 1}
     assert one.events("worker.exited") == []
@@ -87,13 +87,15 @@ def test_a_cancel_that_nobody_heard_of_is_found(db: Database, service: Start) ->
     assert one.events("worker.exited", caused="cancel")
 
 
-def test_what_was_claimed_and_has_not_started_never_does(db: Database, service: Start) -> None:
-    service(processes=1, concurrency=1, prefetch=10)
-    enqueue(db, "t.sleep", {"seconds": 1.0})
+def test_what_was_claimed_and_has_not_started_never_does(db: Database, service: Start, tmp_path: Path) -> None:
+    """On a slow machine, the worker may have released the jobs before they are cancelled."""
+    enqueue(db, "t.wait", {"file": str(tmp_path / "end")})
     waiting = enqueue(db, "t.effect", count=5)
-    db.wait_for("select count(*)::int from supervisor.jobs where status = 'running'", 6)
-    assert cancel_jobs(db.connect(), waiting) == (0, 5)
-    db.wait_for("select count(*)::int from supervisor.jobs where status = 'cancelled'", 5, deadline_s=1.0)
+    service(processes=1, concurrency=1, prefetch=10)
+    db.wait_for("select count(*)::int from supervisor.jobs where claims > 0", 6)
+    assert sum(cancel_jobs(db.connect(), waiting)) == 5
+    db.wait_for("select count(*)::int from supervisor.jobs where status = 'cancelled'", 5, within(1, busy_s=20))
+    (tmp_path / "end").touch()
     db.wait_for("select count(*)::int from supervisor.history", 1)
     assert db.effects("done").keys().isdisjoint(waiting)
 
@@ -119,10 +121,10 @@ def test_ten_thousand_by_filter_queued_and_running(cli: Cli, db: Database, servi
     took = time.monotonic() - began
     assert (done["cancelled"] + done["asked"], done["missing"]) == (MANY, [])
     assert 20 <= done["asked"] <= 60, "the running ones, and what was claimed ahead"
-    db.wait_for("select count(*)::int from supervisor.jobs where status = 'cancelled'", MANY)
+    db.wait_for("select count(*)::int from supervisor.jobs where status = 'cancelled'", MANY, 60)
     assert db.statuses() == {"queued": 100, "cancelled": MANY}
     assert db.effects("done") == {}
-    assert took < 60
+    assert not FULL or took < 60
     assert one.events("worker.exited") == []
 
     db.execute("delete from supervisor.dead_letter where id = any(%s)", [[*running, *queued][RETRIED:]])

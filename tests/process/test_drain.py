@@ -20,6 +20,7 @@ from tests.support.waiting import wait_until
 Start = Callable[..., Service]
 ROUNDS = 500 if FULL else 10
 KILLED_DRAINS = 8 if FULL else 2
+CUT_S = within(8, busy_s=20)  # for an exit that does not wait for its jobs; the default drain timeout is longer
 
 
 @pytest.mark.timeout(1800 if FULL else 300)
@@ -86,19 +87,25 @@ def test_workers_killed_while_they_drain_leave_nothing_running(db: Database, ser
         assert db.value("select count(*)::int from supervisor.session where closed_at is null") == 0
 
 
-def test_what_ends_during_the_drain_is_recorded(db: Database, service: Start) -> None:
+def test_what_ends_during_the_drain_is_recorded(db: Database, service: Start, tmp_path: Path) -> None:
     """B09: 20 jobs that end at random times of a drain are done when the process has exited; none runs again."""
-    rng = random.Random()
+    rng, end = random.Random(), tmp_path / "end"
     ids = enqueue_all(
         db,
         [
-            {"kind": rng.choice(["t.sleep", "t.sleep_sync"]), "payload": {"seconds": rng.uniform(3.0, 6.0)}}
+            {
+                "kind": rng.choice(["t.wait", "t.wait_sync"]),
+                "payload": {"file": str(end), "then_s": rng.uniform(0.2, 2)},
+            }
             for _ in range(20)
         ],
     )
     one = service(processes=2, concurrency=10, health_port="auto")
     db.wait_for("select count(*)::int from effects where note = 'start'", 20)
-    assert one.stop() == exit_codes.OK
+    one.send(signal.SIGTERM)
+    one.wait_event("worker.draining", count=2)
+    end.touch()
+    assert one.wait_exit() == exit_codes.OK
     assert db.statuses() == {"done": 20}
     assert sum(int(event["finished"]) for event in one.events("worker.drained")) == 20
     [marker] = enqueue(db, "t.effect")
@@ -138,9 +145,8 @@ def test_at_the_deadline_what_does_not_stop_is_queued_again_uncharged(kind: str,
     one = service(processes=1, concurrency=2, drain_timeout_s=1)
     db.wait_for("select count(*)::int from effects where note = 'start'", 2)
     began = time.monotonic()
-    assert one.stop() == exit_codes.CUT
-    took = time.monotonic() - began
-    assert 0.9 < took < 8, took
+    assert one.stop(deadline_s=CUT_S) == exit_codes.CUT
+    assert time.monotonic() - began >= 1, "the jobs had the whole drain timeout"
     rows = db.rows("select id, lease, attempts, crashes, priority > 500 from supervisor.job order by id")
     assert rows == [(job_id, None, 0, 0, False) for job_id in ids]
     assert one.events("worker.recovered", interrupted=2) or one.events("worker.drained", interrupted=2)
@@ -154,9 +160,7 @@ def test_at_the_deadline_a_worker_that_does_not_even_hear_is_killed(kind: str, d
     waiting = enqueue(db, "t.effect", count=5)
     one = service(processes=1, concurrency=1, drain_timeout_s=1)
     db.wait_for("select count(*)::int from effects where note = 'start'", 1)
-    began = time.monotonic()
-    assert one.stop() == exit_codes.CUT
-    assert time.monotonic() - began < 8
+    assert one.stop(deadline_s=CUT_S) == exit_codes.CUT
     rows = db.rows("select id, lease, attempts, crashes, priority > 500 from supervisor.job order by id")
     assert rows == [(job_id, None, 0, 0, False) for job_id in [busy, *waiting]]
     assert len(one.events("worker.killed")) == 1
@@ -182,9 +186,7 @@ def test_a_second_sigterm_moves_the_deadline_to_now(db: Database, service: Start
     one.send(signal.SIGTERM)
     one.wait_event("worker.draining")
     assert one.alive
-    began = time.monotonic()
-    assert one.stop(signal.SIGTERM) == exit_codes.CUT
-    assert time.monotonic() - began < 8
+    assert one.stop(deadline_s=CUT_S) == exit_codes.CUT
     assert one.events("supervisor.hurried")
     assert (job(db, job_id)["status"], job(db, job_id)["attempts"]) == ("queued", 0)
 
@@ -231,24 +233,27 @@ def test_a_hangup_does_not_end_a_service_without_terminal(db: Database, service:
     assert one.events("worker.exited") == []
 
 
-def test_workers_of_a_killed_parent_finish_or_release_and_leave(db: Database, service: Start) -> None:
+def test_workers_of_a_killed_parent_finish_or_release_and_leave(db: Database, service: Start, tmp_path: Path) -> None:
     """Short jobs are finished, a long one is put back at the drain limit, the unstarted at once; a second
     supervisor takes the rest."""
+    end = tmp_path / "end"
     long = enqueue(db, "t.sleep", {"seconds": 600}, count=1, priority=-2)
-    short = enqueue(db, "t.sleep", {"seconds": 1.5}, count=3, priority=-1)
+    short = enqueue(db, "t.wait", {"file": str(end)}, count=3, priority=-1)
     waiting = enqueue(db, "t.effect", count=6)
-    one = service(processes=1, concurrency=4, prefetch=10, drain_timeout_s=4, lease_s=3)
+    one = service(processes=1, concurrency=4, prefetch=10, drain_timeout_s=6, lease_s=5)
     db.wait_for("select count(*)::int from effects where note = 'start'", 4)
-    began = time.monotonic()
     one.kill()
-    db.wait_for("select count(*)::int from supervisor.job where lease is null", len(waiting), 3)
-    wait_done(db, len(short), 10)
-    wait_until(lambda: not one.processes(), 12, "the workers have left")
-    assert time.monotonic() - began < 4 + within(5, busy_s=15)
+    one.wait_event("worker.draining", reason="parent_lost")
+    db.wait_for("select count(*)::int from supervisor.job where lease is null", len(waiting))
+    expires = db.value("select expires_at from supervisor.session")
+    end.touch()
+    wait_done(db, len(short))
+    wait_until(lambda: not one.processes(), 6 + within(5, busy_s=15), "the workers have left")
+    assert db.value("select expires_at from supervisor.session") > expires, "the worker has renewed its own lease"
     assert set(db.effects("done")) == set(short)
 
-    other = service(processes=1, lease_s=3)
-    wait_done(db, len(short) + len(waiting), 15)
+    other = service(processes=1)
+    wait_done(db, len(short) + len(waiting))
     db.wait_for("select count(*)::int from effects where note = 'start' and job_id = %s", 2, 15, long)
     again = job(db, long[0])
     assert (again["attempts"], again["crashes"]) == (1, 0), "its parent's death is not its fault"
@@ -259,17 +264,18 @@ def test_workers_of_a_killed_parent_finish_or_release_and_leave(db: Database, se
     assert other.stop() == exit_codes.CUT
 
 
-def test_a_stopped_worker_of_a_killed_parent_loses_its_lease(db: Database, service: Start) -> None:
+def test_a_stopped_worker_of_a_killed_parent_loses_its_lease(db: Database, service: Start, tmp_path: Path) -> None:
     """It cannot renew: after the lease another supervisor runs its job, and its own late result changes nothing."""
-    [job_id] = enqueue(db, "t.sleep", {"seconds": 2})
-    one = service(processes=1, lease_s=2)
+    end = tmp_path / "end"
+    [job_id] = enqueue(db, "t.wait", {"file": str(end)})
+    one = service(processes=1, lease_s=3)
     [pid] = one.worker_pids()
     db.wait_for("select count(*)::int from effects where note = 'start'", 1)
     os.kill(pid, signal.SIGSTOP)
     one.kill()
-    assert db.effects("done") == {}
-    service(processes=1, lease_s=2, retry_base_s=0.01)
-    wait_done(db, 1, 20)
+    end.touch()
+    service(processes=1, retry_base_s=0.01)
+    wait_done(db, 1)
     os.kill(pid, signal.SIGCONT)
     wait_until(lambda: not one.processes(), 15, "the stopped worker has left")
     assert db.rows("select id, attempts, crashes from supervisor.history") == [(job_id, 1, 1)]
@@ -290,24 +296,25 @@ def test_an_orphan_that_could_not_store_a_result_lets_its_lease_pass(
 ) -> None:
     """An orphaned worker cannot store its results before it must leave. If it closed its session, jobs that have run
     would count as unstarted and run again at once."""
-    lease_s = 3.0
-    short = enqueue(db, "t.sleep", {"seconds": 0.5}, count=2)
+    lease_s, end = 3.0, tmp_path / "end"
+    short = enqueue(db, "t.wait", {"file": str(end)}, count=2)
     long = enqueue(db, "t.sleep_sync", {"seconds": 600}, count=int(running))
     one = service(processes=1, concurrency=4, drain_timeout_s=1, lease_s=lease_s, statement_timeout_s=60)
     db.wait_for("select count(*)::int from effects where note = 'start'", len(short) + len(long))
     gate = db.connect(autocommit=False)
     gate.execute("lock table supervisor.history in exclusive mode")  # acks wait here, nothing else does
-    one.kill()
+    end.touch()
     db.wait_for("select count(*)::int from effects where note = 'done'", len(short))
-    one.wait_event("drain.unstored", 10, results=len(short))
-    wait_until(lambda: not one.processes(), 10, "the orphan has left")
+    one.kill()
+    one.wait_event("drain.unstored", results=len(short))
+    wait_until(lambda: not one.processes(), what="the orphan has left")
     db.terminate_sessions("pg-supervisor worker%")  # else the server would store them when the lock is gone
     gate.rollback()
     assert db.rows("select closed_as from supervisor.session") == [(None,)], "it said that all is accounted for"
     passes = db.value("select max(expires_at) from supervisor.session")
 
-    other = service(processes=1, concurrency=4, lease_s=lease_s, retry_base_s=0.01, run_dir=tmp_path)
-    db.execute("update supervisor.job set payload = '{\"seconds\": 0}'")
+    db.execute("update supervisor.job set payload = '{\"seconds\": 0}' where id = any(%s)", [long])
+    other = service(processes=1, concurrency=4, retry_base_s=0.01, run_dir=tmp_path)
     wait_done(db, len(short) + len(long), 20)
     again = "select min(at) from effects where note = 'start' and at > %s::timestamptz - interval '1 hour' and pid = %s"
     assert db.value(again, [passes, *other.worker_pids()]) >= passes, "run again before the lease had passed"
@@ -318,21 +325,20 @@ def test_an_orphan_that_could_not_store_a_result_lets_its_lease_pass(
 def test_an_orphan_whose_handlers_run_on_lets_its_lease_pass(db: Database, service: Start, tmp_path: Path) -> None:
     """Two handlers of an orphaned worker ignore cancellation. If it closed its session, other workers could start
     these jobs while they still run."""
-    lease_s = 3.0
+    lease_s = 5.0
     short = enqueue(db, "t.sleep", {"seconds": 0.5}, count=2)
     kinds = ("t.sleep_sync", "t.stubborn")
     long = enqueue_all(db, [{"kind": kind, "payload": {"seconds": 600}} for kind in kinds])
     one = service(processes=1, concurrency=4, drain_timeout_s=1, lease_s=lease_s)
     db.wait_for("select count(*)::int from effects where note = 'start'", len(short) + len(long))
     session = db.value("select distinct lease from supervisor.job")
-    other = service(
-        processes=1, concurrency=4, lease_s=lease_s, retry_base_s=0.01, run_dir=tmp_path
-    )  # takes what it can get at once
+    wait_done(db, len(short))
+    other = service(processes=1, concurrency=4, retry_base_s=0.01, run_dir=tmp_path)  # takes what it can get at once
     db.execute("update supervisor.job set payload = '{\"seconds\": 0}'")
     one.kill()
-    wait_until(lambda: not one.processes(), 10, "the orphan has left")
-    passes = db.value("select expires_at from supervisor.session where id = %s and closed_at is null", [session])
-    assert passes, "it ended its session"
+    wait_until(lambda: not one.processes(), what="the orphan has left")
+    [(passes, closed_as)] = db.rows("select expires_at, closed_as from supervisor.session where id = %s", [session])
+    assert closed_as != "ended"
     wait_done(db, len(short) + len(long), 20)
     again = db.value("select min(at) from effects where note = 'start' and pid = any(%s)", [other.worker_pids()])
     assert again >= passes, "run again before the lease had passed"

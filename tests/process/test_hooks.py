@@ -1,6 +1,5 @@
 """Hooks of an application in real workers: from the start to the stop, and starts that fail, hang or block."""
 
-import time
 from collections.abc import Callable
 from pathlib import Path
 
@@ -9,6 +8,7 @@ from tests.support import proc
 from tests.support.database import Database
 from tests.support.jobs import enqueue, wait_done
 from tests.support.service import Service
+from tests.support.sizes import within
 from tests.support.waiting import wait_until
 
 HANDLERS = "tests.process.hook_handlers"
@@ -61,8 +61,6 @@ def test_a_start_hook_that_fails_hangs_or_blocks_is_named_and_stops_nothing(db: 
 
         orders.write_text("block")
         proc.kill(one.worker_pids()[0])
-        wait_until((tmp_path / "blocked").exists, 10, "the next worker blocks in its start hook")
-        began = time.monotonic()
-        assert one.stop() == exit_codes.OK
-        assert time.monotonic() - began < 5
+        wait_until((tmp_path / "blocked").exists, 20, "the next worker blocks in its start hook")
+        assert one.stop(deadline_s=within(5, busy_s=20)) == exit_codes.OK  # sooner than the drain timeout
         assert one.events("worker.failed") == []

@@ -87,7 +87,7 @@ def test_handlers_that_keep_every_thread_are_named(db: Database, service: Start)
     assert len(said["job_ids"]) == 2
     assert one.metric("supervisor_errors_total", where="starved") == 1
     wait_done(db, 22, 20)
-    one.wait_event("worker.fed", 5)
+    one.wait_event("worker.fed")
     assert len(one.events("worker.starved")) == 1
     assert one.stop() == exit_codes.OK
 

@@ -28,7 +28,7 @@ def test_slots_change_without_a_restart(db: Database, service: Callable[..., Ser
     assert cli("slots", "5").out == "one: 1 worker with 5 slots each\n"
     db.wait_for(BEGUN, 5)
     assert cli("slots", "1", "--name", "other").code == 1
-    wait_until(lambda: one.metric("supervisor_slots") == 5, 5, "the gauge shows it")
+    wait_until(lambda: one.metric("supervisor_slots") == 5, what="the gauge shows it")
 
     assert cli("slots", "--reset", "--json").document == {"services": [{"name": "one", "slots": 2, "workers": 1}]}
     assert cli("slots", "0").code == cli("slots", "5", "--reset").code == 2

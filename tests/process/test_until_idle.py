@@ -24,7 +24,7 @@ def test_it_leaves_when_no_job_can_be_claimed_or_runs(db: Database, service: Cal
 
 
 def test_a_service_that_cannot_see_jobs_is_not_idle(db: Database, service: Callable[..., Service]) -> None:
-    one = service(until_idle_s=1.5, processes=1)
+    one = service(until_idle_s=5, processes=1)
     db.execute("alter schema supervisor rename to away")
     one.wait_event("poll.refused", 20)
     assert one.events("supervisor.stopping") == []

@@ -17,6 +17,7 @@ import pytest
 from supervisor.db.schema.migrate import functions_digest, migrate
 from supervisor.db.schema.roles import grants
 from tests.support.servers import GROUPS, PREFIX, ROLE, Server
+from tests.support.waiting import DEADLINE_S
 
 TEMPLATE: Final = "supervisor_template"
 SCHEMA: Final = "supervisor"
@@ -143,7 +144,7 @@ class Database:
         self,
         sql: str,
         expected: object,
-        deadline_s: float = 10.0,
+        deadline_s: float = DEADLINE_S,
         params: Sequence[object] | dict[str, object] | None = None,
     ) -> None:
         """Ask *sql* until its value is *expected*; a server that is away for now is waited for too."""

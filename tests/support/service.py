@@ -36,12 +36,12 @@ import pytest
 
 from tests.support import logins, once, proc, warm, without_linux
 from tests.support.database import SCHEMA, Database
-from tests.support.waiting import wait_until
+from tests.support.waiting import DEADLINE_S, wait_until
 
 ROOT: Final = Path(__file__).resolve().parents[2]
-READY_DEADLINE_S: Final = 20.0
+READY_DEADLINE_S: Final = 40.0
 STOP_DEADLINE_S: Final = 40.0  # above the default drain timeout
-LEFT_DEADLINE_S: Final = 3.0  # the fork server and its helper end a moment after the parent
+LEFT_DEADLINE_S: Final = 10.0  # the fork server and its helper end a moment after the parent
 SLOW_PIPE_BYTES: Final = 4096  # the least there is: full soon, where the log is read slowly
 LAST_WORDS_S: Final = 1.0
 
@@ -248,7 +248,7 @@ class Service:
         """Return the pids of the ready workers, by slot."""
         return list(self.workers().values())
 
-    def wait_workers(self, count: int, deadline_s: float = 10.0) -> list[int]:
+    def wait_workers(self, count: int, deadline_s: float = DEADLINE_S) -> list[int]:
         """Return the workers' pids when *count* of them are ready."""
         wait_until(lambda: len(self.worker_pids()) == count, deadline_s, f"{count} workers are ready")
         return self.worker_pids()
@@ -286,7 +286,7 @@ class Service:
         with self._changed:
             return [event for event in self.log if _matches(event, name, fields)]
 
-    def wait_event(self, name: str, deadline_s: float = 10.0, *, count: int = 1, **fields: object) -> Event:
+    def wait_event(self, name: str, deadline_s: float = DEADLINE_S, *, count: int = 1, **fields: object) -> Event:
         """Return the *count*-th such event when it has come. A service that exits by itself ends the wait soon."""
         deadline = time.monotonic() + deadline_s
         leaving = False

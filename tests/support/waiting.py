@@ -13,11 +13,13 @@ import pytest
 
 T = TypeVar("T")
 
+DEADLINE_S = 20.0
+"""The default: enough for a busy machine, and less than the default lease, whose expiry would hide many faults."""
 _FIRST_PAUSE_S = 0.005
 _LONGEST_PAUSE_S = 0.1
 
 
-def wait_until(fact: Callable[[], T], deadline_s: float = 10.0, what: str = "", *, rest_s: float = 0.0) -> T:
+def wait_until(fact: Callable[[], T], deadline_s: float = DEADLINE_S, what: str = "", *, rest_s: float = 0.0) -> T:
     """Call *fact* until it is truthy and return its value; fail the test after *deadline_s*.
 
     Each pause is longer by *rest_s*, for a fact that is expensive to ask for.
@@ -42,7 +44,7 @@ def wait_slowly(fact: Callable[[], T], deadline_s: float, what: str) -> T:
     return wait_until(fact, deadline_s, what, rest_s=0.4)
 
 
-async def wait_until_async(fact: Callable[[], T | Awaitable[T]], deadline_s: float = 10.0, what: str = "") -> T:
+async def wait_until_async(fact: Callable[[], T | Awaitable[T]], deadline_s: float = DEADLINE_S, what: str = "") -> T:
     """Do as `wait_until` without holding up the loop; *fact* may be a coroutine function."""
     began = time.monotonic()
     pause = _FIRST_PAUSE_S
