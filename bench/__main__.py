@@ -20,6 +20,7 @@ from bench import (
     features,
     history,
     idle,
+    isolated,
     lab,
     lanes,
     latency,
@@ -75,6 +76,7 @@ BENCHES: dict[str, Bench] = {
     "steps": steps,
     "sync": sync,
     "celery": celery,
+    "isolated": isolated,
 }
 
 

@@ -296,11 +296,13 @@ class Drained:
         finished: Jobs that finished during the drain, before its deadline.
         released: Unstarted jobs released since the worker started, not only during the drain.
         interrupted: Jobs that were still running at the deadline, or whose results could not be stored.
+        closed: Whether the worker has closed its session, which it does only if it holds no job.
     """
 
     finished: int
     released: int
     interrupted: int
+    closed: bool = False
     t: Literal["drained"] = "drained"
 
     @property

@@ -453,7 +453,7 @@ class ClaimLoop:
         sent, runs = time.monotonic(), request.call.runs
         jobs: list[ClaimedJob] = []
         try:
-            jobs = await self._link.call(
+            jobs, now = await self._link.call(
                 lambda conn: worker_sql.take_over(
                     conn, self._schema, session=self._session.id, origin=request.session, runs=runs
                 )
@@ -463,8 +463,9 @@ class ClaimLoop:
             raise
         finally:
             taken.took(request.call, jobs)
-        assert self.executor is not None
-        self.executor.take(jobs, frozenset(), sent)
+        if jobs and self.executor is not None:
+            self._counts.answered(now, claimed=None, acked=0, sent=sent)
+            self.executor.take(jobs, frozenset(), sent)
 
     def _plan(self, suspect: bool) -> tuple[list[Lane], list[Mark], float]:
         return self._marks.plan_suspects() if suspect else self._marks.plan()

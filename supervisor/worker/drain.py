@@ -99,7 +99,7 @@ class WorkerDrain:
                 did="left these jobs to the parent" if not self._orphaned else "left these jobs to another supervisor",
             )
             interrupted |= claim_loop.unstored_runs()
-        return Drained(finished, claim_loop.released, len(interrupted))
+        return Drained(finished, claim_loop.released, len(interrupted), closed=not session.id)
 
     def log_cut(self, executor: Executor) -> None:
         """Log the jobs that still run as the process exits.

@@ -225,7 +225,8 @@ class Worker:
             self._executor.adopt_context()
             legacy_overrides.adopt_logging(settings, after_start_hooks=True)
         self._features.start(self._stack_socket, self._executor.running)
-        await probe_patches()
+        if not self._is_extra:  # the regular workers have the same patches
+            await probe_patches()
         await celery_companion.wait_until_ready(config.metrics_dir, self._channel.send, self._draining.begun)
         ticker = loop.create_task(self._tick())
         claim_loop = loop.create_task(self._claim_loop.run())

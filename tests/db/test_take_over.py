@@ -19,7 +19,7 @@ pytestmark = shares_db
 
 async def take_over(db, session, origin, runs):
     async with await ServiceConnection.connect(db.conninfo, autocommit=True) as conn:
-        return await worker_sql.take_over(conn, "supervisor", session=session, origin=origin, runs=runs)
+        return (await worker_sql.take_over(conn, "supervisor", session=session, origin=origin, runs=runs))[0]
 
 
 @pytest.mark.parametrize("offset", [0, 1000])

@@ -55,6 +55,17 @@ def test_transactions_retries_results_logs_steps_and_batches_work_as_usual(db, s
     assert (tmp_path / "sizes").read_text() == "4\n"
 
 
+def test_the_process_for_the_next_run_is_started_in_advance(db, service):
+    one = start(service, log_level="debug")
+    wait_status(db, enqueue(db, "a.alone"), "done")
+    reserve = one.wait_event("extra_worker.started", DEADLINE_S, kind="")
+
+    wait_status(db, later := enqueue(db, "a.alone"), "done")
+
+    assert pids(db, later) == [reserve["pid"]]
+    assert one.stop() == exit_codes.OK
+
+
 def test_a_cancellation_reaches_the_run(db, service):
     start(service)
     wait_started(db, jobs := enqueue(db, "a.polite"))

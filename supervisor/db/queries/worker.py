@@ -163,12 +163,17 @@ async def connection_limits(conn: AsyncConnection, schema: str) -> list[Connecti
 
 async def take_over(
     conn: ServiceConnection, schema: str, *, session: int, origin: int, runs: Sequence[tuple[int, int]]
-) -> list[ClaimedJob]:
-    """Move *runs* (job id, token) from the session *origin* to *session*, and return their jobs. Raises like `work`."""
+) -> tuple[list[ClaimedJob], float]:
+    """Move *runs* (job id, token) from the session *origin* to *session*. Raises like `work`.
+
+    Returns:
+        The jobs that were moved, and the database's time if there are any.
+    """
     ids, claims = raw_numbers([run[0] for run in runs]), raw_numbers([run[1] for run in runs])
     values = {"session": session, "origin": origin, "ids": ids, "claims": claims}
-    found = {row[0]: ClaimedJob(*row) for row in await conn.fetch(prepared("take_over", schema), values)}
-    return [found[job_id] for job_id, _ in runs if job_id in found]
+    moved = await conn.fetch(prepared("take_over", schema), values)
+    jobs = {row[0]: ClaimedJob(*row[:-1]) for row in moved}
+    return [jobs[job_id] for job_id, _ in runs if job_id in jobs], moved[0][-1] if moved else 0.0
 
 
 async def put_back(

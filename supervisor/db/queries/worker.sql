@@ -76,9 +76,9 @@ select l.allowed, l.used, (select count(*) from {schema}.session s where s.close
 -- take_over: move claimed jobs to an extra worker's session. See functions/052_take_over.sql.
 --
 -- Params   session, origin: the new and the old session. ids, claims: array literals of one length.
--- Returns  the jobs that were moved.
+-- Returns  the jobs that were moved, each with the database's clock.
 select id, claims, kind, queue, priority, payload, headers, attempts, max_attempts, crashes, suspect, timeout_s,
-       date_part('epoch', created_at), date_part('epoch', run_at), tid::text
+       date_part('epoch', created_at), date_part('epoch', run_at), tid::text, date_part('epoch', clock_timestamp())
   from {schema}.take_over(%(session)s, %(origin)s, %(ids)s::bigint[], %(claims)s::bigint[])
 
 

@@ -6,6 +6,9 @@
 A quarantine worker is *closed* when it gets no more calls. It is drained as soon as it is empty. That happens when it
 has been idle for a while, has reached a recycling limit, or has to make room for another purpose.
 
+After an isolated run, one worker is started in advance, so that the next run need not wait for the fork and the start
+hooks. It is closed if it stays idle.
+
 Always true: every HandOver is answered once, and its loan ends once, also if a process dies.
 
 Elsewhere: the rules (extra_policy.py); lent slots (loans.py); asking for suspects (crash_suspects.py); retired workers
@@ -56,21 +59,21 @@ class _Request(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class _Extra:
-    """An extra worker for one kind, from the decision to start it until its exit."""
+    """An extra worker for one kind, from the decision to start it until its exit. A reserve has no kind yet."""
 
     role: Role
     kind: str
     worker: WorkerProcess | None = None
     unanswered: dict[CallKey, _Request] = field(default_factory=dict)
     calls: set[CallKey] = field(default_factory=set)
-    used_at: float = 0.0
+    used_at: float = field(default_factory=time.monotonic)
     closed: bool = False
 
     @property
     def is_open(self) -> bool:
         """Whether it may get another call."""
         leaving = self.worker is not None and self.worker.state not in (ProcessState.STARTING, ProcessState.READY)
-        return self.role is Role.QUARANTINE and not self.closed and not leaving
+        return (self.role is Role.QUARANTINE or not self.kind) and not self.closed and not leaving
 
 
 class ExtraWorkers:
@@ -146,11 +149,11 @@ class ExtraWorkers:
         if self._fleet.stopping:
             return None
         if role is Role.ISOLATED:
-            memory = self._room.memory(asked.max_memory_mb or 0)
-            allowed = may_isolate(running=self.count(role), limit=settings.isolated_workers, memory=memory)
-            return self._new(asked, start=start) if allowed and not self._room.paused else None
+            if not self._may_isolate(asked.max_memory_mb or 0):
+                return None
+            return self._reserve() or self._new(role, asked.kind, start=start)
         if role is Role.SUSPECT:
-            return None if self.shortage(is_first=not self.count(role)) else self._new(asked, start=start)
+            return None if self.shortage(is_first=not self.count(role)) else self._new(role, asked.kind, start=start)
         hosts = [extra for extra in self._extras if extra.is_open and extra.kind == asked.kind]
         loads = [len(extra.calls) for extra in hosts]
         may_start = 0 not in loads and self.shortage(is_first=not hosts) is None
@@ -158,29 +161,45 @@ class ExtraWorkers:
         chosen = host_for(loads, may_start=may_start, processes=settings.processes, most_calls=most_calls)
         if chosen is None and not hosts:
             self.make_room()
-        return None if chosen is None else hosts[chosen] if chosen < len(hosts) else self._new(asked, start=start)
+        return (
+            None
+            if chosen is None
+            else hosts[chosen]
+            if chosen < len(hosts)
+            else self._new(role, asked.kind, start=start)
+        )
 
-    def _new(self, asked: HandOver, *, start: bool) -> _Extra:
-        extra = _Extra(asked.role, asked.kind)
+    def _may_isolate(self, growth_mb: int) -> bool:
+        running = self.count(Role.ISOLATED) - (self._reserve() is not None)
+        memory = self._room.memory(growth_mb)
+        return not self._room.paused and may_isolate(
+            running=running, limit=self._settings.isolated_workers, memory=memory
+        )
+
+    def _reserve(self) -> _Extra | None:
+        """The worker that was started in advance for an isolated run."""
+        return next((extra for extra in self._extras if not extra.kind and extra.is_open), None)
+
+    def _new(self, role: Role, kind: str, *, start: bool = True) -> _Extra:
+        extra = _Extra(role, kind)
 
         def started(worker: WorkerProcess | None) -> None:
             extra.worker = worker
             if worker is None:
                 self._remove(extra)
-            else:
-                worker.max_memory_mb = asked.max_memory_mb if asked.role is Role.ISOLATED else None
 
         if start:
             self._extras.append(extra)
-            self._fleet.start_extra(asked.role, asked.kind, started)
+            self._fleet.start_extra(role, kind, started)
         return extra
 
     def _place(self, request: _Request, extra: _Extra) -> None:
         call = request.asked.call
+        extra.kind = request.asked.kind
         extra.calls.add(call.key)
         extra.unanswered[call.key] = request
         if extra.worker is not None and extra.worker.session:
-            extra.worker.tell(TakeOver(call, request.asked.session))
+            _tell_to_take(extra.worker, request.asked)
 
     def _send_back(self, request: _Request) -> None:
         request.origin.tell(HandedOver(request.asked.call.key, ()))
@@ -256,7 +275,9 @@ class ExtraWorkers:
         self._room.started()
         if (extra := self._extra_of(worker)) is not None:
             for request in extra.unanswered.values():
-                worker.tell(TakeOver(request.asked.call, request.asked.session))
+                _tell_to_take(worker, request.asked)
+            if extra.closed:
+                self._close(extra)
 
     def _gone(self, worker: WorkerProcess) -> None:
         if (extra := self._extra_of(worker)) is not None:
@@ -271,6 +292,9 @@ class ExtraWorkers:
         for key in extra.calls:
             self.loans.end(key)
         self._place_waiting()
+        has_run = extra.role is Role.ISOLATED and extra.kind and not self._fleet.stopping
+        if has_run and self._reserve() is None and self._may_isolate(0):
+            self._new(Role.ISOLATED, "")
         self.on_room()
 
     def _blame(self, worker: WorkerProcess, kind: str, cause: str) -> None:
@@ -280,3 +304,8 @@ class ExtraWorkers:
 
     def _extra_of(self, worker: WorkerProcess) -> _Extra | None:
         return next((extra for extra in self._extras if extra.worker is worker), None)
+
+
+def _tell_to_take(worker: WorkerProcess, asked: HandOver) -> None:
+    worker.max_memory_mb = asked.max_memory_mb if worker.role is Role.ISOLATED else None
+    worker.tell(TakeOver(asked.call, asked.session))

@@ -343,6 +343,7 @@ class Fleet(FleetEvents):
             case HandOver() | TookOver() | CallEnded():
                 self.on_hand_over(worker, message)
             case Drained():
+                worker.has_closed = message.closed
                 log.log(
                     routine_level(worker),
                     "worker.drained",
@@ -377,7 +378,10 @@ class Fleet(FleetEvents):
         self.recycling.gone(worker)
         if orderly and code == exit_codes.CUT and self.stopping:
             self.cut += 1
-        self._later(self._recovery.run(worker, board, death))
+        if worker.role.runs_once and worker.has_closed and board.session == worker.session and not board.entries:
+            asyncio.get_running_loop().call_soon(worker.close)  # a recovery and its sweeps would cost more than the run
+        else:
+            self._later(self._recovery.run(worker, board, death))
         if (kind := crashing_kind(board, death)) is not None:
             self.on_culprit(worker, kind, "crash")
         if worker.role is Role.REGULAR:

@@ -33,14 +33,14 @@ class RunMemoryWatch:
         self._some = asyncio.Event()
         self._children: dict[int, list[int]] = {}
         self._children_at = 0.0
-        fleet.on_extra_ready.add(lambda worker: self._some.set() if worker.max_memory_mb else None)
+        fleet.on_hand_over.add(lambda worker, _: self._some.set() if worker.max_memory_mb else None)
 
     async def run(self) -> None:
         """Watch until cancelled."""
         while True:
             await self._some.wait()
             self._some.clear()
-            while watched := [one for one in self._fleet.living() if one.max_memory_mb and one.birth_rss]:
+            while watched := [one for one in self._fleet.living() if one.max_memory_mb]:
                 if time.monotonic() - self._children_at > _SUBPROCESSES_EVERY_S:
                     self._children, self._children_at = children_by_parent(), time.monotonic()
                 await asyncio.sleep(next_look_s(min(map(self._check, watched))))

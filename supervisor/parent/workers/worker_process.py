@@ -75,6 +75,8 @@ class WorkerProcess:
         """Whether it has room for jobs and is waiting to be woken."""
         self.woken_at = 0.0
         """When it was last woken, or 0 if it has answered since."""
+        self.has_closed = False
+        """Whether it has said that it closed its session."""
         self.retiring = False
         """Whether it has said that it starts no more jobs."""
         self.max_memory_mb: int | None = None

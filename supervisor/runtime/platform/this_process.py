@@ -148,3 +148,13 @@ def children_of_thread(thread: int) -> list[int]:
         return [int(pid) for pid in Path(f"/proc/self/task/{thread}/children").read_bytes().split()]
     except OSError:
         return []
+
+
+def has_children() -> bool:
+    """Whether this process may have children. This is far cheaper than searching all processes."""
+    try:
+        if hasattr(os, "waitid"):
+            os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+    except ChildProcessError:
+        return False
+    return True

@@ -27,7 +27,7 @@ from supervisor.model.handler import Handler, registry
 from supervisor.patches import exit_functions, uncaught_errors
 from supervisor.runtime import exit_codes, log, this_worker
 from supervisor.runtime.log import get_logger
-from supervisor.runtime.platform.this_process import handles, resident_bytes
+from supervisor.runtime.platform.this_process import handles, has_children, resident_bytes
 from supervisor.wire import program_marks
 from supervisor.wire.channel import send_blocking
 from supervisor.wire.lifeline import hold_on
@@ -136,7 +136,8 @@ def _run_loop(
         with _exit_if_failed(config, board):
             if threading.current_thread() is threading.main_thread():  # otherwise a handler occupies that thread
                 exit_functions.run(max(_LEAST_EXIT_S, worker.left_s - subprocesses.GRACE_S))
-            subprocesses.end_all(min(subprocesses.GRACE_S, max(subprocesses.SHORT_GRACE_S, worker.left_s)))
+            if not config.role.runs_once or has_children():  # the parent kills what has left the tree
+                subprocesses.end_all(min(subprocesses.GRACE_S, max(subprocesses.SHORT_GRACE_S, worker.left_s)))
         _exit(code)
 
     if main_thread is not None:
