@@ -15,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from pathlib import Path
 
+from tests.support import proc
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.servers import Servers
@@ -104,6 +105,7 @@ def main() -> int:
     )
     asked = words.parse_args()
     trees = {"this tree": ROOT} | ({asked.release: releases.of(asked.release).root} if asked.release else {})
+    proc.adopt_orphans()
     servers = Servers()
     try:
         server = servers.get("18")

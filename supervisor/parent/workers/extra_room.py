@@ -23,6 +23,7 @@ _MIB: Final = 2**20
 _OWN_BYTES: Final = 32 * _MIB  # the pages that a fork soon copies, and a margin for its job
 _PARENT_CONNECTIONS: Final = 7
 _WORKER_CONNECTIONS: Final = 3  # in addition to its pool
+_MEASURED_FOR_S: Final = 0.05  # reading the container's memory for each call would cost more than its hand-over
 _HOOK_PAUSE_S: Final = (60.0, 3600.0)
 _OTHER_PAUSE_S: Final = (1.0, 30.0)
 
@@ -40,6 +41,8 @@ class ExtraRoom:
         self._paused_until = 0.0
         self._lasting = False
         self._has_logged = False
+        self._free_bytes = math.inf
+        self._measured_at = 0.0
 
     @property
     def paused(self) -> bool:
@@ -90,7 +93,9 @@ class ExtraRoom:
 
     def memory(self, growth_mb: int = 0) -> float:
         """For how many more workers the container has memory, if each also grows by *growth_mb*."""
-        if (free := free_bytes()) == math.inf:
+        if (now := time.monotonic()) - self._measured_at > _MEASURED_FOR_S:
+            self._free_bytes, self._measured_at = free_bytes(), now
+        if (free := self._free_bytes) == math.inf:
             return free
         fleet = self._fleet
         shared = resident_bytes(pid) if (pid := fleet.spawner_pid) else 0

@@ -47,6 +47,7 @@ from supervisor.wire.worker_config import Role
 
 _WAIT_S: Final = 0.5
 _IDLE_S: Final = 30.0
+_RESERVE_JOBS: Final = 50  # the largest batch that a worker which was started in advance can take
 
 log = get_logger("fleet")
 
@@ -65,7 +66,7 @@ class _Extra:
     kind: str
     worker: WorkerProcess | None = None
     unanswered: dict[CallKey, _Request] = field(default_factory=dict)
-    calls: set[CallKey] = field(default_factory=set)
+    calls: dict[CallKey, int] = field(default_factory=dict)  # with the number of jobs
     used_at: float = field(default_factory=time.monotonic)
     closed: bool = False
 
@@ -145,19 +146,24 @@ class ExtraWorkers:
 
     def _host(self, asked: HandOver, *, start: bool) -> _Extra | None:
         """The worker for a call, or None if there is no room. Without *start*, a new worker is only described."""
-        settings, role = self._settings, asked.role
+        settings, role, jobs = self._settings, asked.role, len(asked.call.runs)
         if self._fleet.stopping:
             return None
         if role is Role.ISOLATED:
             if not self._may_isolate(asked.max_memory_mb or 0):
                 return None
-            return self._reserve() or self._new(role, asked.kind, start=start)
+            return (self._reserve() if jobs <= _RESERVE_JOBS else None) or self._new(
+                role, asked.kind, jobs, start=start
+            )
         if role is Role.SUSPECT:
-            return None if self.shortage(is_first=not self.count(role)) else self._new(role, asked.kind, start=start)
+            return (
+                None if self.shortage(is_first=not self.count(role)) else self._new(role, asked.kind, jobs, start=start)
+            )
         hosts = [extra for extra in self._extras if extra.is_open and extra.kind == asked.kind]
-        loads = [len(extra.calls) for extra in hosts]
-        may_start = 0 not in loads and self.shortage(is_first=not hosts) is None
         most_calls = 1 if asked.call.main_thread else settings.most_slots
+        most_jobs = self._fleet.entries - jobs  # large batches fill a scoreboard before they fill the slots
+        loads = [len(extra.calls) if sum(extra.calls.values()) <= most_jobs else most_calls for extra in hosts]
+        may_start = 0 not in loads and self.shortage(is_first=not hosts) is None
         chosen = host_for(loads, may_start=may_start, processes=settings.processes, most_calls=most_calls)
         if chosen is None and not hosts:
             self.make_room()
@@ -166,7 +172,7 @@ class ExtraWorkers:
             if chosen is None
             else hosts[chosen]
             if chosen < len(hosts)
-            else self._new(role, asked.kind, start=start)
+            else self._new(role, asked.kind, jobs, start=start)
         )
 
     def _may_isolate(self, growth_mb: int) -> bool:
@@ -180,7 +186,7 @@ class ExtraWorkers:
         """The worker that was started in advance for an isolated run."""
         return next((extra for extra in self._extras if not extra.kind and extra.is_open), None)
 
-    def _new(self, role: Role, kind: str, *, start: bool = True) -> _Extra:
+    def _new(self, role: Role, kind: str, jobs: int, *, start: bool = True) -> _Extra:
         extra = _Extra(role, kind)
 
         def started(worker: WorkerProcess | None) -> None:
@@ -190,13 +196,14 @@ class ExtraWorkers:
 
         if start:
             self._extras.append(extra)
-            self._fleet.start_extra(role, kind, started)
+            # The parent reads every scoreboard ten times a second, so one for a single call is kept small.
+            self._fleet.start_extra(role, kind, jobs if role.runs_once else self._fleet.entries, started)
         return extra
 
     def _place(self, request: _Request, extra: _Extra) -> None:
         call = request.asked.call
         extra.kind = request.asked.kind
-        extra.calls.add(call.key)
+        extra.calls[call.key] = len(call.runs)
         extra.unanswered[call.key] = request
         if extra.worker is not None and extra.worker.session:
             _tell_to_take(extra.worker, request.asked)
@@ -263,7 +270,7 @@ class ExtraWorkers:
                 pass
 
     def _call_ended(self, extra: _Extra, key: CallKey) -> None:
-        extra.calls.discard(key)
+        extra.calls.pop(key, None)
         extra.used_at = time.monotonic()
         self.quarantine.ran(extra.kind)
         if extra.closed:
@@ -294,7 +301,7 @@ class ExtraWorkers:
         self._place_waiting()
         has_run = extra.role is Role.ISOLATED and extra.kind and not self._fleet.stopping
         if has_run and self._reserve() is None and self._may_isolate(0):
-            self._new(Role.ISOLATED, "")
+            self._new(Role.ISOLATED, "", _RESERVE_JOBS)
         self.on_room()
 
     def _blame(self, worker: WorkerProcess, kind: str, cause: str) -> None:

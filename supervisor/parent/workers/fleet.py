@@ -189,21 +189,24 @@ class Fleet(FleetEvents):
     async def _start_worker(self, number: int) -> None:
         while not self.stopping:
             try:
-                await self._fork(self._reserve(number, Role.REGULAR))
+                await self._fork(self._reserve(number, Role.REGULAR), self.entries)
             except SpawnFailed as error:
                 await self._spawn_failed(number, error)
             else:
                 return
 
-    def start_extra(self, role: Role, kind: str, started: Callable[[WorkerProcess | None], None]) -> None:
-        """Start an extra worker for jobs of *kind*. *started* gets its process, or None if it could not be forked."""
+    def start_extra(self, role: Role, kind: str, entries: int, started: Callable[[WorkerProcess | None], None]) -> None:
+        """Start an extra worker for jobs of *kind*, with a scoreboard of *entries*.
+
+        *started* gets its process, or None if it could not be forked.
+        """
         config = self._reserve(None, role)
         self._spawning += 1
 
         async def start() -> None:
             worker = None
             try:
-                worker = await self._fork(config, kind=kind)
+                worker = await self._fork(config, entries, kind=kind)
             except SpawnFailed as error:
                 if not self.stopping:  # else the fleet has ended the fork server itself
                     self.on_extra_failed(str(error), False)
@@ -222,11 +225,11 @@ class Fleet(FleetEvents):
         self._forking[identity] = role
         return replace(self._config(identity if number is None else number), role=role, alias=identity)
 
-    async def _fork(self, config: WorkerConfig, **facts: str) -> WorkerProcess:
+    async def _fork(self, config: WorkerConfig, entries: int, **facts: str) -> WorkerProcess:
         counted = self._recovery.counted_by(config.identity)
         self._forking_since = self._forking_since or time.monotonic()
         try:
-            spawned = await self._spawner.spawn(config, self.entries)
+            spawned = await self._spawner.spawn(config, entries)
         finally:
             self._forking_since = None
             del self._forking[config.identity]
