@@ -7,6 +7,7 @@ threads except the one that answers.
 
 import json
 import logging
+import math
 import os
 import socket
 import sys
@@ -16,6 +17,7 @@ from types import CodeType, FrameType
 from typing import Any, Final
 
 from supervisor import Job, handler
+from supervisor.worker import pacing
 
 SOCKET: Final = "BENCH_COUNTS"
 _calls: Counter[CodeType | tuple[str, CodeType]] = Counter()
@@ -27,6 +29,8 @@ async def begin() -> None:
     """Start counting. Threads that the worker has started before are not counted."""
     door = socket.create_server(os.environ[SOCKET], family=socket.AF_UNIX)
     threading.Thread(target=_answer, args=(door,), daemon=True).start()
+    # Counting slows jobs down. On a busy machine, pacing would take them for other jobs than these short ones.
+    vars(pacing).update(COMPUTING_S=math.inf, CROWDED_AFTER_S=math.inf, COLD_AFTER_S=math.inf)
     threading.setprofile(_count)
     sys.setprofile(_count)
 

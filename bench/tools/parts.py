@@ -73,6 +73,9 @@ class _Sink:
         if len(self.runs) == self._batch:
             self.all.set()
 
+    def pace_changed(self) -> None:
+        """Do nothing, because no job is paced."""
+
     def room_made(self) -> None:
         pass
 

@@ -41,6 +41,8 @@ def fleet(conn: Conn, schema: str) -> list[dict[str, Any]]:
             "listening": _listens(one.detail),
             "beat_problem": one.beat_problem and one.beat_problem[0],
             "quarantined": one.quarantined,
+            "queues": _names(one.detail, "queues"),
+            "bottlenecks": _names(one.detail, "bottlenecks") or [],
             "workers": workers.pop(one.id, []),
         }
         for one in status_sql.parents(conn, schema)
@@ -60,6 +62,8 @@ def fleet(conn: Conn, schema: str) -> list[dict[str, Any]]:
                 "listening": False,
                 "beat_problem": None,
                 "quarantined": {},
+                "queues": None,
+                "bottlenecks": [],
                 "workers": orphans,
             }
         )
@@ -124,6 +128,11 @@ def _checked(doing: Any) -> dict[str, Any]:
 
 def _listens(detail: Any) -> bool:
     return isinstance(detail, dict) and bool(detail.get("listening"))
+
+
+def _names(detail: Any, field: str) -> list[str] | None:
+    found = detail.get(field) if isinstance(detail, dict) else None
+    return [name for name in found if isinstance(name, str)] if isinstance(found, list) else None
 
 
 def _number(value: object) -> bool:

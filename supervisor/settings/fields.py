@@ -206,7 +206,8 @@ class Fields(BaseSettings):
     )
     concurrency: int = _setting("Number of jobs that each worker runs at the same time.", 10, ge=1, le=1000)
     prefetch: int | None = _setting(
-        "Number of jobs that each worker can claim in advance, in addition to the jobs that it is running.",
+        "Number of jobs that each worker can claim in advance, in addition to the jobs that it is running. With a "
+        "number above 0, computing jobs take longer to [spread over the workers](operations.md#pacing).",
         None,
         says=f"{PREFETCH}; for short jobs, as many as can start within 50 ms, up to {PREFETCH_SHORT}",
         ge=0,

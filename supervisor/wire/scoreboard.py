@@ -27,12 +27,14 @@ from collections.abc import Callable, Mapping, Sequence
 from multiprocessing import context, reduction
 from typing import Any, Final, NamedTuple
 
+from supervisor.model.bottleneck import Bottleneck
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.clock import monotonic_ns
 from supervisor.runtime.platform import shared_memory
 from supervisor.wire.scoreboard_layout import (
     AT_MOST_ONCE,
+    BOTTLENECK,
     CLAIM,
     CONNECTIONS,
     COUNTED,
@@ -395,6 +397,16 @@ class Scoreboard:
     def connections(self) -> int:
         """How many database connections the worker had open at its last tick."""
         return self._words[CONNECTIONS]
+
+    @property
+    def bottleneck(self) -> Bottleneck:
+        """What has limited the worker in the last few seconds. The worker sets it."""
+        number = self._words[BOTTLENECK]
+        return Bottleneck(number) if number < len(Bottleneck) else Bottleneck.NONE
+
+    @bottleneck.setter
+    def bottleneck(self, found: Bottleneck) -> None:
+        self._words[BOTTLENECK] = found
 
     def fault(self) -> str:
         """The traceback that faulthandler wrote when the interpreter died; empty if it wrote none."""

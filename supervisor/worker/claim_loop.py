@@ -13,7 +13,7 @@ nothing while `max_unacked` results are pending. The scoreboard shows how long t
 database, and an error reply does not reset that time.
 
 Elsewhere: pending results (result_writer.py); the lanes and marks of a claim (claim_order.py); running jobs
-(executor.py).
+(executor.py); claiming past jobs that have no place here (skipping.py); moving the session (session_recovery.py).
 """
 
 import asyncio
@@ -35,15 +35,16 @@ from supervisor.settings import Settings
 from supervisor.wire.hand_over_messages import TakeOver
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claim_order import LaneMarks
+from supervisor.worker.pacing import Avoided
 from supervisor.worker.result_writer import ResultWriter, acks_of
 from supervisor.worker.run import Run, RunKey
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
+from supervisor.worker.session_recovery import SessionRecovery
+from supervisor.worker.skipping import Detour, Skipping
 from supervisor.worker.taken_calls import TakenCalls
+from supervisor.worker.unknown_floods import UnknownFloods
 
-_FLOOD: Final = 10  # a batch with at least this many jobs of unknown kinds can count as a flood
-_FLOOD_ROWS: Final = 5000  # rows that one `put_back` statement examines during a flood
-_DUE_FOR_S: Final = 0.5  # `put_back` skips jobs due for less than this, so that another worker can claim them
 _COLLECT_S: Final = 0.025  # minimum interval between round trips that have nothing pressing to store
 _COUNT_S: Final = 0.1  # the same, if there are only runs to count
 _PAUSE_S: Final = (0.05, 2.0)  # the shortest and the longest pause after a failure
@@ -58,6 +59,7 @@ class JobExecutor(Protocol):
     def waiting(self) -> int: ...
     def refill_at(self) -> int: ...
     def room(self) -> int: ...
+    def detour(self) -> tuple[Avoided, int] | None: ...
     def limited_room(self) -> int: ...
     def free_slots(self) -> int: ...
     def guard(self, limit: int) -> Guard | None: ...
@@ -76,6 +78,7 @@ class ClaimLoop:
         on_short: Called when a claim returns fewer jobs than requested. Receives the seconds until the next job is due
             (or None), whether any job was claimed, and whether due jobs are blocked by a queue limit.
         on_full: Called when jobs may remain for other workers: the claim was full, or skipped jobs for lack of slots.
+        on_paced: Called when the worker has room only for some kinds. Receives whether it has just claimed a job.
     """
 
     def __init__(
@@ -90,34 +93,35 @@ class ClaimLoop:
         known: Collection[str],
         on_short: Callable[[float | None, bool, bool], None],
         on_full: Callable[[], None],
+        on_paced: Callable[[bool], None] = lambda _: None,
     ) -> None:
         self._link = link
         self._session = session
         self._marks = marks
         self._schema = settings.schema_
         self._keep = settings.keep_level
-        self._unknown_limit_s = settings.unknown_kind_limit_s
         self._max_unacked = settings.max_unacked
         self._board = board
         self._counts = counts
-        self._known = known
         self._on_short = on_short
         self._on_full = on_full
+        self._on_paced = on_paced
+        self._skipping = Skipping(link, settings.schema_, marks)
         self.executor: JobExecutor | None = None
         self.taken: TakenCalls | None = None
         """Set in a worker whose jobs use the slots of another worker."""
         self._results = ResultWriter(
             link=link, session=session, settings=settings, board=board, counts=counts, on_settled=self._settled
         )
+        self._recovery = SessionRecovery(session, self._results, lambda: self.executor)
+        self._floods = UnknownFloods(link, marks, settings, known)
         self._event = asyncio.Event()
         self._should_claim = True
         self._claiming = True
         self._closing = False
-        self._answer_lost = False
         self._check_session = False
         self._suspect_request: asyncio.Future[bool] | None = None
         self._repeats = LogThrottle()
-        self._unknown_flood = False
         self._limited: Set[str] = frozenset()  # queues with a limit, as of the last claim
         self._failures = 0
         self._sent_at = 0.0
@@ -141,12 +145,18 @@ class ClaimLoop:
         self._should_claim = True
         self._event.set()
 
+    def pace_changed(self) -> None:
+        """Check again whether a claim that is pending can be made."""
+        if self._should_claim and self._wants_jobs():
+            self._event.set()
+
     def wake(self, job: int | None = None) -> None:
         """Request a claim, by id if *job* is given. If the lease may have expired, also check the session."""
         if job is not None and self._named is None and self._claiming and self._has_idle_slot():
             self._named = job
         else:
             self._should_claim = True
+        self._skipping.again()
         # With all slots busy, no claim may come soon to reveal a lost lease, and our jobs could be running twice.
         self._check_session |= bool(self._session.id) and time.monotonic() >= self._session.lease_until()
         self._event.set()
@@ -185,6 +195,7 @@ class ClaimLoop:
         """Log the counts of suppressed lines, and retry rejected results. Call it a few times a second."""
         self._results.log_suppressed()
         self._results.count_committed()  # the loop may be waiting for the database
+        self._skipping.again()  # no wake comes for every job that becomes due
         if self._results.retry_set_aside():
             self._event.set()
 
@@ -221,10 +232,10 @@ class ClaimLoop:
                     else:
                         await self._attempt()
                     if self.taken is not None:
-                        self.taken.report_ended(self._held())
+                        self.taken.report_ended(self._recovery.held())
                 self._board.note_answer()  # also after a failure: the request may no longer be needed
                 if self.taken is not None:
-                    self.taken.report_ended(self._held())
+                    self.taken.report_ended(self._recovery.held())
             except asyncio.CancelledError:
                 if self._closing:
                     raise
@@ -267,7 +278,9 @@ class ClaimLoop:
             self._failures = 0
             self._board.note_answer()
         except SessionClosed:
-            await self._lost_session()
+            if self._recovery.closed():
+                self._check_session = self._claiming  # open a new session even if the executor needs a lease to claim
+                self._should_claim = True
         except DatabaseUnavailable as error:
             # Debug level, because the parent logs the outage once for all workers.
             await self._pause(log.debug, "database.unreachable", error.reason)
@@ -284,7 +297,7 @@ class ClaimLoop:
         this = asyncio.current_task()
         if this is not None:
             this.uncancel()
-        self._answer_lost = bool(self._session.id)
+        self._recovery.must_move = bool(self._session.id)
         self._results.mark_unsure(self._results.all())
         self._should_claim = True
         self._event.set()
@@ -293,12 +306,14 @@ class ClaimLoop:
         return self._results.has_any or self._wants_jobs() or self._urgent()
 
     def _wants_jobs(self) -> bool:
-        return self._named is not None or (self._should_claim and self._limit() > 0)
+        if self._named is not None:
+            return True
+        return self._should_claim and (self._limit() > 0 or self._may_claim_past())
 
     def _urgent(self) -> bool:
         # A claim whose reply was lost may have leased jobs to this worker. Only changing the session frees them.
         return (
-            self._answer_lost
+            self._recovery.must_move
             or self._check_session
             or self._results.has_doubtful
             or self._suspect_request is not None
@@ -310,18 +325,29 @@ class ClaimLoop:
             return 0
         return self.executor.room()
 
+    def _detour(self) -> tuple[Avoided, int] | None:
+        if not self._claiming or self.executor is None or (detour := self.executor.detour()) is None:
+            return None
+        return detour if self._results.waiting < self._max_unacked else None
+
+    def _may_claim_past(self) -> bool:
+        return (detour := self._detour()) is not None and self._skipping.is_due(detour[0])
+
     async def _round(self) -> None:
         self._results.count_committed()
         if not self._session.id:
             await self._session.open()
-        elif self._answer_lost or (time.monotonic() >= self._session.lease_until() and self._at_most_once()):
-            await self._move_session()
+        elif self._recovery.must_move or (
+            time.monotonic() >= self._session.lease_until() and self._recovery.at_most_once()
+        ):
+            await self._recovery.move()
         while self.taken is not None and self.taken.asked:
             await self._take_over(self.taken, self.taken.asked.popleft())
         if self._results.has_any:
             await self._store_apart()
-        if self._unknown_flood and self._claiming:
-            await self._put_back_unknown()
+        if self._floods.is_due and self._claiming:
+            await self._floods.put_back()
+            self._should_claim = True
         done = await self._results.gather() if self._results.has_any else []
         suspect = self._suspect_request is not None
         limit = 1 if suspect else 0 if self._only_acknowledges(done) else self._limit()
@@ -332,6 +358,8 @@ class ClaimLoop:
             if alone and await self._claim_one(named):
                 return
             self._should_claim = True
+        if not limit and not check and self._should_claim and await self._claim_past(done):
+            return
         if not done and not check and not suspect and not (limit and self._should_claim):
             return
         if limit and not suspect:  # otherwise the claim stays pending until there is room
@@ -345,6 +373,47 @@ class ClaimLoop:
                 self._on_short(None, False, False)
             if not done and not check:
                 return
+        answer, sent = await self._work(done, lanes, marks, limit, lookback_s, check=check, suspect=suspect)
+        if suspect and limit:
+            self._claimed_suspect(answer, sent)
+        elif limit:
+            self._take(answer, sent)
+            if answer.short and answer.jobs and not self._results.has_unsettled:
+                await asyncio.sleep(0)  # start the jobs before updating the marks, to reduce latency
+            self._claimed(lanes, answer, lookback_s)
+        elif self._limited and any(run.job.queue in self._limited for run in done):
+            self._on_full()  # a permit is free, but this worker has no slot for the job
+
+    async def _claim_past(self, done: list[Run]) -> bool:
+        """Acknowledge *done*, and claim jobs behind those that have no place here. False if there are none."""
+        if (wanted := self._detour()) is None or not self._skipping.is_due(wanted[0]):
+            return False
+        if (way := await self._skipping.search(*wanted)) is None or (wanted := self._detour()) is None:
+            if self._detour() is not None:
+                self._on_paced(False)
+            return False
+        limit = min(way.limit, wanted[1])
+        answer, sent = await self._work(done, [way.lane], [way.mark], limit, 0.0, detour=way)
+        self._take(answer, sent)
+        if answer.jobs:
+            self._on_full()
+        else:
+            self._skipping.found_nothing(way.lane)
+        return True
+
+    async def _work(
+        self,
+        done: list[Run],
+        lanes: list[Lane],
+        marks: list[Mark],
+        limit: int,
+        lookback_s: float,
+        *,
+        check: bool = False,
+        suspect: bool = False,
+        detour: Detour | None = None,
+    ) -> tuple[WorkAnswer, float]:
+        """Acknowledge *done* and claim up to *limit* jobs. Return the reply, and the time at which it was requested."""
         limited, slots, guard = limit, limit, None
         if limit and not suspect and self.executor is not None:
             limited, slots, guard = self.executor.limited_room(), self.executor.free_slots(), self.executor.guard(limit)
@@ -352,7 +421,7 @@ class ClaimLoop:
         if self._limited and self.executor is not None:
             held = self.executor.held_by_queue()
             running = [held[lane.queue] for lane in lanes]
-        backlog = self._marks.backlog(lanes)
+        backlog = self._marks.backlog(lanes) if detour is None else None
         sent = time.monotonic()
         try:
             answer = await self._link.call(
@@ -368,7 +437,7 @@ class ClaimLoop:
                     lookback_s=lookback_s,
                     hands=limited,
                     slots=slots,
-                    foreign=self._marks.foreign,
+                    foreign=self._marks.foreign if detour is None else detour.skipped,
                     running=running,
                     backlog=backlog,
                     guard=guard,
@@ -376,9 +445,9 @@ class ClaimLoop:
             )
         except DatabaseUnavailable as error:
             self._should_claim = self._should_claim or limit > 0
-            self._check_session = check
+            self._check_session |= check
             if error.unsure:
-                self._answer_lost = self._answer_lost or limit > 0
+                self._recovery.must_move |= limit > 0
                 self._results.mark_unsure(done)
             raise
         except (SessionClosed, DatabaseError) as error:
@@ -389,15 +458,7 @@ class ClaimLoop:
         self._counts.answered(answer.now, claimed=len(answer.jobs) if limit else None, acked=len(done), sent=sent)
         if done:
             self._results.acknowledged(done, answer)
-        if suspect and limit:
-            self._claimed_suspect(answer, sent)
-        elif limit:
-            self._take(answer, sent)
-            if answer.short and answer.jobs:
-                await asyncio.sleep(0)  # start the jobs before updating the marks, to reduce latency
-            self._claimed(lanes, answer, lookback_s)
-        elif self._limited and any(run.job.queue in self._limited for run in done):
-            self._on_full()  # a permit is free, but this worker has no slot for the job
+        return answer, sent
 
     async def _store_apart(self) -> None:
         """Store the outcomes that need statements of their own."""
@@ -433,7 +494,7 @@ class ClaimLoop:
             )
         except (DatabaseUnavailable, DatabaseError) as error:
             self._should_claim = True
-            self._answer_lost = self._answer_lost or (isinstance(error, DatabaseUnavailable) and error.unsure)
+            self._recovery.must_move |= isinstance(error, DatabaseUnavailable) and error.unsure
             raise
         if found is None:
             return False
@@ -459,7 +520,7 @@ class ClaimLoop:
                 )
             )
         except DatabaseUnavailable as error:
-            self._answer_lost = self._answer_lost or error.unsure
+            self._recovery.must_move |= error.unsure
             raise
         finally:
             taken.took(request.call, jobs)
@@ -499,7 +560,10 @@ class ClaimLoop:
                 self._on_full()
         else:
             self._should_claim = True
-            self._on_full()
+            if self._detour() is None:
+                self._on_full()
+            else:
+                self._on_paced(True)
 
     def _release_claimed(self, claimed: Collection[ClaimedJob], reason: str) -> None:
         """Release newly claimed jobs, because a drain began during the claim or their payloads did not fit."""
@@ -514,88 +578,11 @@ class ClaimLoop:
         # says when the next job is due.
         retries = any(item.due_in_s is not None and item.due_in_s > 0 for item in settled)
         self._should_claim = self._should_claim or retries or any(run.job.queue in self._limited for run in batch)
-        unknown = sum(run.outcome is not None and run.outcome.event == JobEvent.UNKNOWN for run in batch)
-        self._unknown_flood = self._unknown_flood or unknown >= max(_FLOOD, len(batch) // 2)
-
-    async def _put_back_unknown(self) -> None:
-        """Postpone jobs of unknown kinds in bulk, without claiming them.
-
-        Claiming them one by one would delay all the jobs behind them in their lanes.
-        """
-        self._unknown_flood = False
-        lanes, marks = self._marks.current()
-        moved, more = await self._link.call(
-            lambda conn: worker_sql.put_back(
-                conn,
-                self._schema,
-                lanes=lanes,
-                marks=marks,
-                known=(*self._known, *self._marks.foreign),
-                due_s=_DUE_FOR_S,
-                limit_s=self._unknown_limit_s,
-                limit=_FLOOD_ROWS,
-            )
-        )
-        metrics().unknown_kinds.inc(moved)
-        self._unknown_flood = more and moved >= _FLOOD
-        self._should_claim = True
-
-    # ---- lost leases, lost replies, failures
-
-    def _held(self) -> list[Run]:
-        return [*(self.executor.held() if self.executor else []), *self._results.all()]
-
-    def _at_most_once(self) -> list[Run]:
-        """The at-most-once runs, which keep their jobs even after the lease has expired."""
-        return [run for run in self._held() if run.at_most_once and not run.lost]
-
-    async def _move_session(self) -> None:
-        held = self._held()
-        self._answer_lost = True  # until the move is complete
-        moved = await self._session.move([run.key for run in held])
-        if expired := [run.key for run in self._at_most_once() if run.key not in moved]:
-            for job_id, token in await self._session.reclaim(expired):
-                log.warning("lease.reclaimed", job_id=job_id, reason="its lease expired, but its task kept running")
-                moved.add((job_id, token))
-        self._answer_lost = False
-        gone = [run for run in held if run.key not in moved]
-        log.info("session.moved", held=len(held), gone=len(gone))
-        self._drop(gone)
-
-    async def _lost_session(self) -> None:
-        """Handle a session that a supervisor has closed because the worker seemed dead. All its leases are lost.
-
-        Stop all runs and continue with a new session. If the worker holds at-most-once tasks, it moves sessions
-        instead, which reclaims their jobs and stops the other runs.
-        """
-        if self._at_most_once():
-            self._answer_lost = True
-            return
-        held = self._held()
-        self._session.lost()
-        self._answer_lost = False
-        self._check_session = self._claiming  # open a new session even if the executor needs a lease to claim
-        self._should_claim = True
-        log.error(
-            "session.closed",
-            held=len(held),
-            did="stopped the running jobs, dropped their results, and opened a new session",
-            remedy="the leases were not renewed in time: if this repeats, raise SUPERVISOR_LEASE_S",
-        )
-        self._drop(held)
-
-    def _drop(self, gone: list[Run]) -> None:
-        """Stop and forget the runs in *gone*, whose leases are lost.
-
-        Runs that finish their job in their own transaction are skipped, because that transaction detects the lost
-        lease.
-        """
-        gone = [run for run in gone if not run.finishing and not run.finished]
-        if not gone:
-            return
-        waiting = self._results.drop(gone)
-        if self.executor is not None:
-            self.executor.forget([run for run in gone if id(run) not in waiting])
+        for run in batch:
+            if run.outcome is not None and run.outcome.reason == "paced":  # it keeps its position, behind the mark
+                self._marks.set_back(Lane(run.job.queue, run.job.priority), mark_at(int(run.job.run_at * 1e6) - 1))
+                self._should_claim = True
+        self._floods.settled(batch)
 
     async def _pause(self, method: Callable[..., None], event: str, reason: str) -> None:
         self._failures += 1

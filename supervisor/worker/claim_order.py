@@ -33,7 +33,7 @@ Elsewhere: publishing and sweeping (parent/maintenance/sweeper.py); the statemen
 
 import random
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from supervisor.model.claims import Lane, Mark, UnfinishedLane, WorkAnswer, mark_at
@@ -79,6 +79,8 @@ class LaneMarks:
         self._restart_spread_s = 2 * _RESTART_EVERY_S * max(0.0, workers / _AT_FULL_PACE - 1)
         self.foreign: tuple[str, ...] = ()
         """Kinds whose jobs are left to other supervisors."""
+        self.on_move_back: Callable[[Lane, Mark], None] = lambda *_: None
+        """Called when jobs may have appeared in a lane, from a mark on."""
 
     def serves(self, queue: str) -> bool:
         """Whether this worker takes jobs of *queue*."""
@@ -124,6 +126,7 @@ class LaneMarks:
             self._move_back(lane, mark)
 
     def _move_back(self, lane: Lane, mark: Mark) -> None:
+        self.on_move_back(lane, mark)
         self._set_back_lanes.add(lane)
         self._since_plan[lane] = min(mark, self._since_plan.get(lane, mark))
         self._marks[lane] = min(mark, self._marks[lane])
@@ -165,6 +168,10 @@ class LaneMarks:
         if self._ageing_s and self._plans % AGEING_EVERY == 0:
             lanes = self._oldest_first(lanes, now)
         return lanes, [self._marks[lane] for lane in lanes], lookback
+
+    def in_order(self) -> list[tuple[Lane, Mark]]:
+        """The lanes in a reading order, with their marks. Unlike `plan`, this does not count as a claim."""
+        return [(lane, self._marks[lane]) for queue in self._order() for lane in self._by_queue[queue]]
 
     def backlog(self, lanes: Sequence[Lane]) -> UnfinishedLane | None:
         """The first of *lanes* in which the last claim left jobs, unless its mark has moved back since."""

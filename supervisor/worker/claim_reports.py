@@ -35,8 +35,15 @@ class ClaimReports:
         self._report(message, at_once=not (found and next_s is None and not blocked and message == self._sent))
 
     def full(self) -> None:
-        """Report that jobs may remain for other workers."""
-        self._report(More(), at_once=False)
+        """Report that jobs may remain for other workers. If that is news, a handler must not be able to delay it."""
+        self._report(More(), at_once=not isinstance(self._sent, More))
+
+    def paced(self, found: bool = False) -> None:
+        """Report that the worker has room, but not for all kinds. If it has *found* a job, there may be more."""
+        message = Hungry(None, found, paced=True)
+        is_known = self._sent is self._next and isinstance(self._sent, Hungry) and self._sent.paced
+        if found or self._answer_owed or not is_known:
+            self._report(message, at_once=True)
 
     def _report(self, message: Hungry | More, *, at_once: bool) -> None:
         self._next = message

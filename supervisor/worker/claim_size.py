@@ -23,6 +23,8 @@ _REFILL_FOR_S: Final = 0.01
 _LIMITED_FOR_S: Final = 0.05
 _KEPT_FOR_S: Final = 0.25
 _STUCK_AFTER_S: Final = 0.5
+_SHORT_S: Final = 0.002
+_STREAM_ENDED_AFTER_S: Final = 0.12
 _ANY_NUMBER: Final = 1 << 16
 _MEAN_WEIGHT: Final = 0.1
 
@@ -150,6 +152,19 @@ class Capacity:
             return 0
         in_time = int(self.slots * _KEPT_FOR_S / self._least_mean_s) if self._least_mean_s > 0 else waiting
         return max(2 * self._prefetch, in_time) if self.keeps_spares else in_time
+
+    @property
+    def jobs_are_short(self) -> bool:
+        """Whether recent jobs were very short."""
+        return 0 < (self._least_mean_s or self._mean_s) < _SHORT_S
+
+    def stream_has_stopped(self) -> bool:
+        """Whether jobs were very short, but none has started or finished for a moment."""
+        return self.jobs_are_short and time.monotonic() - self.moved_at >= _STREAM_ENDED_AFTER_S
+
+    def expect_long_jobs(self) -> None:
+        """Prefetch nothing until short jobs finish again."""
+        self._mean_s = self._least_mean_s = (self.slots + 1) * _PREFETCH_FOR_S
 
     def tick(self) -> None:
         """Begin a new period of measuring how long jobs run."""

@@ -16,6 +16,7 @@ Always true:
 * No job starts once the worker's lease may have expired, or after the parent has withdrawn the job because the event
   loop was blocked.
 * A suspect runs alone.
+* A job starts only if it can make progress here (pacing.py).
 * The jobs in one call of a batch handler share a slot, but each has its own `Run`.
 * The handler is not called if the job's start deadline has passed or its dependency is unavailable (features/needs/).
 * Any exception from a handler, including SystemExit, becomes the job's outcome.
@@ -37,8 +38,10 @@ from collections.abc import Callable, Container, Mapping, Set
 from functools import partial
 from typing import Protocol
 
+from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.errors import UnknownKind
 from supervisor.metrics import metrics
+from supervisor.model.bottleneck import Bottleneck
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.finders import find
 from supervisor.model.handler import Handler
@@ -50,6 +53,7 @@ from supervisor.runtime.clock import to_ns
 from supervisor.runtime.log import LogThrottle, enabled, get_logger
 from supervisor.wire.hand_over_messages import CallKey, HandlerCall
 from supervisor.wire.scoreboard import Scoreboard
+from supervisor.worker import pacing
 from supervisor.worker.batch_call import call_together
 from supervisor.worker.call_ends import CallEnds
 from supervisor.worker.features import KnownNeeds
@@ -57,9 +61,12 @@ from supervisor.worker.frameworks import IDLE_S, give_back_connections, give_bac
 from supervisor.worker.hand_overs import HandOvers, call_of
 from supervisor.worker.holdings import Holdings
 from supervisor.worker.hooks import HandlerThread, in_thread
+from supervisor.worker.interpreter_use import this_thread
 from supervisor.worker.invoke import Invoker
+from supervisor.worker.late_starts import LATE_S, TURNED_BACK, LateStarts
 from supervisor.worker.leftovers import context
 from supervisor.worker.leftovers.directory import Directory
+from supervisor.worker.pacer import Pacer
 from supervisor.worker.prefetch_guard import PrefetchGuard
 from supervisor.worker.recycling import WorkerLimits
 from supervisor.worker.run import Run
@@ -83,6 +90,9 @@ class Sink(Protocol):
     def room_made(self) -> None:
         """Called when the executor can start jobs again."""
 
+    def pace_changed(self) -> None:
+        """Called when a claim that had to wait may have become possible."""
+
 
 class _Withdrawn(Exception):
     """The parent has withdrawn the job, and another worker may have it."""
@@ -94,6 +104,10 @@ class _Expired(Exception):
 
 class _Held(Exception):
     """The job's dependency is unavailable."""
+
+
+class _NoPlace(Exception):
+    """The job could not make progress here now."""
 
 
 def _found(kind: str) -> Handler[...]:
@@ -111,8 +125,10 @@ def _same_call(first: Run, other: Run, handler: Handler[...]) -> bool:
     return alike and other.batch_key(handler) == first.batch_key(handler)
 
 
-def _run_plain(call: Callable[[Run, Handler[...]], None], run: Run, handler: Handler[...]) -> None:
-    call(run, handler)
+def _run_plain(call: Callable[[Run, Handler[...]], None], run: Run, handler: Handler[...], late: LateStarts) -> None:
+    run.thread_s, run.thread = time.thread_time(), this_thread.id
+    if not (late.in_stream and time.monotonic() - run.started > LATE_S and late.turn_back(run, on_loop=False)):
+        call(run, handler)
 
 
 class Executor(Holdings):
@@ -126,6 +142,7 @@ class Executor(Holdings):
         guard: Knows the kinds that must not wait in the backlog; None if there are none.
         limits: The limits after which this worker is recycled; None if there are none.
         hand_overs: Passes jobs to extra workers; None if this worker runs all of its jobs itself.
+        paces: Whether to pace the starts (pacing.py). An extra worker starts every job that it is given.
     """
 
     def __init__(
@@ -144,6 +161,7 @@ class Executor(Holdings):
         guard: PrefetchGuard | None = None,
         limits: WorkerLimits | None = None,
         hand_overs: HandOvers | None = None,
+        paces: bool = False,
     ) -> None:
         super().__init__(
             slots=slots,
@@ -174,6 +192,19 @@ class Executor(Holdings):
         self._threads = Threads(self._loop, give_back_connections, IDLE_S)
         self._threads.after_ends = self._finish_ended
         self._repeats = LogThrottle(5.0)
+        pools = shared.transactions.pools
+        self.pacer = Pacer(
+            handlers,
+            self.running,
+            applies=self._starts_here if paces else None,
+            prefetches=bool(prefetch),
+            moved_at=lambda: self._capacity.moved_at,
+            waiting=lambda: len(self._backlog),
+            pools=pools if isinstance(pools, HandlerPools) else None,
+            on_observed=self._pace_changed,
+        )
+        self._late = LateStarts(self.running, self.pacer.placed, self._calls.ended)
+        self._turns_back = paces and limits is None  # a limit on jobs counts every start
         self._free_marks = list(reversed(range(board.entries)))
         self._marked_async = MarkedCopies(Executor._run_async)
         self._marked_plain = MarkedCopies(_run_plain)
@@ -199,6 +230,31 @@ class Executor(Holdings):
             self._sink.room_made()
         self._capacity.tick()
         self._calls.tick(len(self.running))
+        self.pacer.tick(Bottleneck.NONE if self.slots_used < self.slots else self._when_full())
+        self._pace_changed()
+
+    def _when_full(self) -> Bottleneck:
+        return Bottleneck.SLOTS
+
+    def _pace_changed(self) -> None:
+        self.fill()
+        self._release_surplus()
+        if self._backlog and self._capacity.stream_has_stopped() and self._only_wait():
+            self._capacity.expect_long_jobs()
+            for run in self.empty_backlog():
+                self._end(run, Outcome(JobEvent.RELEASED, reason="stuck"))
+        self._sink.pace_changed()
+
+    def _only_wait(self) -> bool:
+        """Whether all slots are taken by jobs that wait, rather than by short jobs on a busy machine."""
+        return self.slots_used >= self.slots and self.pacer.is_idle()
+
+    def _release_surplus(self) -> None:
+        """Release jobs that could not make progress here soon, because other workers may be idle."""
+        if surplus := dict.fromkeys(self.pacer.surplus(self._backlog, self._capacity.slots, self.slots_used)):
+            self._backlog = deque(run for run in self._backlog if run not in surplus)
+            for run in surplus:
+                self._end(run, Outcome(JobEvent.RELEASED, reason="paced"))
 
     def _release_stuck(self) -> None:
         """Release jobs that would wait here too long, because other workers may have free slots."""
@@ -241,13 +297,22 @@ class Executor(Holdings):
         if self._empties or self._stopped:  # the claim was sent just before
             for run in self.empty_backlog():
                 self._end(run, Outcome(JobEvent.RELEASED, reason="drain" if self._stopped else "isolation"))
+        self.pacer.claimed(count := len(jobs))
+        if count:
+            self._late.in_stream = count > 1 and self._turns_back and self._capacity.jobs_are_short
         self.fill()
+        if self._backlog:
+            self._release_surplus()
+            self.pacer.watch()
 
     def fill(self) -> None:
         """Start jobs from the backlog while slots are free."""
         if not self._backlog:
             return
         lease_until = self._lease_until()
+        refused: list[Run] = []
+        if self._late.in_stream:
+            self._late.loop_s = time.thread_time()
         while self._backlog and len(self.running) - self._sharing_slots + self._lent < self._capacity.slots:
             if self._alone or self._stopped or self._resumes is not None:  # `_is_paused`, inlined for speed
                 break
@@ -260,8 +325,13 @@ class Executor(Holdings):
             run = self._backlog.popleft()
             try:
                 self._start(run, now)
+            except _NoPlace:
+                refused.append(run)
             except Exception as error:  # only this job fails
                 self._not_started(run, error)
+        if refused:
+            self._backlog.extendleft(reversed(refused))
+            self.pacer.watch()
         if self._ends.new_tasks:
             self._ends.watch_new_tasks()
 
@@ -324,6 +394,11 @@ class Executor(Holdings):
             self._backlog.remove(one)
         self.lend(call)
         return True
+
+    def _starts_here(self, run: Run) -> bool:
+        """Whether *run* is an ordinary job, which would share this worker's interpreter with others."""
+        handler = self._handlers.get(run.job.kind)
+        return not run.job.suspect and (handler is None or self.hand_overs.role_for(run, handler, alone=False) is None)
 
     def _excludes_others(self, handler: Handler[...]) -> bool:
         """Whether no other job would start while *handler* runs here."""
@@ -431,6 +506,8 @@ class Executor(Holdings):
             return
         if not handler.is_async:
             self._threads.reserve()
+        if job.kind not in self.pacer.unpaced and not self.pacer.admits(run, now):
+            raise _NoPlace
         run.started = now
         self._begin(run, handler, timeout, run)
         if handler.batch is not None:
@@ -448,7 +525,13 @@ class Executor(Holdings):
             inside = self._context_of_job().run
             call = self._calls.call_sync if run.together is None else self._call_together_sync
             self._threads.submit(
-                partial(self._ends.call_ended, run), inside, self._marked_plain[run.mark], call, run, handler
+                partial(self._ends.call_ended, run),
+                inside,
+                self._marked_plain[run.mark],
+                call,
+                run,
+                handler,
+                self._late,
             )
 
     def _check_needs(self, run: Run, handler: Handler[...]) -> None:
@@ -514,7 +597,10 @@ class Executor(Holdings):
         run.timer = self._loop.call_later(kill_after - min(_CUT_FOR_S, kill_after / 2), run.hang_up)
 
     async def _run_async(self, run: Run, handler: Handler[...]) -> None:
-        if run.together is None:
+        late = self._late
+        if late.in_stream and time.monotonic() - run.started > LATE_S and late.turn_back(run, on_loop=True):
+            pass
+        elif run.together is None:
             await self._calls.call_async(run, handler)
         else:
             await call_together(self._calls, run.together, handler)
@@ -564,6 +650,14 @@ class Executor(Holdings):
         """Free the slot of the call that *first* began, and add the call's runs to *finished*."""
         first.task = None
         runs, took_s = first.together, first.ended - first.started
+        if first.outcome is TURNED_BACK:
+            self._leave_slot(first)
+            first.started = 0.0
+            finished.append(first)
+            self.pacer.distrust()
+            return
+        if took_s >= pacing.COMPUTING_S or first.key in self.pacer.placed:
+            self.pacer.ended(first)
         if runs is not None:
             took_s /= len(runs)
             self._sharing_slots -= len(runs) - 1
@@ -580,6 +674,8 @@ class Executor(Holdings):
             run.timer = None
             if run.renewal is not None:
                 self._limits.end_renewal(run)
+        if run.key in self.pacer.placed:
+            self.pacer.forget(run.key)
         if self.running.pop(run.key, None) is not None:
             self._free_marks.append(run.mark)
 

@@ -6,7 +6,8 @@
 Always true: a job whose handler has `max_crashes=0` does not wait in the backlog (prefetch_guard.py), and a worker
 claims no job that its recycling limits would not let it start.
 
-Elsewhere: moving jobs from the backlog to a slot (executor.py); the arithmetic of claim sizes (claim_size.py).
+Elsewhere: moving jobs from the backlog to a slot (executor.py); the arithmetic of claim sizes (claim_size.py); jobs
+that could not make progress here (pacing.py).
 """
 
 import asyncio
@@ -17,6 +18,8 @@ from collections.abc import Callable, Set
 from supervisor.model.claims import Guard
 from supervisor.worker.claim_size import Capacity
 from supervisor.worker.hand_overs import HandOvers
+from supervisor.worker.pacer import Pacer
+from supervisor.worker.pacing import Avoided
 from supervisor.worker.prefetch_guard import PrefetchGuard
 from supervisor.worker.recycling import WorkerLimits
 from supervisor.worker.run import Run, RunKey
@@ -24,6 +27,8 @@ from supervisor.worker.run import Run, RunKey
 
 class Holdings:
     """The state that the claim loop reads and the executor changes. `Executor` describes the arguments."""
+
+    pacer: Pacer
 
     def __init__(
         self,
@@ -57,6 +62,15 @@ class Holdings:
 
     def room(self) -> int:
         """How many jobs to claim now: enough to fill the slots and the backlog, or 0 if the backlog is not low yet."""
+        return (room := self._room_for_any()) and self.pacer.room(room, self._capacity.slots)
+
+    def detour(self) -> tuple[Avoided, int] | None:
+        """What a claim has to skip and how many jobs it may ask for, if there is no `room` only because of pacing."""
+        if (avoided := self.pacer.avoided()) is None or not self.free_slots() or not (room := self._room_for_any()):
+            return None
+        return avoided, self.pacer.room_for_others(room, self._capacity.slots)
+
+    def _room_for_any(self) -> int:
         if self._is_paused():
             return 0
         running = len(self.running)

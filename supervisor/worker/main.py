@@ -174,6 +174,7 @@ class Worker:
             known=self._handlers.keys(),
             on_short=self._reports.short,
             on_full=self._reports.full,
+            on_paced=self._reports.paced,
         )
         limits = RunTimeouts(self._board, settings.kill_after_s)
         steps_link = further_link("pg-supervisor steps")
@@ -207,6 +208,7 @@ class Worker:
             guard=PrefetchGuard(guarded) if (guarded := guarded_kinds(self._handlers)) else None,
             limits=self._limits if self._limits.apply and not config.role.runs_once else None,
             hand_overs=None if self._is_extra else HandOvers(self._send, lambda: self._session.id),
+            paces=not self._is_extra,
         )
         self._claim_loop.executor = self._executor
         self._vitals = Vitals(self._board, self._executor, self._claim_loop, pools, self._links, self._replace_worker)
@@ -349,10 +351,14 @@ class Worker:
                         self._marks.set_back(Lane(point.queue, point.priority), mark_at(point.at_us))
                 if message.all_back_to_us is not None:
                     self._marks.set_all_back(mark_at(message.all_back_to_us))
-                if self._executor.room() == 0:
-                    self._reports.full()  # no slot is free: let the parent wake another worker
-                else:
+                if message.job is None or self._executor.running:  # a single job cannot crowd an idle worker
+                    self._executor.pacer.woken()
+                if self._executor.room():
                     self._counts.woken()
+                elif self._executor.detour() is not None:
+                    self._reports.paced()
+                else:
+                    self._reports.full()  # no slot is free: let the parent wake another worker
                 # The parent is notified for all queues, so claim by id only from a queue that this worker serves.
                 served = message.queue is not None and self._marks.serves(message.queue)
                 self._claim_loop.wake(message.job if served else None)

@@ -10,6 +10,7 @@ Elsewhere: the thread (main_thread.py).
 from collections.abc import Callable
 from typing import Any
 
+from supervisor.model.bottleneck import Bottleneck
 from supervisor.model.handler import Handler
 from supervisor.wire.hand_over_messages import CallKey, HandlerCall
 from supervisor.worker.executor import Executor
@@ -36,8 +37,10 @@ class MainThreadExecutor(Executor):
         used = len(self.running) - self._sharing_slots + self._lent
         return int(self._in_main is not None or used >= self._all_slots) if self._one_by_one else used
 
-    def room(self) -> int:
-        """How many jobs to claim now."""
+    def _when_full(self) -> Bottleneck:
+        return Bottleneck.MAIN_THREAD if self._one_by_one else Bottleneck.SLOTS
+
+    def _room_for_any(self) -> int:
         if self._is_paused():
             return 0
         room = self._capacity.room(self.slots_used, len(self._backlog), len(self.running))

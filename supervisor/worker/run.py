@@ -105,10 +105,13 @@ class Run:
         "started",
         "stop_reason",
         "task",
+        "thread",
+        "thread_s",
         "timer",
         "together",
         "too_late",
         "unsure",
+        "used_s",
         "watched",
     )
 
@@ -147,6 +150,12 @@ class Run:
         """Whether it is waiting for a connection. Its deadline is then provisional, and may move earlier again."""
         self.started = 0.0
         self.ended = 0.0
+        self.thread = 0
+        """The native id of a synchronous handler's thread, once it runs there (interpreter_use.py)."""
+        self.thread_s = 0.0
+        """The last reading of that thread's processor time."""
+        self.used_s = 0.0
+        """For how long it has used the interpreter, as far as that was measured."""
         self.outcome: Outcome | None = None
         self.result: str | None = None
         """The result that the handler returned or set, as JSON. It is stored when the job finishes."""

@@ -37,6 +37,7 @@ class Vitals:
     def tick(self) -> None:
         """Write a heartbeat and the progress to the scoreboard, and update the gauges."""
         self._board.tick()
+        self._board.bottleneck = self._executor.pacer.bottleneck
         self.show_progress()
         pooled = self._pools.stats()
         self._board.set_header(connections=pooled["open"] + sum([link.open for link in self._links]))

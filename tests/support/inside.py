@@ -38,10 +38,11 @@ class Inside:
     session: Session
     claim_loop: ClaimLoop
     executor: Executor
+    marks: LaneMarks
 
 
 @asynccontextmanager
-async def worker(conninfo: str, **settings: Any) -> AsyncIterator[Inside]:
+async def worker(conninfo: str, *, paces: bool = False, **settings: Any) -> AsyncIterator[Inside]:
     """A worker that takes what is in the queue "default"; its session is open. It leaves and puts nothing back."""
     given = Settings(**{"concurrency": 4, "prefetch": 0, "statement_timeout_s": 5.0, **settings})
     board = Scoreboard.create(1024)
@@ -80,12 +81,13 @@ async def worker(conninfo: str, **settings: Any) -> AsyncIterator[Inside]:
         lease_until=session.lease_until,
         kill_after_s=given.kill_after_s,
         needs=needs,
+        paces=paces,
     )
     await session.open()
     running = asyncio.get_running_loop().create_task(claim_loop.run())
     try:
         claim_loop.wake()
-        yield Inside(board, link, session, claim_loop, executor)
+        yield Inside(board, link, session, claim_loop, executor, marks)
     finally:
         claim_loop.stop_claiming()
         claim_loop.close()

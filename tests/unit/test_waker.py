@@ -169,3 +169,25 @@ async def test_jobs_that_wait_for_a_place_are_looked_for_again_within_a_second_b
     assert len(one.wakes) + len(two.wakes) == 1
     made.hungry(one, None)
     made.close()
+
+
+async def test_a_paced_worker_is_woken_only_if_no_other_is_hungry() -> None:
+    paced, other = FakeWorker(1), FakeWorker(5)
+    made = waker(paced, other)
+    made.paced(paced, found=False)
+    for expected in ((0, 1), (1, 1)):
+        made.job("q", [Lane("q", 0)], DB_NOW)
+        assert (len(paced.wakes), len(other.wakes)) == expected
+    made.close()
+
+
+async def test_jobs_that_a_paced_worker_leaves_go_to_the_next_worker_that_is_not_paced() -> None:
+    first, second, busy = FakeWorker(), FakeWorker(), FakeWorker(hungry=False)
+    made = waker(first, second, busy)
+    made.paced(second, found=False)
+    made.job("q", [Lane("q", 0)], DB_NOW - 30)
+    made.paced(first, found=False)
+    assert (len(first.wakes), second.wakes, busy.wakes) == (1, [], [])
+    made.hungry(busy, None)
+    assert [wake.set_back for wake in busy.wakes] == [first.wakes[0].set_back]
+    made.close()

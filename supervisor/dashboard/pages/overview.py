@@ -59,7 +59,7 @@ async def _gather(answers: SharedAnswers) -> dict[str, Any]:
             "oldest_due_s": max((one.oldest_due_s for one in depths if one.oldest_due_s is not None), default=None),
             **hour(whole.get("", {})),
         },
-        "queues": [described(one, lines, settings.get(one.queue), history) for one in shown],
+        "queues": [described(one, lines, settings.get(one.queue), history, supervisors) for one in shown],
         "left_out": len(depths) - len(shown),
         "supervisors": supervisors,
         "recent_dead": dead,
@@ -126,6 +126,8 @@ def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
         text = f"In queue {one['queue']} a job has waited for {length(one['oldest_due_s'])}."
         size = f" Its backlog is {backlog.size_words(one['backlog'])}"
         text += f"{size}, {trend}." if (trend := one["backlog"]["trend"]) else f"{size}."
+        if cause := one["limited_by"]:
+            text += f" It is limited by {cause['words']}: {cause['remedy']}."
         yield {"level": "warn", "text": text, "path": "/queues"}
     if len(late) > 3:
         text = f"Jobs are late in {len(late) - 3} more {'queue' if len(late) == 4 else 'queues'}, too."

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, replace
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from supervisor.dashboard import backlog, parameters
+from supervisor.dashboard import backlog, bottlenecks, parameters
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.dashboard.worker_reports import fleet
@@ -62,7 +62,7 @@ def matching(depths: Iterable[QueueDepth], text: str | None) -> list[QueueDepth]
 
 
 async def _gather(answers: SharedAnswers, text: str | None) -> dict[str, Any]:
-    depths, settings, _, history = await known(answers)
+    depths, settings, supervisors, history = await known(answers)
     depths = matching(depths, text)
     shown = depths[:MOST_SHOWN]
     lines = as_lines(await answers.pool.look(dashboard_sql.lines, minutes=MINUTES, queues=[one.queue for one in shown]))
@@ -76,7 +76,7 @@ async def _gather(answers: SharedAnswers, text: str | None) -> dict[str, Any]:
         "gates_counted_s_ago": gates_age_s,
         "gates_limit": gates_sql.MOST_COUNTED,
         "minutes": MINUTES,
-        "queues": [described(one, lines, settings.get(one.queue), history) for one in shown],
+        "queues": [described(one, lines, settings.get(one.queue), history, supervisors) for one in shown],
         "left_out": len(depths) - len(shown),
     }
 
@@ -122,12 +122,19 @@ def _counted(conn: Conn, schema: str) -> tuple[list[QueueDepth], list[BacklogSam
 
 
 def described(
-    depth: QueueDepth, lines: Lines, settings: QueueSettings | None, history: Sequence[BacklogSample]
+    depth: QueueDepth,
+    lines: Lines,
+    settings: QueueSettings | None,
+    history: Sequence[BacklogSample],
+    supervisors: Sequence[Mapping[str, Any]],
 ) -> dict[str, Any]:
     """A queue with the counts of its last hour and its settings."""
+    ends = hour(lines.get(depth.queue, {}))
+    cause = bottlenecks.cause_of(depth, settings, supervisors, ends["done_line"][-2] + ends["bad_line"][-2])
     return {
         **asdict(depth),
-        **hour(lines.get(depth.queue, {})),
+        **ends,
+        "limited_by": cause and cause._asdict(),
         "backlog": backlog.described([depth], depth.queue, history, MINUTES),
         "paused_at": settings.paused_at if settings else None,
         "paused_by": settings.paused_by if settings else None,

@@ -75,7 +75,7 @@ class AsyncPool:
             return
         if len(self._ends_at) < self.limits.size:
             self.grow()
-        elif self.limits.on_full is not None:
+        if self.limits.on_full is not None and len(self._ends_at) + len(self._takers) > self.limits.size:
             self.limits.on_full()
         self._look_later()
 
@@ -140,8 +140,6 @@ class AsyncPool:
                 self._ends_at[conn] = pool_limits.end_of_life()
                 conn.waiters = self._takers
                 self._pass_on(conn)
-        if self.limits.on_full is not None and self._has_takers():
-            self.limits.on_full()
 
     def _drop(self, conn: AsyncLentConnection) -> None:
         del self._ends_at[conn]
@@ -167,10 +165,11 @@ class AsyncPool:
         return len(self._ends_at), len(self._idle), sum(not taker.done() for taker, _, _, _ in self._takers)
 
     def waiters(self) -> list[Waiter]:
-        """The handlers that wait for others to return a connection, because the pool may not open another."""
-        if not self._takers or len(self._ends_at) < self.limits.size:
+        """The handlers that wait for others to return a connection, because the pool may not open one for them."""
+        if not self._takers:
             return []
-        return [Waiter(run, since) for taker, _, run, since in self._takers if not taker.done()]
+        waiting = [Waiter(run, since) for taker, _, run, since in self._takers if not taker.done()]
+        return waiting[max(0, self.limits.size - len(self._ends_at)) :]
 
     async def close(self) -> None:
         """Close the idle connections now, and the others when they come back."""

@@ -114,6 +114,11 @@ class HandlerPools:
         """Let each pool grow beyond its size while the server has connections to spare. See `PoolSizer`."""
         self._sizer = PoolSizer((self._async, self._sync), most, read_limits)
 
+    @property
+    def is_automatic(self) -> bool:
+        """Whether `size_automatically` was called."""
+        return self._sizer is not None
+
     def connection(self, run: Borrower | None = None) -> AbstractAsyncContextManager[AsyncLentConnection]:
         """Lend a connection to the async handler of *run*."""
         return _Loan(self._async, run, self._timeout_s, self._patience_s)

@@ -61,7 +61,7 @@ class ThreadPool:
             self._takers.append(taker)
         try:
             self.grow()
-            if self.limits.on_full is not None and len(self._ends_at) >= self.limits.size:
+            if self.limits.on_full is not None and len(self._ends_at) + len(self._takers) > self.limits.size:
                 self.limits.on_full()
             taker.served.acquire(timeout=max(0.0, until - time.monotonic()))
         except BaseException:  # a signal handler can raise in the main thread
@@ -119,7 +119,7 @@ class ThreadPool:
             with self._lock:
                 if not self._is_short():
                     self._opening = False
-                    break
+                    return
             try:
                 conn = self._connect()
             except Exception as error:  # includes errors from resolving the connection string
@@ -129,8 +129,6 @@ class ThreadPool:
                 with self._lock:
                     self._ends_at[conn] = pool_limits.end_of_life()
                 self.give_back(conn)
-        if self.limits.on_full is not None and self._takers:
-            self.limits.on_full()
 
     def _drop(self, conn: LentConnection) -> None:
         del self._ends_at[conn]
@@ -151,11 +149,11 @@ class ThreadPool:
         return len(self._ends_at), len(self._idle), len(self._takers)
 
     def waiters(self) -> list[Waiter]:
-        """The handlers that wait for others to return a connection, because the pool may not open another."""
+        """The handlers that wait for others to return a connection, because the pool may not open one for them."""
         if not self._takers:
             return []
         with self._lock:
-            return [taker.waiter for taker in self._takers] if len(self._ends_at) >= self.limits.size else []
+            return [taker.waiter for taker in self._takers][max(0, self.limits.size - len(self._ends_at)) :]
 
     def close(self) -> None:
         """Close the idle connections now, and the others when they come back."""

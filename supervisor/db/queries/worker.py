@@ -6,7 +6,7 @@ function says what a missing row means. These functions do not retry, log or kee
 Elsewhere: its session (sessions.py); the outcomes of its runs (run_ends.py). The same conventions apply there.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import groupby
 from operator import itemgetter
 from typing import Final, TypeAlias
@@ -154,6 +154,43 @@ async def claim_one(
     return ClaimedJob(
         id_, token, kind, queue, priority, payload, headers, attempt, most, crashes, False, timeout, created, due, tid
     ), now  # fmt: skip
+
+
+async def look_past(
+    conn: ServiceConnection,
+    schema: str,
+    *,
+    starts: Mapping[Lane, Mark],
+    skipped: Iterable[str],
+    urgent_below: int,
+    foreign: Iterable[str],
+    lookback_s: float,
+    most: int,
+    most_rows: int,
+) -> list[tuple[Lane, Mark, int, bool]]:
+    """Find due jobs whose kinds are not *skipped*, in the lanes of *starts* and from their marks on.
+
+    Returns:
+        For each lane up to the first that has such jobs: the lane, the mark from which to claim or to read on, the
+        number of jobs found, and whether rows were left unread.
+    """
+    lanes = list(starts)
+    found = await conn.fetch(
+        prepared("look_past", schema),
+        {
+            "queues": raw_quoted(lane.queue for lane in lanes),
+            "priorities": raw_numbers([lane.priority for lane in lanes]),
+            "mark_at": raw_quoted(mark.at for mark in starts.values()),
+            "mark_id": raw_numbers([mark.id for mark in starts.values()]),
+            "skipped": raw_quoted(skipped),
+            "urgent_below": urgent_below,
+            "foreign": raw_quoted(foreign),
+            "lookback_s": lookback_s,
+            "most": most,
+            "most_rows": most_rows,
+        },
+    )
+    return [(lanes[position - 1], Mark(at, id_), jobs, more) for position, at, id_, jobs, more in found]
 
 
 async def connection_limits(conn: AsyncConnection, schema: str) -> list[ConnectionLimit]:

@@ -219,7 +219,10 @@ class Dispatch:
         if message.found:
             self._common.idle.work()
         self.heartbeat.worker_idle()
-        self.waker.hungry(worker, message.next_due_in_s, message.blocked)
+        if message.paced:
+            self.waker.paced(worker, message.found)
+        else:
+            self.waker.hungry(worker, message.next_due_in_s, message.blocked)
         self._workers.suspects.idle(worker)
 
     def _worker_full(self, worker: WorkerProcess) -> None:

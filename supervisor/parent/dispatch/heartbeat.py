@@ -137,6 +137,7 @@ class Heartbeat:
                         "workers": [one for role, one in workers if role is Role.REGULAR],
                         "extra_workers": [{**one, "role": role} for role, one in workers if role is not Role.REGULAR],
                         "quarantined": self._quarantine.causes,
+                        "bottlenecks": [worker.board.bottleneck.name.lower() for worker in self._fleet.ready()],
                         "listening": self._health.listening,
                         **self._of_celery_beat(),
                         "slots": self._slots.count,

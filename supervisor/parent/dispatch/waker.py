@@ -4,6 +4,7 @@
                  --due later--> heap of due times --timer--> wake one
     worker sends More ----------> wake another                (all are busy within log N steps)
     worker sends Hungry(next) --> heap of due times
+    worker sends Hungry(paced) -> wake one that is not paced   (the sender has room only for some kinds of jobs)
     poll -----------------------> one query for all workers   (finds jobs whose notification was lost)
     queue at its concurrency limit --> wake one after 0.5 s   (the worker that freed a permit may be busy,
                                                                on another machine, or dead)
@@ -23,6 +24,7 @@ import time
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final, Protocol
+from weakref import WeakSet
 
 from supervisor.metrics import metrics
 from supervisor.model.claims import Lane
@@ -71,6 +73,8 @@ class Waker:
         self._clock = clock
         self._blocked: asyncio.TimerHandle | None = None
         self._unserved: Wake | None = None
+        self._paced: WeakSet[Wakeable] = WeakSet()
+        self._left_over = False  # whether a paced worker has left jobs that no other worker was woken for
         self._behind = Wake()  # the latest wake with set-backs
         self._sent_back: list[Wakeable] = []  # workers that received it; cleared when one runs out of jobs
         self._due: list[float] = []
@@ -143,19 +147,23 @@ class Waker:
 
     def wake(self, message: Wake, reason: str) -> None:
         """Wake the least busy of the hungry workers. If there is none, keep *message* for the next one."""
+        best = self._least_busy(paced=False) or self._least_busy(paced=True)
+        if best is None:
+            self._unserved = message if self._unserved is None else _both(self._unserved, message)
+            return
+        self._send(best, message, reason)
+
+    def _least_busy(self, *, paced: bool) -> Wakeable | None:
         best: Wakeable | None = None
         least = 0
         for worker in self._workers():
-            if worker.hungry:
+            if worker.hungry and (worker in self._paced) == paced:
                 load = worker.load
                 if best is None or load < least:
                     best, least = worker, load
                 if load == 0:
                     break
-        if best is None:
-            self._unserved = message if self._unserved is None else _both(self._unserved, message)
-            return
-        self._send(best, message, reason)
+        return best
 
     def _send(self, worker: Wakeable, message: Wake, reason: str) -> None:
         if message.set_back or message.all_back_to_us is not None:
@@ -188,6 +196,7 @@ class Waker:
         """
         worker.woken_at = 0.0
         worker.hungry = True
+        self._paced.discard(worker)
         if self._was_sent_back(worker):
             self._sent_back.clear()
         if blocked and self._blocked is None:
@@ -195,6 +204,24 @@ class Waker:
             self._blocked = asyncio.get_running_loop().call_later(pause, self._look_for_permits)
         if next_s is not None:
             self.due_in(next_s)
+        if self._unserved is not None:
+            message, self._unserved = self._unserved, None
+            self.wake(message, "unserved")
+        elif self._left_over:
+            self.wake(Wake(), "more")
+        self._left_over = False
+
+    def paced(self, worker: Wakeable, found: bool) -> None:
+        """Record that *worker* has room only for some kinds. If it was woken or has *found* a job, it may have left
+        others, so wake a worker that is not paced.
+        """
+        was_woken, worker.woken_at, worker.hungry = worker.woken_at, 0.0, True
+        self._paced.add(worker)
+        if was_woken or found:
+            if (other := self._least_busy(paced=False)) is not None:
+                self._send(other, Wake(), "more")
+            else:
+                self._left_over = True
         if self._unserved is not None:
             message, self._unserved = self._unserved, None
             self.wake(message, "unserved")

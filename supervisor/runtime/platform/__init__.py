@@ -4,6 +4,7 @@
     processes        /proc, prctl, waitid              `kill` and `ps`; no orphan is adopted
     process_handle   pidfd                             polling, ten times a second
     this_process     /proc/self                        getrusage, fstat; threads and children are unknown
+    threads          per-thread clocks, /proc/self     the process's clock; no thread is known to be runnable
     machine          CLOCK_BOOTTIME, /proc, affinity   the wall clock; the boot and file systems are unknown
     cgroup           /sys/fs/cgroup                    no limits
     packets          SOCK_SEQPACKET                    a stream with length prefixes

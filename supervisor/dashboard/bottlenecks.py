@@ -1,0 +1,81 @@
+"""Says what limits the backlog of a queue, and the one thing to change.
+
+    no supervisor serves the queue, or a limit of the queue is reached --> that
+    most of the workers that serve it report the same bottleneck       --> processor, slots or connections
+    the workers have room, and the queue has a limit                   --> that limit
+
+Always true: if the evidence does not single out a cause, none is named. Workers of earlier releases report nothing.
+
+Elsewhere: how a worker knows its bottleneck (worker/pacer.py); its report (parent/dispatch/heartbeat.py).
+"""
+
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Any, Final, NamedTuple
+
+from supervisor.db.queries.status import QueueDepth
+from supervisor.features.queue_limits.queries import QueueSettings
+from supervisor.model.bottleneck import Bottleneck
+from supervisor.settings.values import ALL_QUEUES
+
+_BEHIND_S: Final = 5.0
+_AT_RATE: Final = 0.8
+
+
+class Cause(NamedTuple):
+    """What limits a backlog: a *name* for programs, *words* that follow "limited by", and a *remedy*."""
+
+    name: str
+    words: str
+    remedy: str
+
+
+_UNSERVED: Final = Cause("unserved", "SUPERVISOR_QUEUES", "add this queue to that setting in a supervisor")
+_MAX_RUNNING: Final = Cause("max_running", "the queue's concurrency limit", "raise its --max-running")
+_MAX_PER_WORKER: Final = Cause("max_per_worker", "the queue's limit per worker", "raise its --max-per-worker")
+_RATE: Final = Cause("rate", "the queue's rate limit", "raise its --rate")
+_OF_WORKERS: Final = {
+    Bottleneck.PROCESSOR: Cause("processor", "processor time", "add worker processes, each with a core of its own"),
+    Bottleneck.SLOTS: Cause("slots", "the workers' slots", "raise SUPERVISOR_CONCURRENCY"),
+    Bottleneck.CONNECTIONS: Cause("connections", "database connections", "set SUPERVISOR_POOL_SIZE=auto"),
+    Bottleneck.SERVER_CONNECTIONS: Cause("connections", "database connections", "raise the server's max_connections"),
+    Bottleneck.MAIN_THREAD: Cause("slots", "one job at a time in each worker", "raise SUPERVISOR_PROCESSES"),
+}
+_BY_NAME: Final = {bottleneck.name.lower(): cause for bottleneck, cause in _OF_WORKERS.items()}
+
+
+def cause_of(
+    depth: QueueDepth, settings: QueueSettings | None, supervisors: Sequence[Mapping[str, Any]], ended_in_minute: int
+) -> Cause | None:
+    """What limits the backlog of a queue. None if the queue keeps up or is paused, or if the cause is unknown.
+
+    Args:
+        supervisors: As `worker_reports.fleet` returns them.
+        ended_in_minute: How many of the queue's runs ended in the last complete minute.
+    """
+    living = [one for one in supervisors if one["alive"]]
+    if not living or depth.paused or (depth.oldest_due_s or 0.0) < _BEHIND_S:
+        return None
+    serving = [one for one in living if one["queues"] is None or {ALL_QUEUES, depth.queue} & set(one["queues"])]
+    if not serving:
+        return _UNSERVED
+    reports = [name for one in serving for name in one["bottlenecks"]]
+    limits = {} if settings is None else _limits(settings, depth.running or 0, len(reports), ended_in_minute)
+    if reached := [cause for cause, is_reached in limits.items() if is_reached]:
+        return reached[0]
+    causes = Counter(_BY_NAME[name] for name in reports if name in _BY_NAME)
+    if 2 * causes.total() > len(reports):
+        return causes.most_common(1)[0][0]
+    return next(iter(limits), None) if reports else None
+
+
+def _limits(settings: QueueSettings, running: int, workers: int, ended_in_minute: int) -> dict[Cause, bool]:
+    """The limits of a queue, each with whether it is seen to be reached. The one that is hardest to see comes first."""
+    found = {}
+    if settings.rate_limit is not None and settings.rate_period_s:
+        found[_RATE] = ended_in_minute >= _AT_RATE * settings.rate_limit * 60 / settings.rate_period_s
+    if settings.max_running is not None:
+        found[_MAX_RUNNING] = (settings.running or 0) >= settings.max_running
+    if settings.max_per_worker is not None:
+        found[_MAX_PER_WORKER] = running >= settings.max_per_worker * workers > 0
+    return found

@@ -1,0 +1,93 @@
+"""Recovers a worker's session after a lost reply or a lost lease.
+
+    the reply to a claim was lost --> move the known jobs to a new session; a sweep releases the others
+    a supervisor closed the session --> stop all runs, and open a new session
+
+Always true: an at-most-once task keeps running in both cases, and its job is reclaimed.
+
+Elsewhere: when this happens (claim_loop.py); the session itself (session.py).
+"""
+
+from collections.abc import Callable
+from typing import Protocol
+
+from supervisor.runtime.log import get_logger
+from supervisor.worker.result_writer import ResultWriter
+from supervisor.worker.run import Run
+from supervisor.worker.session import Session
+
+log = get_logger("worker")
+
+
+class Holder(Protocol):
+    """The part of the executor that recovery uses."""
+
+    def held(self) -> list[Run]: ...
+    def forget(self, runs: list[Run]) -> None: ...
+
+
+class SessionRecovery:
+    """The recovery of one worker's session. *executor* returns the executor, once there is one."""
+
+    def __init__(self, session: Session, results: ResultWriter, executor: Callable[[], Holder | None]) -> None:
+        self._session = session
+        self._results = results
+        self._executor = executor
+        self.must_move = False
+        """Whether the session may hold jobs that the worker does not know. It must not claim until it has moved."""
+
+    def held(self) -> list[Run]:
+        """All runs whose jobs the session should hold."""
+        executor = self._executor()
+        return [*(executor.held() if executor else []), *self._results.all()]
+
+    def at_most_once(self) -> list[Run]:
+        """The at-most-once runs, which keep their jobs even after the lease has expired."""
+        return [run for run in self.held() if run.at_most_once and not run.lost]
+
+    async def move(self) -> None:
+        """Move the known jobs to a new session, and stop the runs whose leases are lost."""
+        held = self.held()
+        self.must_move = True  # until the move is complete
+        moved = await self._session.move([run.key for run in held])
+        if expired := [run.key for run in self.at_most_once() if run.key not in moved]:
+            for job_id, token in await self._session.reclaim(expired):
+                log.warning("lease.reclaimed", job_id=job_id, reason="its lease expired, but its task kept running")
+                moved.add((job_id, token))
+        self.must_move = False
+        gone = [run for run in held if run.key not in moved]
+        log.info("session.moved", held=len(held), gone=len(gone))
+        self._drop(gone)
+
+    def closed(self) -> bool:
+        """Handle a session that a supervisor has closed because the worker seemed dead. All its leases are lost.
+
+        Stop all runs, and return True: the caller opens a new session. If the worker holds at-most-once tasks, it has
+        to `move` instead, which reclaims their jobs and stops the other runs.
+        """
+        self.must_move = bool(self.at_most_once())
+        if self.must_move:
+            return False
+        held = self.held()
+        self._session.lost()
+        log.error(
+            "session.closed",
+            held=len(held),
+            did="stopped the running jobs, dropped their results, and opened a new session",
+            remedy="the leases were not renewed in time: if this repeats, raise SUPERVISOR_LEASE_S",
+        )
+        self._drop(held)
+        return True
+
+    def _drop(self, gone: list[Run]) -> None:
+        """Stop and forget the runs in *gone*, whose leases are lost.
+
+        Runs that finish their job in their own transaction are skipped, because that transaction detects the lost
+        lease.
+        """
+        gone = [run for run in gone if not run.finishing and not run.finished]
+        if not gone:
+            return
+        waiting = self._results.drop(gone)
+        if (executor := self._executor()) is not None:
+            executor.forget([run for run in gone if id(run) not in waiting])

@@ -1,0 +1,57 @@
+"""Postpones jobs of unknown kinds in bulk, without claiming them, when a worker has found many of them.
+
+Claiming them one by one would delay all the jobs behind them in their lanes.
+
+Elsewhere: the statement (functions/065_unknown_kinds.sql).
+"""
+
+from collections.abc import Collection
+from typing import Final
+
+from supervisor.db.connections.link import Link
+from supervisor.db.queries import worker as worker_sql
+from supervisor.metrics import metrics
+from supervisor.model.transitions import JobEvent
+from supervisor.settings import Settings
+from supervisor.worker.claim_order import LaneMarks
+from supervisor.worker.run import Run
+
+_FLOOD: Final = 10  # a batch with at least this many jobs of unknown kinds can count as a flood
+_FLOOD_ROWS: Final = 5000  # rows that one `put_back` statement examines during a flood
+_DUE_FOR_S: Final = 0.5  # `put_back` skips jobs due for less than this, so that another worker can claim them
+
+
+class UnknownFloods:
+    """The floods that one worker meets. It has handlers for the *known* kinds, and that collection may grow."""
+
+    def __init__(self, link: Link, marks: LaneMarks, settings: Settings, known: Collection[str]) -> None:
+        self._link = link
+        self._marks = marks
+        self._settings = settings
+        self._known = known
+        self.is_due = False
+        """Whether `put_back` should be called."""
+
+    def settled(self, batch: list[Run]) -> None:
+        """Note the outcomes of a *batch* of runs."""
+        unknown = sum(run.outcome is not None and run.outcome.event == JobEvent.UNKNOWN for run in batch)
+        self.is_due = self.is_due or unknown >= max(_FLOOD, len(batch) // 2)
+
+    async def put_back(self) -> None:
+        """Postpone the next jobs of unknown kinds."""
+        self.is_due = False
+        lanes, marks = self._marks.current()
+        moved, more = await self._link.call(
+            lambda conn: worker_sql.put_back(
+                conn,
+                self._settings.schema_,
+                lanes=lanes,
+                marks=marks,
+                known=(*self._known, *self._marks.foreign),
+                due_s=_DUE_FOR_S,
+                limit_s=self._settings.unknown_kind_limit_s,
+                limit=_FLOOD_ROWS,
+            )
+        )
+        metrics().unknown_kinds.inc(moved)
+        self.is_due = more and moved >= _FLOOD

@@ -1,0 +1,49 @@
+"""Jobs that were started together with one that unexpectedly computes are released before their handlers are called."""
+
+import math
+import threading
+import time
+
+import pytest
+
+from supervisor.model.claims import ClaimedJob
+from supervisor.runtime.platform import threads
+from supervisor.worker import claim_size, pacing
+from supervisor.worker.late_starts import TURNED_BACK, LateStarts
+from supervisor.worker.run import Run
+from tests.support import inside
+from tests.support.jobs import enqueue
+from tests.support.pacing_handlers import burn
+from tests.support.waiting import wait_until_async
+
+
+async def test_each_of_them_runs_once_later_without_using_an_attempt(db, tmp_path, monkeypatch):
+    monkeypatch.setattr(claim_size, "_SHORT_S", math.inf)
+    monkeypatch.setattr(pacing, "COMPUTING_S", math.inf)
+    async with inside.worker(db.conninfo, paces=True, concurrency=5) as one:
+        enqueue(db, "p.async", count=20)
+        await wait_until_async(lambda: one.claim_loop.wake() or db.statuses() == {"done": 20}, 30)
+        jobs = enqueue(db, "p.async", {"seconds": 0.05, "notes": str(tmp_path / "notes")}, count=5)
+        await wait_until_async(lambda: one.claim_loop.wake() or db.statuses() == {"done": 25}, 30)
+    claims = [row[0] for row in db.rows("select claims from supervisor.jobs where id = any(%s) order by id", [jobs])]
+    assert (claims[0], min(claims[1:]) > 1) == (1, True)
+    assert db.value("select max(attempts) from supervisor.jobs") == 1
+    assert len((tmp_path / "notes").read_text().split()) == 5
+
+
+def run_of(job_id: int, priority: int = 0) -> Run:
+    return Run(ClaimedJob(job_id, 1, "k", "default", priority, "{}", "{}", 1, 5, 0, False, None, 0.0, 0.0, ""), job_id)
+
+
+@pytest.mark.skipif(not threads.has_clocks(), reason="needs a clock for each thread")
+def test_a_late_thread_is_turned_back_only_if_another_has_computed():
+    first, late, urgent = run_of(1), run_of(2), run_of(3, priority=-1)
+    ended = []
+    starts = LateStarts({run.key: run for run in (first, late, urgent)}, (), lambda *end: ended.append(end))
+    first.thread_s, first.thread = time.thread_time(), threading.get_native_id()
+    time.sleep(0.01)
+    assert not starts.turn_back(late, on_loop=False)
+    burn(0.005, None)
+    assert not starts.turn_back(urgent, on_loop=False)
+    assert starts.turn_back(late, on_loop=False)
+    assert ended == [(late, TURNED_BACK)]

@@ -1,0 +1,111 @@
+"""A job goes where it can make progress: to an idle interpreter, and not into a line for connections."""
+
+import math
+from collections import Counter
+from pathlib import Path
+
+import pytest
+
+from supervisor.model.claims import Lane, mark_at
+from supervisor.worker import pacing
+from tests.support import inside, pacing_handlers
+from tests.support.jobs import enqueue, enqueue_all
+from tests.support.waiting import wait_until, wait_until_async
+
+HANDLERS = pacing_handlers.__name__
+SECONDS = 0.25
+
+
+def shares(db, notes: Path) -> list[int]:
+    """Wait until all jobs are done, and return how many of those with *notes* each worker has run."""
+    db.wait_for("select count(*) from supervisor.job", 0, 100)
+    return sorted(Counter(notes.read_text().split()).values())
+
+
+def running(db, kind: str) -> int:
+    return db.value("select count(*) from supervisor.jobs where status = 'running' and kind = %s", [kind])
+
+
+@pytest.mark.parametrize("kind", ["p.sync", "p.async", "p.to_thread", "p.workflow"])
+def test_the_first_burst_of_computing_jobs_is_spread_over_the_workers(db, service, open_dir, kind):
+    service(handlers=HANDLERS, processes=3).wait_event("worker.ready", 60, count=3)
+    enqueue(db, kind, {"seconds": SECONDS, "notes": str(open_dir / "notes")}, count=6)
+    found = shares(db, open_dir / "notes")
+    assert (len(found), max(found) <= 3) == (3, True), found
+
+
+@pytest.mark.timeout(300)
+@pytest.mark.parametrize("kind", ["p.sync", "p.async"])
+def test_so_are_later_bursts_over_several_supervisors_however_they_become_due(db, service, open_dir, kind):
+    for _ in range(2):
+        service(handlers=HANDLERS, processes=1)
+
+    def burst(way: str, **options) -> list[dict]:
+        return [{"kind": kind, "payload": {"seconds": SECONDS, "notes": str(open_dir / way)}, **options}] * 6
+
+    found = {}
+    enqueue_all(db, [{"kind": "p.empty"}] * 2000 + burst("behind short jobs"))
+    found["behind short jobs"] = shares(db, open_dir / "behind short jobs")
+    enqueue_all(db, burst("by time", delay=0.5))
+    found["by time"] = shares(db, open_dir / "by time")
+    [first] = enqueue(db, "p.empty", delay=0.5)
+    enqueue_all(db, burst("by a prerequisite", after=[first]))
+    found["by a prerequisite"] = shares(db, open_dir / "by a prerequisite")
+    enqueue(db, kind, count=500)
+    db.wait_for("select count(*) from supervisor.job", 0, 100)
+    enqueue_all(db, burst("after short jobs of the same kind", delay=0.2))
+    found["same kind"] = shares(db, open_dir / "after short jobs of the same kind")
+    assert all(max(one) <= 4 for one in found.values()), found
+
+
+def test_computing_jobs_that_wait_for_each_other_reach_the_concurrency(db, service, open_dir):
+    service(handlers=HANDLERS, processes=1, concurrency=3)
+    enqueue(db, "p.spin", {"until": str(open_dir / "go")}, count=3)
+    wait_until(lambda: running(db, "p.spin") == 3, 30)
+    (open_dir / "go").touch()
+    db.wait_for("select count(*) from supervisor.history", 3, 30)
+
+
+async def test_a_busy_worker_leaves_computing_jobs_but_takes_waiting_and_urgent_ones(db, tmp_path, monkeypatch):
+    monkeypatch.setattr(pacing, "STALL_S", math.inf)
+    until = {"until": str(tmp_path / "go")}
+
+    def started() -> Counter[str]:
+        return Counter(run.job.kind for run in one.executor.running.values())
+
+    enqueue(db, "p.spin", until, count=20)
+    enqueue(db, "p.wait", until, count=5)
+    async with inside.worker(db.conninfo, paces=True, concurrency=10, prefetch=None) as one:
+        try:
+            await wait_until_async(lambda: started()["p.wait"] == 5, 30)
+            assert (started()["p.spin"], one.executor.waiting) == (1, 0)
+            [urgent] = enqueue(db, "p.spin", until, priority=-1)
+            one.marks.set_back(Lane("default", -1), mark_at(0))
+            one.claim_loop.wake()
+            await wait_until_async(lambda: any(job_id == urgent for job_id, _ in one.executor.running), 30)
+            assert started() == {"p.spin": 2, "p.wait": 5}
+        finally:
+            (tmp_path / "go").touch()
+        await wait_until_async(lambda: db.statuses() == {"done": 26}, 30)
+
+
+def test_jobs_that_would_wait_for_a_connection_leave_their_slots_to_other_kinds(db, service, open_dir):
+    one = service(handlers=HANDLERS, processes=1, concurrency=10)
+    until = {"until": str(open_dir / "go")}
+    enqueue_all(db, [{"kind": "p.transaction", "payload": until}] * 30 + [{"kind": "p.wait", "payload": until}] * 5)
+    wait_until(lambda: running(db, "p.wait") == 5, 20)
+    warning = one.wait_event("pool.exhausted", 20)
+    assert (warning["kinds"], warning["remedy"]) == (["p.transaction"], "set SUPERVISOR_POOL_SIZE=auto")
+    assert running(db, "p.transaction") <= 4
+    (open_dir / "go").touch()
+    db.wait_for("select count(*) from supervisor.history where attempts = 1", 35, 30)
+
+
+def test_with_an_automatic_pool_every_slot_gets_a_connection(db, service, open_dir):
+    one = service(handlers=HANDLERS, processes=1, concurrency=6, pool_size="auto")
+    enqueue(db, "p.transaction", {"until": str(open_dir / "go")}, count=8)
+    in_transactions = "select count(*) from pg_stat_activity where datname = %s and state = 'idle in transaction'"
+    db.wait_for(in_transactions, 6, 30, [db.name])
+    (open_dir / "go").touch()
+    db.wait_for("select count(*) from supervisor.history", 8, 30)
+    assert one.events("pool.not_resized") == []
