@@ -62,7 +62,7 @@ PLAIN = """
     queue_names queue_settings rebuilds relay_gone remove_schedule replay_events resume_queue resume_schedule
     run_schedule set_schedule set_slots stream_names sweep_ended unset_schedule version waiting_messages
     work workers add_schedule call_back tidy_outbox gates compact_partition figure
-    lane_depths waiting_depths later_at_gates dead_depths lacks_index index_day
+    lane_depths waiting_depths later_at_gates dead_depths lacks_index index_day connection_limits
 """
 OF_ONE_JOB = """
     show_job job_names task_job forecast_job stack_of payload_starts gathered_kinds await_results try_send
