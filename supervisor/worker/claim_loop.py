@@ -6,7 +6,8 @@
 
 Results that arrive during a round trip form the next batch. While the backlog has jobs, successes and suspended
 workflows are also batched for 25 ms, because storing them individually would cost more than running a short job.
-Jobs that their own transactions have finished need only be counted, and are batched for 100 ms.
+Successes with a stored result are batched for 5 ms. Jobs that their own transactions have finished need only be
+counted, and are batched for 100 ms.
 
 Always true: if the reply to a claim is lost, the worker moves to a new session before it claims again. It claims
 nothing while `max_unacked` results are pending. The scoreboard shows how long the worker has been waiting for the
@@ -45,8 +46,6 @@ from supervisor.worker.skipping import Detour, Skipping
 from supervisor.worker.taken_calls import TakenCalls
 from supervisor.worker.unknown_floods import UnknownFloods
 
-_COLLECT_S: Final = 0.025  # minimum interval between round trips that have nothing pressing to store
-_COUNT_S: Final = 0.1  # the same, if there are only runs to count
 _PAUSE_S: Final = (0.05, 2.0)  # the shortest and the longest pause after a failure
 
 log = get_logger("worker")
@@ -128,7 +127,7 @@ class ClaimLoop:
         self._named: int | None = None  # a job to claim by id; any other reason to claim sets `_should_claim`
         self._last_named = 0  # the job of the last claim, if that was by id
         self._collecting = False
-        self._only_counting = False  # whether there was nothing to send when collecting began
+        self._batch_s = 0.0  # for how long the pending outcomes could be batched when collecting began
         self._refill_at = 0  # the executor's `refill_at` at that moment
         self._sending = False  # after a round trip, the loop looks for more to send without being woken
 
@@ -249,17 +248,17 @@ class ClaimLoop:
         """Seconds left to batch outcomes before sending them. Zero if anything else has to be sent."""
         if self.executor is None or not self.executor.waiting or self._limited or not self._claiming:
             return 0.0
-        rest = self._sent_at + (_COLLECT_S if self._results.has_unsent else _COUNT_S) - time.monotonic()
-        return 0.0 if rest <= 0 or self._results.has_pressing or self._wants_jobs() or self._urgent() else rest
+        rest = self._sent_at + self._results.batch_s - time.monotonic()
+        return 0.0 if rest <= 0 or self._wants_jobs() or self._urgent() else rest
 
     def _ends_collecting(self) -> bool:
         """Whether runs that have just returned end `_collect`. The timer and all other reasons wake it themselves."""
-        if self._results.has_unsent if self._only_counting else self._results.has_pressing:
+        if self._results.batch_s < self._batch_s:
             return True
         return self.executor is None or (self.executor.waiting <= self._refill_at and self._collect_for() <= 0)
 
     async def _collect(self, rest_s: float) -> None:
-        self._collecting, self._only_counting = True, not self._results.has_unsent
+        self._collecting, self._batch_s = True, self._results.batch_s
         self._refill_at = 0 if self.executor is None else self.executor.refill_at()
         timer = asyncio.get_running_loop().call_later(rest_s, self._event.set)
         try:

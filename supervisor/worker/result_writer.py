@@ -48,6 +48,9 @@ from supervisor.worker.session import Session
 _MOST: Final = 500
 _MOST_TURNS: Final = 30
 _MOST_RESULT_CHARS: Final = 1_000_000
+_BATCH_S: Final = 0.025  # successes and suspended workflows
+_BATCH_RESULTS_S: Final = 0.005  # short, because a job runs again if its worker dies before its result is stored
+_BATCH_COUNTS_S: Final = 0.1  # runs that need only be counted
 _AGAIN_S: Final = 10.0
 _NOT_IN_ENCODING: Final = "22P05"
 _SUCCESS: Final = Outcome.done()
@@ -108,11 +111,6 @@ class ResultWriter:
         return bool(self._done or self._committed or self._other or self._with_result or self._spent or self._doubtful)
 
     @property
-    def has_unsent(self) -> bool:
-        """Whether there is anything to store."""
-        return bool(self._done or self._other or self._with_result or self._spent or self._doubtful)
-
-    @property
     def has_doubtful(self) -> bool:
         """Whether the worker must ask the database if some results were stored."""
         return bool(self._doubtful)
@@ -128,9 +126,13 @@ class ResultWriter:
         return bool(self._other)
 
     @property
-    def has_pressing(self) -> bool:
-        """Whether anything is pending, apart from successes without a result and suspended workflows."""
-        return bool((self._other and self._pressing) or self._with_result or self._spent)
+    def batch_s(self) -> float:
+        """The least time between two round trips for what is pending, while more jobs are waiting to start."""
+        if self._spent or (self._other and self._pressing):
+            return 0.0
+        if self._with_result:
+            return _BATCH_RESULTS_S
+        return _BATCH_S if self._done or self._other or self._doubtful else _BATCH_COUNTS_S
 
     def all(self) -> list[Run]:
         """All runs with a pending result, including those set aside."""

@@ -4,7 +4,7 @@ import asyncio
 
 from supervisor import Job, handler
 from supervisor.client.enqueueing import NewJob, enqueue_many
-from supervisor.worker import claim_loop
+from supervisor.worker import result_writer
 from supervisor.worker.claim_size import Capacity
 from supervisor.worker.executor import Executor
 from tests.support.database import Database
@@ -49,11 +49,32 @@ async def commits(job: Job) -> None:
 
 
 async def test_workflows_are_suspended_together(db: Database, monkeypatch):
-    monkeypatch.setattr(claim_loop, "_COLLECT_S", 3600)
+    monkeypatch.setattr(result_writer, "_BATCH_S", 3600)
     enqueue_many(db.connect(), [NewJob("c.waits")] * 10)
     async with worker(db.conninfo, concurrency=1, prefetch=100):
         await wait_until_async(lambda: db.value("select count(*) from supervisor.gated") == 10)
     assert db.value("select count(distinct xmin::text) from supervisor.gated") <= 3
+
+
+@handler("c.returns", result_for=60)
+async def returns() -> int:
+    await asyncio.sleep(0.01)
+    return 7
+
+
+async def test_results_are_stored_together(db: Database, monkeypatch):
+    monkeypatch.setattr(result_writer, "_BATCH_RESULTS_S", 3600)
+    enqueue_many(db.connect(), [NewJob("c.returns")] * 10)
+    async with worker(db.conninfo, concurrency=1, prefetch=100):
+        await wait_until_async(lambda: db.value("select count(*) from supervisor.result") == 10)
+    assert db.value("select count(distinct stored_at) from supervisor.result") <= 5
+
+
+async def test_a_result_does_not_wait_as_long_as_a_plain_success(db: Database, monkeypatch):
+    monkeypatch.setattr(result_writer, "_BATCH_S", 3600)
+    enqueue_many(db.connect(), [*[NewJob("c.short")] * 30, NewJob("c.returns"), *[NewJob("c.hangs")] * 2])
+    async with worker(db.conninfo, concurrency=1, prefetch=100):
+        await wait_until_async(lambda: db.value("select count(*) from supervisor.result") == 1)
 
 
 async def test_jobs_that_finish_in_their_transactions_all_leave_the_scoreboard(db: Database):
@@ -70,14 +91,14 @@ async def hangs() -> None:
 
 
 async def test_jobs_that_need_only_be_counted_delay_no_other_outcome(db: Database, monkeypatch):
-    monkeypatch.setattr(claim_loop, "_COUNT_S", 3600)
+    monkeypatch.setattr(result_writer, "_BATCH_COUNTS_S", 3600)
     enqueue_many(db.connect(), [*[NewJob("c.commits")] * 30, NewJob("c.waits"), *[NewJob("c.hangs")] * 2])
     async with worker(db.conninfo, concurrency=1, prefetch=100):
         await wait_until_async(lambda: db.value("select count(*) from supervisor.gated") == 1)
 
 
 async def test_a_low_backlog_ends_the_batching_for_a_claim(db: Database, monkeypatch):
-    monkeypatch.setattr(claim_loop, "_COUNT_S", 3600)
+    monkeypatch.setattr(result_writer, "_BATCH_COUNTS_S", 3600)
     monkeypatch.setattr(Capacity, "_prefetch_now", lambda _: 8)
     claims: list[int] = []
     limited_room = Executor.limited_room
