@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from contextvars import ContextVar
 from functools import cache
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from supervisor.celery.send_errors import reported
 from supervisor.celery.transactions import NamedConnection, adapter_of, has_failed
@@ -44,14 +44,19 @@ patience: Final[ContextVar[Callable[[], None] | None]] = ContextVar("celery_pati
 """If it is set, `repeated` waits out an outage, until this function raises."""
 
 
-@contextmanager
-def setting(variable: ContextVar[T], value: T) -> Iterator[None]:
-    """Give *variable* the *value* in this block."""
-    before = variable.set(value)
-    try:
-        yield
-    finally:
-        variable.reset(before)
+class setting(Generic[T]):
+    """Gives *variable* the *value* in a block. Each run has several, and a class costs less than a generator."""
+
+    __slots__ = ("_before", "_value", "_variable")
+
+    def __init__(self, variable: ContextVar[T], value: T) -> None:
+        self._variable, self._value = variable, value
+
+    def __enter__(self) -> None:
+        self._before = self._variable.set(self._value)
+
+    def __exit__(self, *_: object) -> None:
+        self._variable.reset(self._before)
 
 
 @contextmanager

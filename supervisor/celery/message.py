@@ -74,7 +74,7 @@ class TaskMessage:
     @classmethod
     def of_job(cls, job_id: int, kind: str, args: Any = (), kwargs: Any = None, celery: str = "{}") -> TaskMessage:
         """Read a payload. One that Celery has not sent needs only `args` or `kwargs`."""
-        rest = typed_json.loads(celery)
+        rest = typed_json.loads(celery) if "__type__" in celery else json.loads(celery)  # the second is much faster
         headers = {**_USUAL, "id": f"job-{job_id}", "task": kind, **rest.get("headers", {})}
         readable = ReadableArguments(args or [], kwargs or {}, rest["digests"]) if "digests" in rest else None
         if "bytes" in rest:
@@ -82,7 +82,7 @@ class TaskMessage:
                 readable = ReadableArguments(args or [], kwargs or {}, None)
             content_type, encoding = rest["format"]
             return cls(headers, rest["properties"], base64.b64decode(rest["bytes"]), content_type, encoding, readable)
-        body = rest.get("body") or f"[{json.dumps(args or ())},{json.dumps(kwargs or {})},{rest.get('canvas', '{}')}]"
+        body = rest.get("body") or f"{json.dumps([args or (), kwargs or {}])[:-1]},{rest.get('canvas', '{}')}]"
         return cls(headers, rest.get("properties", {}), body, readable=readable)
 
     def payload(self) -> dict[str, Any]:

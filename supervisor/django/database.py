@@ -116,6 +116,8 @@ def belongs(alias: str) -> bool:
 
 def is_one_of_several(alias: str) -> bool:
     """Whether the ids of jobs in *alias* have to name it."""
+    if len(connections.settings) == 1:
+        return False
     if alias == DEFAULT_DB_ALIAS:
         return has_tenant_databases()  # other projects may keep these ids as numbers
     return any(other != alias and belongs(other) for other in connections)

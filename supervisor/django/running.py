@@ -13,8 +13,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from inspect import iscoroutinefunction
 from traceback import format_exception
-from typing import Any
+from typing import Any, Final
 
+from django.db import DEFAULT_DB_ALIAS, connections
 from django.utils import timezone
 
 from supervisor.django import backport, interface
@@ -30,6 +31,8 @@ from supervisor.model.outcome import Outcome, errors_in
 from supervisor.model.retry_on import judged
 from supervisor.model.transitions import JobEvent
 from supervisor.patches import django_internals
+
+_senders: Final[dict[str, type]] = {}
 
 
 def declare(task: Task[..., Any]) -> Handler[Any]:
@@ -49,7 +52,7 @@ def declare(task: Task[..., Any]) -> Handler[Any]:
 def _function(task: Task[..., Any]) -> Callable[..., Any]:
     def run(job: Job, args: list[Any] = [], kwargs: dict[str, Any] = {}) -> Any:  # noqa: B006 - never changed
         result = _begun(task, job, args, kwargs)
-        sender = type(task.get_backend())
+        sender = _sender(task)
         backport.send("task_started", sender, result)
         try:
             value = _plain(job, task.func(*_context(task, job, result), *args, **kwargs))
@@ -66,7 +69,7 @@ def _function(task: Task[..., Any]) -> Callable[..., Any]:
 def _async_function(task: Task[..., Any]) -> Callable[..., Any]:
     async def run(job: Job, args: list[Any] = [], kwargs: dict[str, Any] = {}) -> Any:  # noqa: B006 - never changed
         result = _begun(task, job, args, kwargs)
-        sender = type(task.get_backend())
+        sender = _sender(task)
         await backport.asend("task_started", sender, result)
         try:
             value = _plain(job, await task.func(*_context(task, job, result), *args, **kwargs))
@@ -80,12 +83,18 @@ def _async_function(task: Task[..., Any]) -> Callable[..., Any]:
     return run
 
 
+def _sender(task: Task[..., Any]) -> type:
+    """The class of the task's backend. Django would create another backend for each run, which has its own context."""
+    path = interface.task_backends.settings[task.backend]["BACKEND"]
+    return _senders.get(path) or _senders.setdefault(path, type(task.get_backend()))
+
+
 def _context(task: Task[..., Any], job: Job, result: TaskResult[..., Any]) -> tuple[TaskContext, ...]:
     return (TaskContext(task_result=result, job=job),) if task.takes_context else ()
 
 
 def _begun(task: Task[..., Any], job: Job, args: list[Any], kwargs: dict[str, Any]) -> TaskResult[..., Any]:
-    database = worker_database() or queue_alias()
+    database = worker_database() or queue_alias() if len(connections.settings) > 1 else DEFAULT_DB_ALIAS
     return new_result(task, database, job.id, args, kwargs, enqueued_at=job.created_at, attempts=job.attempt)
 
 

@@ -14,8 +14,8 @@ import json
 import logging
 import os
 import sys
-from collections.abc import Callable, Iterator
-from functools import partial
+from collections.abc import Callable
+from functools import lru_cache, partial
 from typing import Any, Final
 
 import structlog
@@ -29,6 +29,7 @@ _PRINTING: Final = (structlog.PrintLoggerFactory, structlog.WriteLoggerFactory, 
 _LAYOUTS: Final = (structlog.dev.ConsoleRenderer, structlog.processors.KeyValueRenderer)
 _LEVELS: Final = {"msg": "info", "warn": "warning", "exception": "error", "fatal": "critical"}
 _apart: Final[list[logging.Logger]] = []
+_logger_named: Final = lru_cache(maxsize=256)(logging.getLogger)  # without the lock that all threads share
 
 
 class LineLogger:
@@ -168,16 +169,19 @@ class _Records(logging.Handler):
             return {}
         if isinstance(terminal, logging.StreamHandler) and type(terminal).__module__ != "logging":
             return _fields_in(_written_by(terminal, record))
-        if behind := [] if terminal else _behind_queues(record):  # their filters see only a copy, in another thread
+        others = [] if terminal else _other_handlers(record)
+        if behind := others and _behind_queues(others):  # their filters see only a copy, in another thread
             record = copy.copy(record)
             record.msg, record.args = record.getMessage(), None
             for one in behind:
                 answer: object = one.filter(record)
                 record = answer if isinstance(answer, logging.LogRecord) else record
-        for handler in [self, terminal] if terminal else [self, *filter(_has_output, _handlers_of(record)), *behind]:
+        for handler in [self, terminal] if terminal else [self, *filter(_has_output, others), *behind]:
             if handler.formatter is not None and type(handler.formatter) is not logging.Formatter:  # it may redact
                 return _fields_in(handler.format(record))
-        fields: dict[str, Any] = {key: value for key, value in vars(record).items() if key not in _NOT_EXTRA}
+        fields: dict[str, Any] = {}
+        if not _NOT_EXTRA.issuperset(vars(record)):
+            fields = {key: value for key, value in vars(record).items() if key not in _NOT_EXTRA}
         try:
             fields["event"] = record.getMessage()
         except Exception as error:
@@ -218,15 +222,20 @@ def _fields_in(text: str | bytes) -> dict[str, Any]:
     return {"event": text.decode(errors="replace") if isinstance(text, bytes) else text} if text else {}
 
 
-def _handlers_of(record: logging.LogRecord) -> Iterator[logging.Handler]:
-    logger: logging.Logger | None = logging.getLogger(record.name)
+def _other_handlers(record: logging.LogRecord) -> list[logging.Handler]:
+    """The application's handlers on the logger of *record* and on its ancestors."""
+    found = []
+    logger: logging.Logger | None = _logger_named(record.name)
     while logger is not None:
-        yield from logger.handlers
+        for handler in logger.handlers:
+            if type(handler) is not _Records:
+                found.append(handler)  # noqa: PERF401 - a comprehension would cost a call for each logger
         logger = logger.parent
+    return found
 
 
-def _behind_queues(record: logging.LogRecord) -> list[logging.Handler]:
-    listeners = (getattr(handler, "listener", None) for handler in _handlers_of(record))
+def _behind_queues(handlers: list[logging.Handler]) -> list[logging.Handler]:
+    listeners = (getattr(handler, "listener", None) for handler in handlers)
     return [handler for listener in listeners for handler in getattr(listener, "handlers", ())]
 
 

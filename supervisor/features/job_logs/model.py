@@ -17,6 +17,7 @@ import time
 from collections.abc import Iterable, Mapping
 from datetime import UTC, datetime
 from json.encoder import encode_basestring_ascii
+from operator import itemgetter
 from typing import Any, Final, NamedTuple
 
 MOST_LINES: Final = 200
@@ -62,9 +63,9 @@ class Excerpt:
     def text(self) -> tuple[int, str]:
         """Return the number of lines added, and the kept lines as a JSON array."""
         lines = sorted(self._lines.copy().values())
-        if len(lines) == 1:  # most runs log one line
-            return lines[0][0], f"[{lines[0][1]}]"
-        texts = [text for _, text in lines]
+        texts = list(map(itemgetter(1), lines))
+        if lines and len(whole := ",".join(texts)) < self._most_bytes // 2:  # most runs log little
+            return lines[-1][0], f"[{whole}]"
         first = _fitting(texts, self._most_bytes // 2)
         last = _fitting(reversed(texts[len(first) :]), self._most_bytes - len(",".join(first)) - 2)
         return lines[-1][0] if lines else 0, f"[{','.join(first + last[::-1])}]"

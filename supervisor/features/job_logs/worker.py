@@ -34,6 +34,8 @@ _STATEMENT_BYTES: Final = 256 * 1024
 _WAITING_BYTES: Final = 16 * 1024 * 1024
 _NOTE_BYTES: Final = 400  # the memory of a note without its lines
 _UNUSED_S: Final = 10.0
+# Django logs the start and the success of each task here. The job has both, so they are not worth a row for each task.
+_LOGGERS_OF_STATES: Final = ("django.tasks", "django_tasks")
 
 log = get_logger("worker")
 
@@ -74,6 +76,8 @@ class LogStore:
 
     def keep(self, run: Run, line: Mapping[str, Any]) -> None:
         """Keep a *line* that was logged for *run*. Threads may call this."""
+        if line.get("logger") in _LOGGERS_OF_STATES and line.get("level") == "info":
+            return
         runs = run.together or (run,)
         if _ended(runs):  # a task that outlives its handler may work for other jobs by now
             return
