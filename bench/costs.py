@@ -10,11 +10,10 @@ from typing import Final
 
 import psycopg
 
-from bench.tools import counted_jobs, machine
-from bench.tools.counting import BACKLOGS, CountedWorker, Producer, counting
+from bench.tools import machine
+from bench.tools.counting import BACKLOGS, CountedWorker, Producer, counting, framework_of, one_worker
 from bench.tools.ground import Ground, in_turns, opened, server_options
 from bench.tools.report import Report, Say, Table
-from bench.tools.service import BenchService
 from bench.tools.stats import Summary, readable
 
 HELP: Final = "function calls, SQL statements and round trips per job"
@@ -41,12 +40,16 @@ def run(options: argparse.Namespace, say: Say) -> Report:
     kinds = options.only.split(",")
     if unknown := [kind for kind in kinds if kind not in BACKLOGS]:
         raise SystemExit(f"unknown kinds: {', '.join(unknown)}; there are {', '.join(BACKLOGS)}")
-    with opened(options, say) as ground, ground.database("costs") as url:
-        if options.cpu:
-            figures = _processor_time(ground, url, kinds, options.jobs)
-        else:
-            with counting(url, ground.server.port) as worker:
-                figures = _counts(worker, kinds, options, say)
+    with opened(options, say) as ground:
+        figures: Figures = {}
+        for framework in dict.fromkeys(map(framework_of, kinds)):
+            its_kinds = [kind for kind in kinds if framework_of(kind) == framework]
+            with ground.database("costs") as url:
+                if options.cpu:
+                    figures |= _processor_time(ground, url, its_kinds, options.jobs)
+                else:
+                    with counting(url, ground.server.port, framework) as worker:
+                        figures |= _counts(worker, its_kinds, options, say)
         columns = list(next(iter(figures.values())))
         rows = [(name, *map(readable, found.values())) for name, found in figures.items()]
         table = Table("costs", ("per job", *columns), rows)
@@ -71,7 +74,7 @@ def _counts(worker: CountedWorker, kinds: Sequence[str], options: argparse.Names
 def _processor_time(ground: Ground, url: str, kinds: Sequence[str], size: int | None) -> Figures:
     with (
         psycopg.connect(url, autocommit=True) as conn,
-        BenchService(url, handlers=counted_jobs.__name__, processes=1) as service,
+        one_worker(url, framework_of(kinds[0])) as service,
     ):
         producer = Producer(conn, service)
 

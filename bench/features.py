@@ -24,7 +24,7 @@ from bench.peers.registry import PEERS
 from bench.tools.ground import Ground, in_turns, opened, processes_option, row, server_options, until_empty
 from bench.tools.option_rows import ROWS
 from bench.tools.report import Comparison, Report, Say, Shown, Table
-from bench.tools.service import BenchService
+from bench.tools.service import BenchService, django_environment
 from bench.tools.stage import staged
 from bench.tools.stats import Summary, readable
 from bench.tools.workload import NOTHING
@@ -149,11 +149,7 @@ def _django(ground: Ground, jobs: int, processes: int) -> float:
     """Django has no bulks, so the tasks are queued first. The clock begins when their queue is resumed."""
     producer = Installed(PEERS["django-tasks-db"], (sys.executable, "-m", "bench.peers.django_db"), "")
     with ground.database("features") as url, psycopg.connect(url, autocommit=True) as watch:
-        env = {
-            "BENCH_DJANGO": "supervisor.django",
-            "BENCH_DATABASE": url,
-            "DJANGO_SETTINGS_MODULE": "bench.peers.django_settings",
-        }
+        env = django_environment(url)
         run_command(producer, "fill", url, jobs, env=env)
         watch.execute("select supervisor.pause_queue('default')")
         with BenchService(url, env, processes=processes, handlers="supervisor.django.handlers") as service:

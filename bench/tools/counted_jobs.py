@@ -31,11 +31,12 @@ async def begin() -> None:
     threading.Thread(target=_answer, args=(door,), daemon=True).start()
     # Counting slows jobs down. On a busy machine, pacing would take them for other jobs than these short ones.
     vars(pacing).update(COMPUTING_S=math.inf, CROWDED_AFTER_S=math.inf, COLD_AFTER_S=math.inf)
-    threading.setprofile(_count)
-    sys.setprofile(_count)
+    threading.setprofile(count)
+    sys.setprofile(count)
 
 
-def _count(frame: FrameType, event: str, function: Any) -> None:
+def count(frame: FrameType, event: str, function: Any) -> None:
+    """Count a call, as the profile function of a thread."""
     if event == "call":
         _calls[frame.f_code] += 1
     elif event == "c_call":

@@ -21,19 +21,22 @@ import psycopg
 from bench.tools import counted_jobs
 from bench.tools.distance import Distance
 from bench.tools.ground import Conn, until
-from bench.tools.service import BenchService
+from bench.tools.service import BenchService, django_environment
 from supervisor import NewJob, enqueue_many, signal
 
 BACKLOGS: Final = {
     "empty": 5000, "def": 2000, "ordered": 2000, "log": 1000, "fails": 500, "transaction": 300, "step": 500,
     "five-steps": 200, "five-strict": 200, "order": 100,
+    "django": 500, "celery": 100, "celery-result": 100, "celery-late": 300,
 }  # fmt: skip
 """The kinds of job, and the size of each one's backlog."""
+FRAMEWORKS: Final = ("django", "celery")
+"""The kinds that begin with these words get a worker of their own, because a framework adds to all costs."""
 _WARM: Final = 50
 _SINGLES: Final = 15
 _KEYS: Final = 1000
 _DEADLINE_S: Final = 300.0
-_WORKERS_CONNECTIONS: Final = [f"pg-supervisor {name}" for name in ("worker", "steps", "handler", "logs")]
+_WORKERS_CONNECTIONS: Final = [f"pg-supervisor {name}" for name in ("worker", "steps", "handler", "logs", "celery")]
 _ALL_WAIT: Final = "select not exists (select from supervisor.job where lease is not null or run_at <= now())"
 
 
@@ -51,13 +54,16 @@ class Producer:
     def __init__(self, conn: Conn, service: BenchService) -> None:
         self._conn, self._service = conn, service
         self._numbers = range(0)
-        conn.execute("create table public.effect (n int)")
+        conn.execute("create table if not exists public.effect (n int)")
 
     def run(self, kind: str, jobs: int) -> None:
         """Run so many jobs of *kind*."""
         self._numbers = range(self._numbers.stop, self._numbers.stop + jobs)
         self._until("select exists (select from supervisor.waiting)")
-        enqueue_many(self._conn, [_new_job(kind, n) for n in self._numbers])
+        if framework_of(kind) == "celery":
+            _send_tasks(self._conn, kind, [[n] for n in self._numbers])
+        else:
+            enqueue_many(self._conn, [_new_job(kind, n) for n in self._numbers])
         if kind == "order":
             self._until(_ALL_WAIT)
             for n in self._numbers:
@@ -68,7 +74,34 @@ class Producer:
         until(self._conn, self._service, question, _DEADLINE_S, 0.01)
 
 
+def framework_of(kind: str) -> str:
+    """The framework that a worker needs for jobs of *kind*; empty if none."""
+    return next(filter(kind.startswith, FRAMEWORKS), "")
+
+
+def one_worker(url: str, framework: str, env: dict[str, str] | None = None) -> BenchService:
+    """A supervisor with one worker, which has the handlers of counted_jobs.py and the tasks of *framework*."""
+    handlers, more = counted_jobs.__name__, dict(env or {})
+    if framework == "django":
+        handlers += ",supervisor.django.handlers"
+        more |= django_environment(url)
+    elif framework == "celery":
+        more["SUPERVISOR_CELERY"] = "bench.tools.counted_tasks:app"
+    return BenchService(url, more, handlers=handlers, processes=1)
+
+
+def _send_tasks(conn: Conn, name: str, calls: list[list[int]]) -> None:
+    from bench.tools.counted_tasks import app
+    from supervisor.celery import commit_with
+
+    with conn.transaction(), commit_with(conn):
+        for arguments in calls:
+            app.tasks[name].apply_async(arguments)
+
+
 def _new_job(kind: str, n: int) -> NewJob:
+    if kind == "django":
+        return NewJob("bench.peers.django_task.noop", {"args": [n, ""], "kwargs": {}}, max_attempts=1)
     if kind == "ordered":
         return NewJob("costs.empty", {"n": n}, ordering_key=f"key-{n % _KEYS}")
     return NewJob(f"costs.{kind}", {"n": n})
@@ -119,16 +152,16 @@ class CountedWorker:
 
 
 @contextmanager
-def counting(url: str, port: int) -> Iterator[CountedWorker]:
+def counting(url: str, port: int, framework: str = "") -> Iterator[CountedWorker]:
     """Start a supervisor with one worker on the new, migrated database *url*, whose server listens on *port*."""
     with tempfile.TemporaryDirectory(prefix="bench-counts-") as place, psycopg.connect(url, autocommit=True) as conn:
         counts = Path(place) / "socket"
         with (
             Distance(port, 0, only=_WORKERS_CONNECTIONS) as proxy,
-            BenchService(
-                proxy.url(url), {counted_jobs.SOCKET: str(counts)}, handlers=counted_jobs.__name__, processes=1
-            ) as service,
+            one_worker(proxy.url(url), framework, {counted_jobs.SOCKET: str(counts)}) as service,
         ):
             counted_jobs.begin.enqueue(conn)
-            until(conn, service, "select exists (select from supervisor.history)", _DEADLINE_S)
+            if framework == "celery":
+                _send_tasks(conn, "celery-begin", [[]])
+            until(conn, service, "select not exists (select from supervisor.job)", _DEADLINE_S)
             yield CountedWorker(Producer(conn, service), proxy, counts)

@@ -120,3 +120,12 @@ class BenchService:
             os.killpg(self._process.pid, signal.SIGKILL)
             code = self._process.wait(10)
         return code
+
+
+def django_environment(url: str) -> dict[str, str]:
+    """The variables with which a process sets up the benches' Django project, with its tasks in the queue at *url*."""
+    return {
+        "BENCH_DJANGO": "supervisor.django",
+        "BENCH_DATABASE": url,
+        "DJANGO_SETTINGS_MODULE": "bench.peers.django_settings",
+    }
