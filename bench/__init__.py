@@ -4,19 +4,18 @@
     python -m bench drain --against pg-boss       run one; --json prints all figures, --chart FILE draws them
     python -m bench all                           run the suite and write docs/benchmarks.md (make bench-all)
 
-drain      a backlog of no-op jobs          lanes     many queues, priorities
-latency    commit to handler start          blocked   jobs in front that may not run
-enqueue    singly, in bulk, many writers    scale     1-64 workers
-pinned     under an old snapshot            idle      a service with nothing to do
-backlog    at the head of a long queue      memory    beyond shared pages, over many jobs
-history    beside a long history            lab       500 jobs, one of them slow
-steps      of durable jobs                  mixed     handlers that wait, large payloads
-paused     a backlog added under a pause    sync      plain handlers
-options    transactions, keys, steps, logs  features  keys and tasks, beside other queues
-upkeep     bursts of signals, old rows     startup   to the first enqueue and the first job
-arrivals   jobs that come steadily          workflows orders, fan-outs, conversations
+ordinary   computing, HTTP, transactions    lanes     many queues, priorities
+drain      a backlog of no-op jobs          blocked   jobs in front that may not run
+latency    commit to handler start          scale     1-64 workers
+arrivals   jobs that come steadily          idle      a service with nothing to do
+enqueue    singly, in bulk, many writers    memory    beyond shared pages, over many jobs
+options    transactions, keys, steps, logs  pinned    under an old snapshot
+features   keys and tasks, beside others    backlog   at the head of a long queue
+celery     its tasks, here and on Redis     aged      after a year in production
+workflows  orders, fan-outs, conversations  upkeep    bursts of signals, old rows
+steps      of durable jobs                  startup   to the first enqueue and the first job
 costs      calls and round trips per job
-crash, shutdown, outbox, sustained, check   suite.py  all of them; suite.toml, benchmarks.md.in: its texts
+crash, shutdown, outbox, sustained          suite.py  all of them; suite.toml, benchmarks.md.in: its texts
 
 versus.py  this tree against a commit       peers/    bare loops and other queues
 tools/     what the benches are made of: servers, handlers, probes, figures

@@ -25,7 +25,7 @@ from bench.peers.env import Installed, PeerMissing, install
 from bench.peers.registry import OTHERS, PEERS
 from bench.tools import parts, pgbench
 from bench.tools.ground import Ground, in_turns, opened, processes_option, row, server_options, until, until_empty
-from bench.tools.jobs import call, noop
+from bench.tools.jobs import noop
 from bench.tools.report import Chart, Comparison, Report, Say, Shown, Table
 from bench.tools.server import BenchServer
 from bench.tools.service import BenchService
@@ -170,7 +170,7 @@ def service_round(
         # A checkpoint after the enqueue would cause a full-page write for each page of the queue.
         watch.execute("checkpoint")
         start = _wal(watch)
-        (call if workload.wait_ms else noop).enqueue_many(conn, [{"n": n, "note": workload.note} for n in range(jobs)])
+        noop.enqueue_many(conn, [{"n": n, "note": workload.note} for n in range(jobs)])
         last = row(conn, "select max(id) from supervisor.job")[0]
         before, written = cpu_by_process(ground.server, service), _wal(watch)
         began = time.monotonic()

@@ -41,6 +41,8 @@ _SERVE: Final = "--serve"
 _JOBS: Final = {"drain": 50_000, "latency": 150, "enqueue": 2_000, "steps": 2_000}
 _WHOLE: Final = {
     "options": "--rounds 1 --no-trips",
+    "workflows": "--rounds 1 --orders 1000 --flow order",
+    "features": "--rounds 1 --rows django",
     "pinned": "",
     "crash": "--kills 10",
     "idle": "--waiting 0",
@@ -197,6 +199,10 @@ def _whole(bench: str, jobs: int, processes: int) -> dict[str, float]:
     found = module.run(parser.parse_args(_WHOLE[bench].split()), lambda _: None).figures
     if bench == "options":
         return {f"{row}/s": rounds[0]["rate"] for row, rounds in found["by_delay_ms"]["0"]["rounds"].items()}
+    if bench == "workflows":
+        return {f"{row['flow']}s/s": row["rate"]["median"] for row in found["rows"]}
+    if bench == "features":
+        return {"Django tasks/s": found["jobs_per_s"]["django"]["service"]["median"]}
     if bench == "pinned":
         return {"jobs/s": found["looks"][-1]["rate"], "claim p50 ms": found["looks"][-1]["p50_ms"]}
     if bench == "crash":

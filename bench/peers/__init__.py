@@ -4,7 +4,8 @@
     crew.py      a peer's processes, seen from here    shell.py  what all Python programs of peers share
     bare.py      claim + delete by asyncpg, LISTEN     shell.mjs the same for Node
     plain.py     inserts into a table without trigger  own.py    the service's own producer
-    pgqueuer.py, procrastinate.py, oban.py, graphile.mjs, pgboss.mjs
+    pgqueuer.py, procrastinate.py, oban.py, awa.py, graphile.mjs, pgboss.mjs, bullmq.mjs
+    ordinary/                    the programs of the bench `ordinary`, which has commands of its own
     dbos.py, absurd.py           jobs of many steps, for the bench `steps`
     flows.py, dbos_flows.py      workflows that wait, for the bench `workflows`
     django_db.py                 django-tasks-db, for the bench `features`; django_*.py: its project

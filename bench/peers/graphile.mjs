@@ -1,7 +1,6 @@
 // graphile-worker: batches by its local queue and batched completion, as its page on performance says.
 
-import { setTimeout as sleep } from 'node:timers/promises'
-import { FEATURE, KEYS, NOTE, WAIT_MS, key, main, peer } from './shell.mjs'
+import { FEATURE, KEYS, NOTE, key, main, peer } from './shell.mjs'
 
 const { makeWorkerUtils, run, Logger } = peer('graphile-worker')
 const quiet = new Logger(() => () => {})
@@ -34,7 +33,7 @@ main({
       connectionString: url,
       logger: quiet,
       noHandleSignals: true,
-      taskList: { noop: async ({ n }) => { clock.seen(n); if (WAIT_MS) await sleep(WAIT_MS) } },
+      taskList: { noop: async ({ n }) => { clock.seen(n) } },
       preset: { worker: { concurrentJobs: concurrency, maxPoolSize: 10, ...(clock.latency ? {} : tuning) } }
     }
     if (clock.latency) {

@@ -1,6 +1,5 @@
 """pgqueuer, on asyncpg. Its limits belong to entrypoints, so each key of a limit is an entrypoint."""
 
-import asyncio
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -11,7 +10,7 @@ from pgqueuer import PgQueuer
 from pgqueuer.db import AsyncpgDriver
 from pgqueuer.queries import Queries
 
-from bench.peers.shell import FEATURE, KEYS, LIMIT, NOTE, WAIT_S, Clock, Producer, key, main
+from bench.peers.shell import FEATURE, KEYS, LIMIT, NOTE, Clock, Producer, key, main
 
 
 class _Producer:
@@ -50,8 +49,6 @@ class Pgqueuer:
 
         async def noop(job: Any) -> None:
             clock.seen(json.loads(job.payload)["n"])
-            if WAIT_S:
-                await asyncio.sleep(WAIT_S)
 
         for name in map(key, range(KEYS)) if LIMIT else ["noop"]:
             queuer.entrypoint(name, concurrency_limit=LIMIT)(noop)

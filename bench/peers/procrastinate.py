@@ -1,13 +1,12 @@
 """procrastinate, on psycopg; finished jobs are deleted."""
 
-import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from typing import Any
 
 from procrastinate import App, PsycopgConnector
 
-from bench.peers.shell import FEATURE, NOTE, WAIT_S, Clock, Producer, key, main
+from bench.peers.shell import FEATURE, NOTE, Clock, Producer, key, main
 
 
 def _app(url: str, clock: Clock | None = None) -> tuple[Any, Any]:
@@ -16,8 +15,6 @@ def _app(url: str, clock: Clock | None = None) -> tuple[Any, Any]:
     async def noop(n: int, note: str) -> None:
         if clock is not None:
             clock.seen(n)
-        if WAIT_S:
-            await asyncio.sleep(WAIT_S)
 
     return app, app.task(name="noop")(noop)
 

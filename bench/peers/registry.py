@@ -20,6 +20,7 @@ class Peer:
         bulk: The maximum number of jobs in one bulk call.
         durable: Its jobs have steps; only the bench `steps` runs it.
         django: It runs Django's tasks; only the bench `features` runs it.
+        redis: Its broker is Redis; only the bench `ordinary` runs it.
     """
 
     name: str
@@ -33,6 +34,7 @@ class Peer:
     bulk: int = 10_000
     durable: bool = False
     django: bool = False
+    redis: bool = False
 
 
 _ALL: Final = (
@@ -49,7 +51,7 @@ _ALL: Final = (
     ),
     Peer(
         "pgqueuer", "python", "pgqueuer", "select count(*) from pgqueuer",
-        ("pgqueuer", "asyncpg", "uvloop"), concurrency=200,
+        ("pgqueuer", "asyncpg", "psycopg[binary]", "uvloop"), concurrency=200,
     ),
     Peer(
         "procrastinate", "python", "procrastinate",
@@ -60,6 +62,16 @@ _ALL: Final = (
         "oban", "python", "oban", "select count(*) from oban_jobs where state in ('available', 'executing')",
         ("oban", "psycopg[binary]", "uvloop"), least=(3, 12), concurrency=50,
     ),
+    Peer(
+        "awa", "python", "awa", "select count(*) from awa.jobs where state in ('available', 'running')",
+        ("awa-pg", "uvloop"), concurrency=200,
+    ),
+    Peer(
+        "bullmq", "node", "bullmq.mjs", "select count(*) from bullmq.job where state in ('waiting', 'active')",
+        ("bullmq", "pg"), concurrency=50,
+    ),
+    Peer("celery", "python", "celery", packages=("celery", "redis", "packaging", "psycopg[binary]"), redis=True),
+    Peer("dramatiq", "python", "dramatiq", packages=("dramatiq", "redis", "psycopg[binary]"), redis=True),
     Peer(
         "dbos", "python", "dbos",
         "select count(*) from dbos.workflow_status where status in ('ENQUEUED', 'PENDING')",
@@ -78,5 +90,7 @@ _ALL: Final = (
 )  # fmt: skip
 
 PEERS: Final[Mapping[str, Peer]] = MappingProxyType({peer.name: peer for peer in _ALL})
-OTHERS: Final = tuple(peer.name for peer in _ALL if peer.kind != "here" and not peer.durable and not peer.django)
+OTHERS: Final = tuple(
+    peer.name for peer in _ALL if peer.kind != "here" and not (peer.durable or peer.django or peer.redis)
+)
 DURABLE: Final = tuple(peer.name for peer in _ALL if peer.durable)

@@ -5,7 +5,6 @@ import { createInterface } from 'node:readline'
 import { setTimeout as sleep } from 'node:timers/promises'
 
 export const NOTE = process.env.BENCH_NOTE // all are set by bench/tools/workload.py
-export const WAIT_MS = Number(process.env.BENCH_WAIT_MS)
 export const FEATURE = process.env.BENCH_FEATURE
 export const LIMIT = Number(process.env.BENCH_LIMIT)
 export const KEYS = Number(process.env.BENCH_KEYS)

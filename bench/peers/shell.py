@@ -15,7 +15,6 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from typing import Any, Protocol
 
 NOTE = os.environ.get("BENCH_NOTE", "")  # all are set by bench/tools/workload.py
-WAIT_S = float(os.environ.get("BENCH_WAIT_MS", "0")) / 1000
 FEATURE = os.environ.get("BENCH_FEATURE", "")
 KEYS = int(os.environ.get("BENCH_KEYS", "1"))
 LIMIT = int(os.environ.get("BENCH_LIMIT", "0"))

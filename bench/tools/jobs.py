@@ -7,7 +7,7 @@ import socket
 import time
 from datetime import UTC, datetime
 
-from bench.peers.shell import LONG_S, LONG_STEPS, MARKS, STEPS, WAIT_S
+from bench.peers.shell import LONG_S, LONG_STEPS, MARKS, STEPS
 from bench.tools.workload import EFFECT
 from supervisor import Job, handler
 
@@ -25,14 +25,6 @@ async def noop(n: int, note: str) -> None:
 async def mark(n: int, note: str) -> None:
     """Send the start time to the bench in a datagram."""
     _report(f"{n} {time.monotonic_ns()}")
-    if WAIT_S:
-        await asyncio.sleep(WAIT_S)
-
-
-@handler("bench.call")
-async def call(n: int, note: str) -> None:
-    """Wait, as for the answer of another service."""
-    await asyncio.sleep(WAIT_S)
 
 
 @handler("bench.account")
@@ -122,17 +114,3 @@ async def woken(job: Job, n: int, until: float | None) -> None:
 async def hold(seconds: float) -> None:
     """Run for a while."""
     await asyncio.sleep(seconds)
-
-
-@handler("bench.burn")
-def burn(cpu_s: float) -> None:
-    """Use *cpu_s* seconds of processor time in a plain function."""
-    until = time.thread_time() + cpu_s
-    while time.thread_time() < until:
-        pass
-
-
-@handler("bench.burn_on_loop")
-async def burn_on_loop(cpu_s: float) -> None:
-    """Do what `burn` does, without a thread."""
-    burn.fn(cpu_s)

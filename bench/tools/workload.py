@@ -1,13 +1,12 @@
-"""The payload of a bench's jobs and the wait of their handlers. Processes read both from their environment."""
+"""The payload of a bench's jobs, and the feature that they use. Processes read both from their environment."""
 
-import random
 from dataclasses import dataclass
 from typing import Final
 
 
 @dataclass(frozen=True, slots=True)
 class Workload:
-    """The text in each payload, and the milliseconds for which each handler waits.
+    """The text in each payload.
 
     Attributes:
         feature: What the jobs of a peer use: order, limit or unique. Empty: nothing.
@@ -15,7 +14,6 @@ class Workload:
     """
 
     note: str
-    wait_ms: float
     feature: str = ""
     keys: int = 1
     limit: int = 0
@@ -25,16 +23,13 @@ class Workload:
         """The variables that peers/shell.py and peers/shell.mjs read."""
         return {
             "BENCH_NOTE": self.note,
-            "BENCH_WAIT_MS": str(self.wait_ms),
             "BENCH_FEATURE": self.feature,
             "BENCH_KEYS": str(self.keys),
             "BENCH_LIMIT": str(self.limit),
         }
 
 
-NOTHING: Final = Workload("x" * 100, 0)
-CALLS: Final = Workload(random.Random(0).randbytes(1_000).hex(), 5)
-"""Like calls of another service. The server cannot compress this text."""
+NOTHING: Final = Workload("x" * 100)
 
 EFFECTS: Final = "create table effect (n bigint not null)"
 EFFECT: Final = "insert into effect (n) values (%s)"

@@ -24,6 +24,10 @@ ROOT = Path(__file__).parents[2]
 
 # The bench, its size, and what it promises to show.
 SMALL: dict[str, tuple[str, set[str] | None]] = {
+    "ordinary": (
+        "--loads compute,mix --delay-ms 1 --scale 0.05 --rounds 1 --processes 1",
+        {"ordinary-compute-1-urgent"},
+    ),
     "options": (
         "--jobs 40 --rounds 1 --processes 1 --no-trips",
         {f"options-{name}" for name, row in ROWS.items() if row.least},
@@ -40,49 +44,42 @@ SMALL: dict[str, tuple[str, set[str] | None]] = {
     ),
     "pinned": ("--jobs 3000 --probes 20 --processes 1", {"pinned-ratio", "pinned-rate", "pinned-p99"}),
     "backlog": ("--backlog 3000,4000 --jobs 1000 --rounds 1 --processes 1", {"backlog-3000", "backlog-4000"}),
-    "history": ("--rows 3000 --jobs 1000 --rounds 1 --processes 1", {"history"}),
-    "check": ("--jobs 50 --rounds 1", {"check"}),
     "aged": (
         "--scale 0.0001 --days 3 --jobs 10 --rounds 1",
         {"aged-work", "aged-look", "aged-search", "aged-locks", "aged-gather"},
     ),
-    "tags": ("--rows 3000 --rounds 1", {"tags"}),
     "lanes": ("--queues 1,5 --priorities 3 --jobs 1000 --rounds 1 --processes 1", {"lanes"}),
     "scale": ("--workers 1,2 --jobs 1000 --rounds 1", {"scale"}),
-    "mixed": ("--jobs 200 --singles 10 --rounds 1 --processes 1", set()),
     "blocked": ("--blocked 300 --claims 20 --rounds 1", None),
     "upkeep": (
         "--jobs 200 --rows 1000 --waiters 100 --tables result --processes 1",
         {"upkeep-gates", "upkeep-retention"},
     ),
-    "paused": ("--jobs 1000 --rounds 1 --seconds 0.1 --processes 1", {"paused"}),
     "idle": ("--seconds 2 --settle 1 --waiting 20 --processes 1", {"idle-queries", "idle-cpu", "idle-connections"}),
     "sustained": (
         "--minutes 0.05 --partitions 2 --processes 1",
         {"sustained-rate", "sustained-hot", "sustained-growth", "sustained-vacuum", "sustained-pause"},
     ),
     "memory": ("--jobs 400 --steps 2 --processes 1", {"memory", "memory-growth"}),
-    "lab": ("--rounds 1 --processes 2", {"lab"}),
     "steps": ("--jobs 20 --rounds 1 --kills 1 --waits 1 --processes 2 --against none", {"steps-kill", "steps-wake"}),
-    "sync": ("--jobs 200 --rounds 1 --processes 1 --concurrency 2", {"sync"}),
+    "isolated": ("--jobs 5 --rounds 1 --processes 1 --alone", set()),
     "shutdown": ("--rounds 1 --processes 1", {"shutdown"}),
 }
 # At the default size, these options replace those above.
 SMALLER = {
     "idle": "--seconds 0.5 --settle 0.2",
-    "lab": "--processes 1",
     "pinned": "--jobs 1500",
 }
 # These benches run flat out for a fixed time. They mostly wait if each commit takes so many microseconds.
 COMMIT_DELAY_US = {"enqueue": 3_000, "sustained": 10_000}
 # Sizes that no option sets.
 SMALL_CONSTANTS = {
-    **{f"bench.{name}.BEYOND": 100 for name in ("backlog", "history", "lanes", "pinned")},
+    "bench.isolated._PICKUPS": 2,
+    **{f"bench.{name}.BEYOND": 100 for name in ("backlog", "lanes", "pinned")},
     "bench.tools.calls._ROUNDS": 1,
     "bench.tools.calls._WARM": 5,
     "bench.tools.care._OLD_ROWS": 500,
     "bench.tools.job_cost._WARM_JOBS": 100,
-    "bench.lab._WARM": 100,
     "bench.pinned._TIMES": 2,
     "bench.sustained._ADDED": 1_000,
     "bench.sustained._QUEUED": 3_000,
@@ -187,27 +184,27 @@ def test_the_suite_makes_the_page_of_what_it_measured(
     page, readme = place / "page.md", place / "README.md"
     kept, idle = "* [Crash](docs/benchmarks.md#crash): kept\n", "* [Idle](docs/benchmarks.md#idle): "
     readme.write_text(f"before\n{BEGIN}\n{kept}{idle}old\n  old figures\n{END}\nafter\n")
-    page.write_text("# Benchmarks\n\n## drain\n\n| kept |\n\nkept\n\n## lab\n\nold figures\n")
+    page.write_text("# Benchmarks\n\n## drain\n\n| kept |\n\nkept\n\n## shutdown\n\nold figures\n")
     files = ("--out", page, "--readme", readme, "--figures", place / "figures.json")
-    said = bench("all", "--small", "--only", "lab,shutdown,idle", "--peers", "none", *files)
+    said = bench("all", "--small", "--only", "backlog,shutdown,idle", "--peers", "none", *files)
     text = page.read_text()
     assert list(place.glob("bench-*")) == [], "the files of its servers and services are gone"
     assert "{{" not in text
-    assert "| the longest job |" in text
-    assert "| lab of 500 jobs, one sleeps 900 ms: median" in said, "targets are printed"
+    assert "(page/backlog.svg)" in text
+    assert re.search(r"\| target +\| +wanted", said), "targets are printed"
     assert "| target " not in text
     assert "**What limits performance.** The parent process polls" in text
     assert re.search(r"Measured at commit ([0-9a-f]{7,}|unknown)", " ".join(text.split()))
     assert "## shutdown" in text
-    assert "## drain\n\n| kept |\n\nkept\n\n## idle" in text, "what was not measured again stays"
+    assert "## drain\n\n| kept |\n\nkept\n\n## backlog" in text, "what was not measured again stays"
     assert "old figures" not in text
     found = json.loads((place / "figures.json").read_text())
-    assert found["figures"].keys() == {"lab", "shutdown", "idle"}
+    assert found["figures"].keys() == {"backlog", "shutdown", "idle"}
     assert found["failed"] == {}
     short = readme.read_text()
     assert short.startswith(f"before\n{BEGIN}\n{kept}{idle}1 workers use ")
     assert short.endswith(f"% of a core.\n{END}\nafter\n")
-    assert short.count("* [") == 2, "lab and shutdown are on the page alone"
+    assert short.count("* [") == 2, "backlog and shutdown are on the page alone"
     assert "old figures" not in short
     assert "cores shared" not in short
 

@@ -1,0 +1,258 @@
+"""Ordinary workloads: computing, waiting for HTTP, transactions, and a mix of them, beside other Python queues.
+
+The supervisor has one configuration for all of them. Each other queue is set up for the workload: one job at a time on
+each core for computing, and as many slots as the supervisor has for the others. The clock runs from the call that
+enqueues the backlog to the end of its last job. Meanwhile, some workloads get an urgent job every 100 ms.
+
+Elsewhere: the jobs, and the program of each queue (peers/ordinary/).
+"""
+
+import argparse
+import itertools
+import json
+import os
+import random
+import signal
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import psycopg
+
+from bench.drain import against, peers
+from bench.peers.env import ROOT
+from bench.tools.distance import Distance
+from bench.tools.ground import Ground, in_turns, opened, processes_option, row, server_options
+from bench.tools.redis_server import redis_server
+from bench.tools.report import Comparison, Report, Say, Shown, Table
+from bench.tools.service import BenchService
+from bench.tools.slow_server import slow_server
+from bench.tools.stats import Summary, readable
+from bench.tools.workload import EFFECTS
+
+HELP: Final = "computing, HTTP calls, transactions and a mix, against Celery, Dramatiq, procrastinate and pgqueuer"
+OURS: Final = "pg-supervisor"
+_OTHERS: Final = ("celery", "dramatiq", "procrastinate", "pgqueuer")
+_ON_REDIS: Final = ("celery", "dramatiq")
+_SLOTS: Final = 20
+_MS: Final = {"compute": 200, "http": 100, "transaction": 100}
+_URGENT_EVERY_S: Final = 0.1
+_URGENT_WITHIN_MS: Final = 250
+_DEADLINE_S: Final = 180.0
+
+
+class Load(NamedTuple):
+    """A workload: its jobs of each kind per core, the slots per core of other queues, and the ratio to reach."""
+
+    title: str
+    jobs: dict[str, int]
+    slots: int = _SLOTS
+    has_urgent: bool = False
+    target: float = 0.95
+
+
+LOADS: Final = {
+    "compute": Load("Jobs that compute for 200 ms", {"compute": 10}, slots=1, has_urgent=True),
+    "http": Load("Jobs that wait 100 ms for HTTP", {"http": 400}),
+    "transaction": Load("Jobs with a transaction of 100 ms", {"transaction": 400}),
+    "mix": Load("A mix of these jobs", {"compute": 5, "http": 150, "transaction": 150}, has_urgent=True, target=1.3),
+}
+
+
+class Result(NamedTuple):
+    """Jobs per second, and the median time from the enqueue of an urgent job to its end."""
+
+    rate: float
+    urgent_ms: float | None
+
+
+def arguments(parser: argparse.ArgumentParser) -> None:
+    """The options of this bench."""
+    parser.add_argument("--loads", default=",".join(LOADS), metavar="NAME,...", help="default: %(default)s")
+    parser.add_argument("--delay-ms", default="0,1", metavar="MS,...", help="to the servers (default: %(default)s)")
+    parser.add_argument("--scale", type=float, default=1, help="multiplies the number of jobs (default: %(default)s)")
+    parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds of each (default: %(default)s)")
+    processes_option(parser)
+    against(parser, _OTHERS)
+    server_options(parser)
+
+
+def run(options: argparse.Namespace, say: Say) -> Report:
+    """Measure all queues in turns, workload by workload."""
+    if unknown := [name for name in options.loads.split(",") if name not in LOADS]:
+        raise SystemExit(f"unknown workloads: {', '.join(unknown)}; there are {', '.join(LOADS)}")
+    others = {name: one for name, one in peers(options, say).items() if name in _OTHERS}
+    pythons = {OURS: sys.executable} | {name: one.command[0] for name, one in others.items()}
+    with opened(options, say) as ground, slow_server() as port:
+
+        def one(load: Load, delay_ms: float, who: str, _: int) -> Result:
+            with _started(ground, who, pythons[who], load, delay_ms, options.processes, port) as queue:
+                return queue.measure(load, options.processes * options.scale)
+
+        found = {
+            (name, delay_ms): in_turns(list(pythons), options.rounds, partial(one, LOADS[name], delay_ms))
+            for delay_ms in map(float, options.delay_ms.split(","))
+            for name in options.loads.split(",")
+        }
+        return _report(ground, found, {name: one.version for name, one in others.items()}, say)
+
+
+class _Queue:
+    """A queue whose workers are running: *producer* enqueues its jobs, and they note their ends in *notes*."""
+
+    def __init__(self, producer: subprocess.Popen[str], notes: Path, url: str, log: Path) -> None:
+        self._producer, self._notes, self._url, self._log = producer, notes, url, log
+        self._numbers = itertools.count()
+        self.workers: subprocess.Popen[str] | None = None
+
+    def answer(self) -> None:
+        """Wait for the producer's next line."""
+        assert self._producer.stdout is not None
+        if not self._producer.stdout.readline():
+            raise RuntimeError(f"the producer has ended: {self._log.read_text()[-1500:]}")
+
+    def warm_up(self, processes: int) -> None:
+        """Run jobs until so many processes have taken one."""
+        deadline = time.monotonic() + _DEADLINE_S
+        while len({pid for pid, _ in self._ends().values()}) < processes:
+            if time.monotonic() > deadline:
+                raise RuntimeError(f"fewer than {processes} workers run jobs: {self._log.read_text()[-1500:]}")
+            self._wait(self._add([("compute", 5)] * 4 * processes + [("http", 20)] * _SLOTS))
+
+    def measure(self, load: Load, factor: float) -> Result:
+        """Run *factor* times the jobs of *load*, and check that each transaction has committed once."""
+        jobs = [(kind, _MS[kind]) for kind, count in load.jobs.items() for _ in range(max(1, round(count * factor)))]
+        random.Random(1).shuffle(jobs)
+        began = time.monotonic()
+        numbers, sent = self._add(jobs), {}
+        while load.has_urgent and not (sent and numbers <= self._ends().keys()):
+            if time.monotonic() > began + _DEADLINE_S:
+                break
+            time.sleep(_URGENT_EVERY_S)
+            now = time.monotonic()
+            sent |= dict.fromkeys(self._add([("urgent", 0)]), now)
+        ends = self._wait(numbers | sent.keys())
+        with psycopg.connect(self._url) as conn:
+            written = row(conn, "select count(*) from effect")[0]
+        if written != (expected := sum(kind == "transaction" for kind, _ in jobs)):
+            raise RuntimeError(f"{written} transactions have committed instead of {expected}")
+        urgent_ms = 1000 * statistics.median(ends[n][1] - at for n, at in sent.items()) if sent else None
+        return Result(len(jobs) / (max(ends[n][1] for n in numbers) - began), urgent_ms)
+
+    def _add(self, jobs: list[tuple[str, int]]) -> set[int]:
+        assert self._producer.stdin is not None
+        numbered = [(kind, next(self._numbers), ms) for kind, ms in jobs]
+        print(json.dumps(numbered), file=self._producer.stdin, flush=True)
+        self.answer()
+        return {n for _, n, _ in numbered}
+
+    def _ends(self) -> dict[int, tuple[int, float]]:
+        """The process and the time of each job that has finished. The last line may be incomplete."""
+        lines = (line.split() for line in self._notes.read_text().split("\n")[:-1])
+        return {int(n): (int(pid), float(at)) for n, pid, at in lines}
+
+    def _wait(self, numbers: set[int]) -> dict[int, tuple[int, float]]:
+        deadline = time.monotonic() + _DEADLINE_S
+        while not numbers <= (ends := self._ends()).keys():
+            if time.monotonic() > deadline or (self.workers is not None and self.workers.poll() is not None):
+                raise RuntimeError(f"{len(numbers - ends.keys())} jobs did not end: {self._log.read_text()[-1500:]}")
+            time.sleep(0.1)
+        return ends
+
+
+@contextmanager
+def _started(
+    ground: Ground, who: str, python: str, load: Load, delay_ms: float, cores: int, http_port: int
+) -> Iterator[_Queue]:
+    """The queue *who*, with warm workers. Its broker is as far away as the database."""
+    with ExitStack() as stack:
+
+        def distant(url: str, port: int) -> str:
+            return stack.enter_context(Distance(port, delay_ms)).url(url) if delay_ms else url
+
+        direct = stack.enter_context(ground.database("ordinary", schema=who == OURS))
+        with psycopg.connect(direct) as conn:
+            conn.execute(EFFECTS)
+        broker = url = distant(direct, ground.server.port)
+        if who in _ON_REDIS:
+            port = stack.enter_context(redis_server())
+            broker = distant(f"redis://127.0.0.1:{port}/0", port)
+        place = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="bench-ordinary-")))
+        (place / "notes").touch()
+        env = {
+            "BENCH_BROKER": broker, "BENCH_DATABASE": url, "BENCH_CORES": str(cores),
+            "BENCH_HTTP_PORT": str(http_port), "BENCH_NOTES": str(place / "notes"),
+        }  # fmt: skip
+        module = f"bench.peers.ordinary.{'own' if who == OURS else who}"
+        producer = stack.enter_context(_program([python, "-m", module, "produce"], env, place / "log"))
+        queue = _Queue(producer, place / "notes", direct, place / "log")
+        queue.answer()
+        if who == OURS:
+            settings = {"processes": cores, "concurrency": _SLOTS, "pool_size": "auto"}
+            stack.enter_context(BenchService(url, env, handlers=module, **settings))
+        else:
+            words = [python, "-m", module, "work", str(load.slots)]
+            queue.workers = stack.enter_context(_program(words, env, place / "log"))
+        queue.warm_up(cores)
+        yield queue
+
+
+@contextmanager
+def _program(words: list[str], env: dict[str, str], log: Path) -> Iterator[subprocess.Popen[str]]:
+    """Run a program during the block. Then kill it, with the processes that it has started."""
+    with (
+        log.open("a") as errors,
+        subprocess.Popen(
+            words, cwd=ROOT, env=os.environ | env, stdin=subprocess.PIPE, text=True, start_new_session=True,
+            stdout=subprocess.PIPE if words[-1] == "produce" else errors, stderr=errors,
+        ) as process,
+    ):  # fmt: skip
+        try:
+            yield process
+        finally:
+            with suppress(ProcessLookupError):
+                os.killpg(process.pid, signal.SIGKILL)
+
+
+def _report(
+    ground: Ground, found: dict[tuple[str, float], dict[str, list[Result]]], versions: dict[str, str], say: Say
+) -> Report:
+    rows, shown, comparisons, ratios = [], [], [], {}
+    for (name, delay_ms), by_queue in found.items():
+        load, key = LOADS[name], f"ordinary-{name}-{delay_ms:g}"
+        title = load.title + (f", {delay_ms:g} ms away" if delay_ms else "")
+        rates = {who: [one.rate for one in results] for who, results in by_queue.items()}
+        for who, results in by_queue.items():
+            rate = Summary.of(rates[who])
+            urgent = [one.urgent_ms for one in results if one.urgent_ms is not None]
+            waited = f"{statistics.median(urgent):.0f}" if urgent else "-"
+            spread = f"{readable(rate.low)}-{readable(rate.high)}"
+            queue = f"{who} {versions.get(who, '')}".strip()
+            rows.append((title if who == OURS else "", queue, readable(rate.median), spread, waited))
+            if who == OURS and name == "compute":
+                reached = statistics.median(urgent) <= _URGENT_WITHIN_MS
+                what = f"an urgent job among: {title}"
+                shown.append(Shown(f"{key}-urgent", what, f"<= {_URGENT_WITHIN_MS} ms", f"{waited} ms", reached))
+        if others := {who: each for who, each in rates.items() if who != OURS}:
+            compared = Comparison.of_rates(title, rates[OURS], others)
+            shown.append(Shown.at_least(key, title, load.target, compared.other, compared.speed))
+            comparisons += [] if delay_ms else [compared]
+            ratios[title] = compared.speed.median
+    table = Table("ordinary", ("workload", "queue", "jobs/s", "spread", "urgent job, ms"), rows)
+    say(table.markdown())
+    line = "no other queue was run"
+    if ratios:
+        line = f"{min(ratios.values()):.2f} to {max(ratios.values()):.2f} x the rate of the fastest other queue"
+    figures = {
+        f"{name}, {delay_ms:g} ms": {who: [one._asdict() for one in results] for who, results in by_queue.items()}
+        for (name, delay_ms), by_queue in found.items()
+    }
+    facts = {**ground.facts(), "rounds": figures, "versions": versions}
+    return Report(f"ordinary: {line} ({ground.where()})", facts, [table], shown=shown, comparisons=comparisons)
