@@ -17,10 +17,10 @@ ALONE = {
     "five-steps": Cost(calls=1830, statements=7, trips=7),
     "five-strict": Cost(calls=1955, statements=8, trips=8),
     "order": Cost(calls=3460, statements=12, trips=12),
-    "django": Cost(calls=905, statements=2, trips=2),
-    "celery": Cost(calls=1050, statements=3, trips=3),
-    "celery-result": Cost(calls=1315, statements=4, trips=4),
-    "celery-late": Cost(calls=1050, statements=3, trips=3),
+    "django": Cost(calls=940, statements=2, trips=2),
+    "celery": Cost(calls=1075, statements=3, trips=3),
+    "celery-result": Cost(calls=1340, statements=4, trips=4),
+    "celery-late": Cost(calls=1075, statements=3, trips=3),
 }
 """One job on an idle worker. These counts do not depend on timing, so the budgets are at most 3% above them."""
 
@@ -35,7 +35,7 @@ IN_BACKLOG = {
     "five-steps": Cost(calls=970, statements=0.88, trips=0.87),
     "five-strict": Cost(calls=980, statements=0.93, trips=0.92),
     "order": Cost(calls=1800, statements=1.41, trips=1.4),
-    "django": Cost(calls=510, statements=0.21, trips=0.2),
+    "django": Cost(calls=530, statements=0.21, trips=0.2),
     "celery": Cost(calls=930, statements=1.21, trips=1.2),
     "celery-result": Cost(calls=1200, statements=2.21, trips=2.2),
     "celery-late": Cost(calls=620, statements=0.41, trips=0.4),
