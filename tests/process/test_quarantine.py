@@ -34,6 +34,15 @@ def test_a_kind_that_has_cost_one_worker_costs_healthy_jobs_nothing_more(db, ser
     assert one.stop() == exit_codes.OK
 
 
+def test_a_kind_whose_jobs_never_run_again_after_a_crash_is_quarantined_too(db, service, tmp_path):
+    one = start(service)
+    wait_started(db, enqueue(db, "a.healthy", {"file": str(tmp_path / "end")}))
+
+    wait_status(db, enqueue(db, "a.fragile", {"how": "crash"}, max_crashes=0), "dead")
+
+    assert one.wait_event("kind.quarantined", DEADLINE_S)["kind"] == "a.fragile"
+
+
 def test_quarantined_jobs_share_processes_and_use_the_slots_of_the_regular_worker(db, service, tmp_path):
     one = start(service, concurrency=5)
     quarantine(db, one)

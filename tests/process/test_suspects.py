@@ -76,6 +76,17 @@ def test_long_suspects_run_side_by_side_and_leave_a_slot_free(db, service, tmp_p
     assert db.rows("select id from supervisor.history where attempts <> 1 or crashes <> 0") == []
 
 
+def test_the_cause_is_found_although_older_suspects_are_long(db, service, tmp_path: Path):
+    long = enqueue(db, "t.wait", {"file": str(tmp_path / "end")}, count=3)
+    service(processes=1, extra_workers=1)
+    wait_started(db, long)
+
+    wait_status(db, enqueue(db, "t.segv_read_sync", max_crashes=1), "dead")
+
+    (tmp_path / "end").touch()
+    wait_status(db, long, "done")
+
+
 def test_a_suspect_that_waits_is_left_alone_by_a_stop(db, service, tmp_path: Path):
     """Without extra workers, it waits for the worker to become empty."""
     end = tmp_path / "end"

@@ -103,7 +103,7 @@ def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
             text = f"Supervisor {one['name']} finds jobs by polling: notifications do not reach it."
             yield {"level": "warn", "text": text, "path": "/health"}
     for kind, cause in sorted({kind: cause for one in living for kind, cause in one["quarantined"].items()}.items()):
-        did = "crashed a worker" if cause == "crash" else "ignored its timeout, so a worker was killed"
+        did = "was charged with a worker's crash" if cause == "crash" else "ignored its timeout, so a worker was killed"
         text = f"Kind {kind} is in quarantine: one of its jobs {did}. Its jobs now run apart from other kinds."
         yield {"level": "warn", "text": text, "path": f"/jobs?{urlencode({'kind': kind})}"}
     for one in data["stuck"][:_STUCK_SHOWN]:

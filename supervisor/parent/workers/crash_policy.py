@@ -17,6 +17,9 @@ If the worker's own code failed, a job may or may not have caused it, so all run
 charged only if the worker's code fails again while it runs alone. Without that charge, a handler that breaks the
 worker's code would be retried forever.
 
+Suspects become due a millisecond apart, the latest start first. That job is the likeliest cause, and the jobs that have
+run longest are the likeliest to keep the others waiting.
+
 If another job caused the kill, the reason of the interruption is "killed". The database then makes a job with
 `max_attempts=1, max_crashes=0` dead instead of repeating it.
 
@@ -33,6 +36,7 @@ jobs of a lost machine, which leaves no scoreboard (functions/070_sweep.sql).
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from typing import Final
 
 from supervisor.model.claims import Settlement
 from supervisor.model.outcome import CANCELLED_PREFIX, MAX_ERROR_BYTES, RECYCLED, TIMEOUT_PREFIX, Outcome
@@ -40,6 +44,8 @@ from supervisor.model.transitions import JobEvent
 from supervisor.parent.workers.exit_reasons import OVER_LIMIT
 from supervisor.runtime.tracebacks import shorten_traceback
 from supervisor.wire.scoreboard import Phase, ScoreboardEntry, ScoreboardSnapshot
+
+_TURN_S: Final = 0.001
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,8 +106,11 @@ def _outcome(entry: ScoreboardEntry, started: list[ScoreboardEntry], death: Deat
         delay = 0.0 if entry.progressed else None
         return Outcome(JobEvent.CRASHED, f"its worker died while running it: {death.why}{trace}", delay, "crash")
     others = ", ".join(str(other.job_id) for other in started if other.job_id != entry.job_id)[:200]
-    event, reason = (JobEvent.INTERRUPTED, "progress") if entry.progressed else (JobEvent.SUSPECT, "suspect")
-    return Outcome(event, f"its worker died while running it and jobs {others}: {death.why}", None, reason)
+    error = f"its worker died while running it and jobs {others}: {death.why}"
+    if entry.progressed:
+        return Outcome(JobEvent.INTERRUPTED, error, None, "progress")
+    turn = sum(other.started_ns > entry.started_ns for other in started)
+    return Outcome(JobEvent.SUSPECT, error, turn * _TURN_S, "suspect")
 
 
 def uncounted(

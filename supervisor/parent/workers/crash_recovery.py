@@ -51,6 +51,7 @@ class CrashRecovery:
     Args:
         on_due: Called with the seconds until a recovered job is due again.
         on_suspects: Called with the seconds until a suspect is due again.
+        on_culprit: Called with the worker, the kind and "crash" for each job that a crash has made dead.
         on_recovered: Called when a dead worker's session is closed. A claim that was in flight when it died has
             leased jobs that are on no scoreboard, and only a sweep finds them.
     """
@@ -63,6 +64,7 @@ class CrashRecovery:
         metrics_dir: Path,
         on_due: Callable[[float], None],
         on_suspects: Callable[[float], None],
+        on_culprit: Callable[[WorkerProcess, str, str], None],
         on_recovered: Callable[[], None],
     ) -> None:
         self._link = link
@@ -70,6 +72,7 @@ class CrashRecovery:
         self._metrics_dir = metrics_dir
         self._on_due = on_due
         self._on_suspects = on_suspects
+        self._on_culprit = on_culprit
         self._on_recovered = on_recovered
         self._under_way = 0
         self._done = asyncio.Event()
@@ -114,6 +117,10 @@ class CrashRecovery:
             self._on_recovered()
             self._count(worker, board, settlements, moved, live=live, begun=begun)
             self._announce(board, settlements, moved)
+            # With max_crashes=0 the crash counts at once, and the job never runs alone to show if it was the cause.
+            dead = {item.id for item in moved if item.status == "dead"} if death.caused is None else ()
+            for kind in {one.kind for one in board.entries if one.job_id in dead and one.phase is Phase.STARTED}:
+                self._on_culprit(worker, kind, "crash")
             if settlements:
                 log.warning(
                     "worker.recovered",

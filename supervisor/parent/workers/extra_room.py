@@ -83,12 +83,14 @@ class ExtraRoom:
         settings, fleet = self._settings, self._fleet
         automatic = [role for role in fleet.extra_roles() if role is not Role.ISOLATED]
         pool = settings.concurrency if settings.pool_size == "auto" else settings.pool_size
-        allowed = _PARENT_CONNECTIONS + settings.processes * (_WORKER_CONNECTIONS + max(pool, settings.least_pool_size))
+        each = _WORKER_CONNECTIONS + max(pool, settings.least_pool_size)
         # Regular workers that are starting, and extra workers, count with what they are about to open.
         used = self._parent_connections() + settings.processes + CONNECTIONS * len(automatic)
         for worker in fleet.living():
+            opened = min(each, worker.board.connections)  # one with more uses two pools, which the formula counts twice
             if worker.role is not Role.ISOLATED:
-                used += max(0, worker.board.connections - (1 if worker.role is Role.REGULAR else CONNECTIONS))
+                used += max(0, opened - (1 if worker.role is Role.REGULAR else CONNECTIONS))
+        allowed = _PARENT_CONNECTIONS + settings.processes * each
         return Headroom(settings.extra_workers - len(automatic), allowed - used, self.memory())
 
     def memory(self, growth_mb: int = 0) -> float:

@@ -43,6 +43,7 @@ from supervisor.wire.hand_over_messages import (
     TakeOver,
     TookOver,
 )
+from supervisor.wire.scoreboard_layout import kind_on_board
 from supervisor.wire.worker_config import Role
 
 _WAIT_S: Final = 0.5
@@ -230,13 +231,14 @@ class ExtraWorkers:
                     reason=f"no extra worker can start: {reason}",
                     did="running these kinds in the regular workers until there is room",
                 )
-            quarantined = ()
+            hosted = {extra.kind for extra in self._extras if extra.is_open}
+            quarantined = tuple(kind for kind in quarantined if kind in hosted)
         isolates = not self._room.impossible
         waiting = {request.asked.kind for request in self._waiting}
         self._full = {
             kind: asked
             for kind, asked in self._full.items()
-            if (isolates if asked.role is Role.ISOLATED else quarantined)
+            if (isolates if asked.role is Role.ISOLATED else not {kind, kind_on_board(kind)}.isdisjoint(quarantined))
             and (kind in waiting or self._host(asked, start=False) is None)
         }
         apart = Apart(quarantined, tuple(sorted(self._full)), isolates)

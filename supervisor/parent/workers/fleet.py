@@ -119,6 +119,7 @@ class Fleet(FleetEvents):
             metrics_dir=metrics_dir,
             on_due=self.on_due,
             on_suspects=self.on_suspects,
+            on_culprit=self.on_culprit,
             on_recovered=self.on_recovered,
         )
         self._limits_seen = False

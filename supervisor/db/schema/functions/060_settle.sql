@@ -205,7 +205,8 @@ begin
                    -- The start deadline applies only to the first start.
                    start_by = case when x.ends in ('released', 'unknown', 'held') then j.start_by end,
                    run_at = case
-                       when x.ends in ('released', 'interrupted', 'suspect') then coalesce(p_front, (
+                       when x.ends in ('released', 'interrupted') or x.ends = 'suspect' and x.delay_s is null
+                       then coalesce(p_front, (
                            select l.mark_at + interval '1 microsecond' from {schema}.lane l
                             where l.queue = x.queue and l.priority = x.priority and (l.mark_at, l.mark_id) > (x.run_at, x.id)
                            ), j.run_at)
