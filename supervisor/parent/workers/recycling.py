@@ -60,7 +60,9 @@ class Recycling:
         self._settings = settings
         self._max_age_s: dict[WorkerProcess, float] = {}
         self._waiting_since: dict[WorkerProcess, float] = {}  # those at SUPERVISOR_MAX_JOBS
+        self._still_busy: set[WorkerProcess] = set()  # those of them that wait to retire
         self._leaves_by: dict[WorkerProcess, float] = {}
+        self._retired_at: dict[WorkerProcess, float] = {}
 
     def born(self, worker: WorkerProcess) -> None:
         """Note that a worker was started: its age counts from now on."""
@@ -68,24 +70,42 @@ class Recycling:
 
     def gone(self, worker: WorkerProcess) -> None:
         """Note that a worker has exited. The next one may take its turn."""
-        for known in (self._max_age_s, self._waiting_since, self._leaves_by, self._stalled, self._logged):
+        for known in (
+            self._max_age_s,
+            self._waiting_since,
+            self._leaves_by,
+            self._retired_at,
+            self._stalled,
+            self._logged,
+        ):
             known.pop(worker, None)
+        self._still_busy.discard(worker)
 
     def at_limit(self, worker: WorkerProcess, limit: str) -> None:
         """Recycle a worker that has reported a limit."""
         self._stalled.pop(worker, None)
+        self._still_busy.discard(worker)
         if limit == "max_jobs" and worker.role is Role.REGULAR:
-            self._waiting_since[worker] = time.monotonic()
+            self._waiting_since.setdefault(worker, time.monotonic())
             self.take_turns()
         else:
             self._recycle(worker, limit)
 
     def retiring(self, worker: WorkerProcess, limit: str | None) -> None:
         """Replace a regular worker early if possible. It starts no more jobs, but some are still running."""
+        if limit == "max_jobs":
+            self._still_busy.add(worker)
+            self._waiting_since[worker] = time.monotonic()
+            self.take_turns()
+        else:
+            self._retire_or_stall(worker, limit)
+
+    def _retire_or_stall(self, worker: WorkerProcess, limit: str | None) -> None:
         if not self._retire(worker):
             self._stalled.setdefault(worker, _Stall(limit))
             return
         self._stalled.pop(worker, None)
+        self._retired_at[worker] = time.monotonic()
         if limit is not None:
             self._log(worker, limit)
 
@@ -117,14 +137,14 @@ class Recycling:
         for worker, since in list(self._waiting_since.items()):
             if not self._one_is_leaving() or time.monotonic() - since > _TURN_S:
                 del self._waiting_since[worker]
-                self._recycle(worker, "max_jobs")
+                (self._retire_or_stall if worker in self._still_busy else self._recycle)(worker, "max_jobs")
 
     def look(self, ready: Iterable[WorkerProcess]) -> None:
         """Recycle one of *ready* that is too old or too large, unless another worker is leaving."""
         for worker in self._leaves_by:
             self._end_if_late(worker)
         for worker, stall in list(self._stalled.items()):
-            self.retiring(worker, stall.limit)
+            self._retire_or_stall(worker, stall.limit)
             if worker in self._stalled and stall.limit and stall.deadline and not remaining(stall.deadline):
                 self._recycle(worker, stall.limit, is_due=True)
         self.take_turns()
@@ -142,7 +162,8 @@ class Recycling:
                 return
 
     def _one_is_leaving(self) -> bool:
-        return any(not worker.runs_protected for worker in self._leaves_by)
+        has_just_retired = any(time.monotonic() - at < _TURN_S for at in self._retired_at.values())
+        return has_just_retired or any(not worker.runs_protected for worker in self._leaves_by)
 
     def _recycle(self, worker: WorkerProcess, reason: str, *, is_due: bool = False) -> None:
         if worker.state is ProcessState.READY:
