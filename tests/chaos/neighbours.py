@@ -25,15 +25,16 @@ from tests.upgrade import releases
 _BAD = ("bad.hangs", "bad.crashes", "bad.leaks")
 _BUSY_SLOTS = 5
 _SHORTEST_S = 0.01
-_CALM_S = 1800.0
+_CALM_S = 240.0  # how long healthy jobs may take after the last one was enqueued
 
-# A run that was followed by another one, with the bad jobs that had started in its process.
+# A run that was followed by another one, with the bad jobs that ran in its process meanwhile. Pids are reused.
 _REPEATED = """
-select array(select array[b.kind, extract(epoch from b.at)::text]
-               from effects b where b.pid = e.pid and b.kind like 'bad.%%')
-  from effects e
- where e.kind like 'healthy.%%' and exists (select from effects later where later.job_id = e.job_id and later.at > e.at)
+select array(select array[b.kind, extract(epoch from b.at)::text] from effects b
+              where b.pid = e.pid and b.kind like 'bad.%%' and b.at between e.at - interval '10 s' and e.next_at)
+  from (select *, lead(at) over (partition by job_id order by at) as next_at from effects) e
+ where e.kind like 'healthy.%%' and e.next_at is not null
 """
+_LEFT = "select count(*) from supervisor.job where kind like 'healthy.%%'"
 
 
 @dataclass(frozen=True)
@@ -74,7 +75,8 @@ def run(
             time.sleep(max(0.0, began + at - time.monotonic()))
             enqueue(db, kind, payload)
             connections = max(connections, len(db.server_sessions("pg-supervisor%")))
-        db.wait_for("select count(*)::int from supervisor.job where kind like 'healthy.%%'", 0, _CALM_S)
+        while db.value(_LEFT, []) and time.monotonic() < began + seconds + _CALM_S:
+            time.sleep(0.2)
         assert service.alive, service.tail()
         apart = {
             event["kind"]: db.value("select extract(epoch from %s::timestamptz)::float8", [event["timestamp"]])
