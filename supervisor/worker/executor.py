@@ -231,7 +231,8 @@ class Executor(Holdings):
         self._capacity.tick()
         self._calls.tick(len(self.running))
         self.pacer.tick(Bottleneck.NONE if self.slots_used < self.slots else self._when_full())
-        self._pace_changed()
+        if self.running:
+            self._pace_changed()
 
     def _when_full(self) -> Bottleneck:
         return Bottleneck.SLOTS

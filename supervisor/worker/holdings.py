@@ -62,7 +62,7 @@ class Holdings:
 
     def room(self) -> int:
         """How many jobs to claim now: enough to fill the slots and the backlog, or 0 if the backlog is not low yet."""
-        return (room := self._room_for_any()) and self.pacer.room(room, self._capacity.slots)
+        return (room := self._room_for_any()) and self.pacer.room(room, self._capacity.slots, self.free_slots)
 
     def detour(self) -> tuple[Avoided, int] | None:
         """What a claim has to skip and how many jobs it may ask for, if there is no `room` only because of pacing."""

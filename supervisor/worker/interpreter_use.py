@@ -21,6 +21,7 @@ from supervisor.runtime.platform import threads
 from supervisor.worker.run import Run
 
 _NOISE: Final = 0.05  # the share of a core that the worker's own timers may use
+_MOST_NOISE_S: Final = 0.01  # on a busy machine, a computing job may get no larger share than that
 _PROBE_ABOVE: Final = 0.25
 _PROBE_S: Final = 0.0002
 _MOST_CHECKED: Final = 4
@@ -77,7 +78,7 @@ class InterpreterMeter:
         self.share = (loop_s if self._is_parallel else total_s) / elapsed_s
         used = {run: self.read_thread(run) for run in runs if run.thread}
         rest_s = loop_s if self._is_parallel else total_s - self._of_threads_s
-        if rest_s > _NOISE * elapsed_s and (shared := [run for run in runs if _shares(run)]):
+        if rest_s > min(_NOISE * elapsed_s, _MOST_NOISE_S) and (shared := [run for run in runs if _shares(run)]):
             highest = max(map(suspicion, shared))
             charged = [run for run in shared if suspicion(run) == highest]
             since_s = rest_s - max(0.0, moved_at - self.measured_at)

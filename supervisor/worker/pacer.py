@@ -104,7 +104,7 @@ class Pacer:
         if self._running and now - self._meter.measured_at >= self._period_s():
             self._observe(now)
 
-    def room(self, room: int, slots: int) -> int:
+    def room(self, room: int, slots: int, free_slots: Callable[[], int]) -> int:
         """How many jobs an ordinary claim may ask for, if the worker has *room* for that many."""
         if not self.placed:
             size = self._pace.claim_size(slots)
@@ -112,7 +112,7 @@ class Pacer:
             self.watch()
             return 0
         else:
-            size = self._pace.claim_size(slots, max(0, slots - len(self._running) - self._waiting()))
+            size = self._pace.claim_size(slots, free_slots())
         return size if size < room and self._is_on and not self._prefetches else room
 
     def avoided(self) -> Avoided | None:
@@ -184,7 +184,7 @@ class Pacer:
         """Make sure that the running jobs are observed soon, because something is waiting for them."""
         now = time.monotonic()
         period_s = _BACKLOG_PERIOD_S if self._waiting() else _LONGEST_PERIOD_S
-        for window in self._pace.full_windows():
+        for window in self._pace.full_windows() if self.placed else ():
             # Each observation interrupts a computing job, so they become rarer while nothing changes.
             period_s = min(period_s, max(min(window.trial_s, _PERIOD_S), (now - window.moved_at) / 2))
         at = now + max(period_s, _PERIOD_PER_JOB_S * len(self._running))
@@ -198,10 +198,12 @@ class Pacer:
     def _ring(self) -> None:
         self._timer = None
         now, oldest = time.monotonic(), next(iter(self._running.values()), None)
-        is_stream = oldest is None or (not self.placed and now - oldest.started < pacing.COMPUTING_S)
-        if not is_stream and now - self._meter.measured_at >= _SHORTEST_PERIOD_S:
-            self._observe(now)
-        self._on_observed()
+        if oldest is None:
+            return
+        if self.placed or now - oldest.started >= pacing.COMPUTING_S:  # otherwise it is a stream of short jobs
+            if now - self._meter.measured_at >= _SHORTEST_PERIOD_S:
+                self._observe(now)
+            self._on_observed()
         if self._running and self._waiting():
             self.watch()
 
@@ -216,7 +218,7 @@ class Pacer:
         pace, runs = self._pace, self._running.values()
         held = len(runs) + self._waiting()
         ended, self._held = max(0, self._held - held), held
-        busy_above_s = max(_BUSY_ABOVE_S, _BUSY_ABOVE_SHARE * (now - self._meter.measured_at))
+        busy_above_s = max(_BUSY_ABOVE_S, _BUSY_ABOVE_SHARE * min(now - self._meter.measured_at, _BACKLOG_PERIOD_S))
         used = self._meter.measure(runs, ended, self._moved_at(), now, self._suspicion)
         if not self._is_on:
             return
@@ -257,6 +259,10 @@ class Pacer:
     def tick(self, of_slots: Bottleneck) -> None:
         """Observe the running jobs, and note what limits the worker. *of_slots* is NONE if a slot is free."""
         now = time.monotonic()
+        if not self._running and now - self._moved_at() > _RECENTLY_S:
+            self._meter.restart(now)
+            self._bottlenecks.append(of_slots)
+            return
         if now - self._meter.measured_at >= self._period_s():
             self._observe(now)
         crowded = self._pace.crowded()

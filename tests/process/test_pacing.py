@@ -109,3 +109,14 @@ def test_with_an_automatic_pool_every_slot_gets_a_connection(db, service, open_d
     (open_dir / "go").touch()
     db.wait_for("select count(*) from supervisor.history", 8, 30)
     assert one.events("pool.not_resized") == []
+
+
+def test_a_job_in_another_thread_does_not_use_up_the_one_slot_of_the_main_thread(db, service, open_dir):
+    service(handlers="tests.process.main_pacing_handlers", processes=1, concurrency=5)
+    enqueue(db, "p.spin", {"until": str(open_dir / "go")})
+    wait_until(lambda: running(db, "p.spin") == 1, 30)
+    try:
+        enqueue(db, "p.main", {"seconds": 0.06}, count=3)
+        db.wait_for("select count(*) from supervisor.history", 3, 60)
+    finally:
+        (open_dir / "go").touch()
