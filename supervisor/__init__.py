@@ -2,7 +2,8 @@
 
 The public names, by purpose:
 
-* Define jobs: handler, Handler, Job, Batch, Backoff, Cron. A handler may raise Retry, Snooze, Unavailable or Cancel.
+* Define jobs: handler, Handler, Job, Batch, Backoff, Cron. A handler may raise Retry, Snooze, Unavailable, Cancel or
+  Reject.
 * Enqueue jobs: a handler's `.enqueue`, enqueue, enqueue_many, enqueue_batch, NewJob, Enqueued, EnqueuedBatch.
 * Workflows: workflow, job.step, job.sleep, job.wait_for, job.receive, signal, send, Found, InDoubt.
 * Parallel branches of a workflow: job.spawn, job.wait_all, job.wait_first, job.timeout, JobBranch.

@@ -258,6 +258,7 @@ class InvalidStep(_KindError, ValueError):
     """
 
     _is_step = True  # false if `step` is the name of a misused method of Job
+    _diverged = False  # true if the code does not match what the job has recorded
 
     def __init__(self, kind: str, step: str, reason: str) -> None:
         super().__init__(kind, reason)
@@ -508,6 +509,7 @@ class JobCancelled(SupervisorError):
     * `operator`: someone cancelled the job.
     * `parent`: a prerequisite job (`after=`) is dead or cancelled. For a child job, the workflow that started it has
       stopped waiting, for example at its deadline.
+    * `rejected`: the handler raised `Reject`.
     * `expired`: the job did not start within `start_within`.
     * `deleted`: someone deleted the job.
 

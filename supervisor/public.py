@@ -16,7 +16,15 @@ from supervisor.client.publish import NewEvent, Published, publish, publish_many
 from supervisor.client.signals import remove_signal, signal, signal_many
 from supervisor.client.streams import server_sent_events, stream_of
 from supervisor.control.correction import correct_job
-from supervisor.control.jobs import answer_step, cancel_jobs, delete_jobs, release_order, reschedule_jobs, retry_jobs
+from supervisor.control.jobs import (
+    answer_step,
+    cancel_jobs,
+    compensate_jobs,
+    delete_jobs,
+    release_order,
+    reschedule_jobs,
+    retry_jobs,
+)
 from supervisor.control.reading import JobInfo, JobList, get_job, list_jobs
 from supervisor.features.forecast.api import Forecast, forecast
 from supervisor.features.results.api import Results, result_of
@@ -29,7 +37,7 @@ from supervisor.model.cron import Cron
 from supervisor.model.ended import Ended, EndedJob, EndedStep
 from supervisor.model.hooks import middleware, on_enqueue, on_error, on_worker_start, on_worker_stop
 from supervisor.model.job_views import AsyncJob, SyncJob
-from supervisor.model.outcome import Cancel, InDoubt, Retry, Snooze, Unavailable
+from supervisor.model.outcome import Cancel, InDoubt, Reject, Retry, Snooze, Unavailable
 from supervisor.model.outlive import outlive
 from supervisor.model.steps import Found
 from supervisor.model.streams import Chunk, PartKept, StreamEnd, TakenBack
@@ -63,6 +71,7 @@ __all__ = [
     "NewJob",
     "PartKept",
     "Published",
+    "Reject",
     "Results",
     "Retry",
     "Snooze",
@@ -73,6 +82,7 @@ __all__ = [
     "__version__",
     "answer_step",
     "cancel_jobs",
+    "compensate_jobs",
     "correct_job",
     "delete_jobs",
     "enqueue",

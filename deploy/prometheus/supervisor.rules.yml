@@ -201,6 +201,14 @@ groups:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}A workflow has waited in a step ({{ $labels.waits_for }}) for {{ $value | humanizeDuration }}.'
           description: 'The workflow resumes when its signal or message arrives, or when its child jobs finish. The signal may never have been sent or may have a different name, or a child job may be unable to run. `supervisor jobs show` shows what the workflow is waiting for.'
           runbook: docs/operations.md#supervisorstepwaiting
+      - alert: SupervisorCompensationsHeld
+        expr: max by (job, database, kind) (supervisor_held_compensations) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: '{{ with $labels.database }}{{ . }}: {{ end }}Dead workflows of kind {{ $labels.kind }} need a decision: {{ $value }}.'
+          description: 'The deployed code does not match their recorded steps. Nothing has been compensated, and they hold their keys. Deploy the right code and retry them, or reverse them with `supervisor jobs compensate`.'
+          runbook: docs/operations.md#supervisorcompensationsheld
       - alert: SupervisorJobsDead
         expr: sum by (job, database, queue, kind) (increase(supervisor_jobs_total{outcome="dead"}[15m])) > 0
         labels:

@@ -25,7 +25,9 @@ other functions and tables in the schema are internal. You can read those tables
 FUNCTIONS: Final = {
     "Add jobs and events": ("enqueue", "enqueue_many", "enqueue_batch", "publish"),
     "Signals, messages and results": ("signal", "remove_signal", "send", "send_or_start", "await_results"),
-    "Commands for jobs": ("cancel_jobs", "retry_jobs", "correct_job", "answer_step", "release_order", "delete_job"),
+    "Commands for jobs": (
+        *("cancel_jobs", "retry_jobs", "compensate_job", "correct_job", "answer_step", "release_order", "delete_job"),
+    ),
     "Queues and workers": ("pause_queue", "resume_queue", "set_queue", "unset_queue", "set_slots"),
     "Schedules": (
         "add_schedule", "remove_schedule", "pause_schedule", "resume_schedule", "run_schedule", "set_schedule",

@@ -24,7 +24,7 @@ import typer
 from supervisor.cli import plan
 from supervisor.cli.error_report import say, wrong_use
 from supervisor.cli.job_commands import FORMS, CommandForm
-from supervisor.cli.matching_jobs import carry_out, in_words, look
+from supervisor.cli.matching_jobs import announce, carry_out, in_words, look
 from supervisor.cli.options import DatabaseUrl, DryRun, Json, Plan, Schema, Yes
 from supervisor.cli.selection import as_wrong_use, chosen, filter_options, option_of
 from supervisor.control.commands import JobCommand
@@ -104,11 +104,12 @@ def _give(form: CommandForm, jobs: Selection | list[int], how: How) -> None:
         else:
             jobs = replace(jobs, among=tuple(sorted(planned)))
     settings = load(database_url=how.database_url, schema=how.schema)
+    consequences = announce(given, settings, jobs).document()
     if how.dry_run and isinstance(jobs, Selection):
         found, spared = look(given, settings, jobs, how.plan)
         if how.as_json:
             running = {"running": spared} if given.spares_running else {}
-            output.print_json({"jobs": found.total, "more": found.more, "first": found.ids, **running})
+            output.print_json({"jobs": found.total, "more": found.more, "first": found.ids, **running, **consequences})
         else:
             left = f", and leave {spared:,} running jobs alone" if spared else ""
             output.console().print(f"would {given.verb} {in_words(found)}{left}", style="yellow")
@@ -121,7 +122,7 @@ def _give(form: CommandForm, jobs: Selection | list[int], how: How) -> None:
     if how.plan is not None and how.dry_run and isinstance(jobs, list):
         plan.write(how.plan, sorted(set(jobs).difference(missing, answer.left)))
     if how.as_json:
-        output.print_json({**form.document(answer), "missing": missing})
+        output.print_json({**form.document(answer), "missing": missing, **consequences})
     else:
         form.tell(output.console(), answer)
         if answer.left:

@@ -40,7 +40,9 @@ def correct(
     from supervisor import adapters
     from supervisor.cli import kinds, output
     from supervisor.cli.enqueue import payload_text
+    from supervisor.cli.matching_jobs import announce
     from supervisor.control.correction import Corrected, Correction
+    from supervisor.control.job_commands import RetryJobs
     from supervisor.db.queries.correction import queue_names_sync
     from supervisor.model.payload import parse_json
 
@@ -55,6 +57,8 @@ def correct(
         from_step=from_,
         by=user_name(by),
     )
+    if retry or from_ is not None:
+        announce(RetryJobs(from_), db.load(), [job_id])
     with db.connect(dry_run=dry_run) as conn:
         is_new = queue is not None and queue not in queue_names_sync(conn, db.schema)
         done = adapters.of(conn).run(wanted.carry_out(db.schema, partial(kinds.check, db.load().modules)))

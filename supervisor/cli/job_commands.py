@@ -14,6 +14,7 @@ import typer
 
 from supervisor.cli import trial
 from supervisor.cli.error_report import read_option, say, wrong_use
+from supervisor.cli.matching_jobs import NOT_PERMITTED
 from supervisor.cli.selection import read_length
 from supervisor.cli.trial import MOST_REHEARSED, read_share
 from supervisor.control import retry_preview
@@ -30,7 +31,6 @@ if TYPE_CHECKING:
 
 _LONGEST_DELAY_S = 10 * 366 * 86400.0
 _MOST_LISTED = 20
-_NOT_PERMITTED = "42501"
 _AFTER_WAIT = {
     None: "",
     "sleep": ": its sleep ends then",
@@ -138,9 +138,8 @@ class _RetryForm(CommandForm):
                     self._compensating = any(retry_preview.is_compensating(conn, settings.schema_, one) for one in few)
                     self._obstacles = {one: retry_preview.obstacles(conn, settings.schema_, one) for one in few}
                 except Exception as error:
-                    if sqlstate(error) != _NOT_PERMITTED:  # the retry itself needs no right on a table
+                    if sqlstate(error) != NOT_PERMITTED:  # `announce` has told the user
                         raise
-                    say("this role may not read steps, so the steps that run again are not listed")
 
     def instead(self, settings: Settings, jobs: Selection | list[int], *, as_json: bool) -> bool:
         """Rehearse the retry, or retry a few jobs at first."""

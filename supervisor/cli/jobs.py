@@ -151,6 +151,11 @@ def _document(step: dict[str, Any]) -> dict[str, Any]:
     return {name: one for name, one in step.items() if name not in left_out} | {"value": value}
 
 
+def _local(at: datetime) -> str:
+    """A time in the local zone, with its offset."""
+    return at.astimezone().isoformat(" ", "milliseconds")
+
+
 def _steps(steps: list[HandlerStep]) -> Table:
     """The steps of a durable job."""
     from supervisor.cli import output
@@ -159,7 +164,7 @@ def _steps(steps: list[HandlerStep]) -> Table:
     table = output.table("Steps", columns, right=("took", "failures"), fold=("value",))
     for step in steps:
         table.add_row(
-            "" if step.began_at is None else step.began_at.astimezone().isoformat(" ", "milliseconds")[:23],
+            "" if step.began_at is None else _local(step.began_at),
             output.cell(step.title),
             output.cell(step.state, "bold red" if step.state == "failed" or step.asks else ""),
             "" if step.took_s is None else output.length(step.took_s),
@@ -177,8 +182,7 @@ def _messages(mailbox: Mailbox) -> Table:
     title = f"Messages not received: {some}{output.count(mailbox.total)}"
     table = output.table(title, ("sent", "topic", "value"), fold=("value",))
     for one in mailbox.first:
-        sent = one.sent_at.astimezone().isoformat(" ", "milliseconds")[:23]
-        table.add_row(sent, output.cell(one.topic), output.cell(one.line))
+        table.add_row(_local(one.sent_at), output.cell(one.topic), output.cell(one.line))
     return table
 
 
@@ -225,7 +229,7 @@ def _show(
     from rich.text import Text
 
     from supervisor.cli import output
-    from supervisor.control.story import status_word
+    from supervisor.control.story import status_word, time_of
     from supervisor.features.forecast.estimate import words
     from supervisor.runtime.tracebacks import shorten_traceback, with_whole_errors
 
@@ -257,6 +261,12 @@ def _show(
         behind = f"{output.count(gate.behind or 0)} {'job waits' if gate.behind == 1 else 'jobs wait'} behind it"
         held = f"held by this dead job, {behind}: supervisor jobs retry or release-order {row['id']}"
         grid.add_row("ordering key", output.cell(f"{gate.ordering_key} ({held})", "yellow"))
+    if row["compensation_held"]:
+        held = (
+            f"held, because the code does not match the recorded steps. To resume the workflow, deploy the right code "
+            f"and run: supervisor jobs retry {row['id']}. To reverse it, run: supervisor jobs compensate {row['id']}"
+        )
+        grid.add_row("compensation", output.cell(held, "yellow"))
     if gate is not None and gate.children:
         grid.add_row("prerequisite of", ", ".join(map(str, gate.children)))
     for name in ("unique_key", "ordering_key", "concurrency_key", "rate_key", "locked_by"):
@@ -268,8 +278,7 @@ def _show(
         grid.add_row("timeout", output.length(row["timeout_s"]))
     for name in _TIMES:
         if row[name] is not None and row[name].year < _NEVER:
-            at = row[name].astimezone().isoformat(" ", "milliseconds")
-            grid.add_row(name.removesuffix("_at").replace("_", " "), f"{at}  ({output.ago(row[name])})")
+            grid.add_row(name.removesuffix("_at").replace("_", " "), f"{_local(row[name])}  ({output.ago(row[name])})")
     if will_run is not None:
         grid.add_row("forecast", output.cell(words(will_run, datetime.now(UTC))))
     if row["progress"] is not None:
@@ -300,7 +309,7 @@ def _show(
         for error in errors:
             lines = shorten_traceback(error.get("error") or "").strip().splitlines()
             table.add_row(
-                output.cell(str(error.get("at"))[:23]),
+                output.cell(_local(at) if (at := time_of(error.get("at"))) else error.get("at")),
                 output.cell(error.get("event")),
                 output.cell(error.get("attempt")),
                 Text("\n".join(map(output.clean, lines))),

@@ -19,12 +19,13 @@ from typing import TYPE_CHECKING
 
 import typer
 
+from supervisor.adapters.operation import sqlstate
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.cli import plan
 from supervisor.cli.error_report import CommandFailed, say
-from supervisor.control import paging
+from supervisor.control import consequences, paging
 from supervisor.runtime import exit_codes
-from supervisor.runtime.formatting import count
+from supervisor.runtime.formatting import clean, count
 
 if TYPE_CHECKING:
     from supervisor.control.commands import Answer, JobCommand
@@ -33,12 +34,35 @@ if TYPE_CHECKING:
 
 COUNTED = 100_000
 _NAMED = 5
+NOT_PERMITTED = "42501"
 
 
 def in_words(found: paging.Counted) -> str:
     """The number of jobs and the first ids, as text."""
     some = f" (ids {', '.join(map(str, found.ids))}{', ...' if found.total > len(found.ids) else ''})"
     return f"{count(found.total, found.more)} job{'s' * (found.total != 1)}{some if found.ids else ''}"
+
+
+def announce(command: JobCommand, settings: Settings, jobs: Selection | list[int]) -> consequences.Preview:
+    """Say which steps *command* would reverse or repeat, before anything is changed."""
+    from supervisor.cli.common import connection
+
+    if not command.affects_steps:
+        return consequences.Preview([])
+    with connection(settings) as conn:
+        run, schema, more = PsycopgAdapter(conn).run, settings.schema_, False
+        if not isinstance(jobs, list):
+            _, jobs, more = run(paging.count(schema, jobs, most=COUNTED, kept=COUNTED))
+        try:
+            found = run(consequences.preview(schema, command, jobs, more=more))
+        except Exception as error:
+            if sqlstate(error) != NOT_PERMITTED:  # the command itself needs no right on a table
+                raise
+            say("this role may not read steps, so the steps that are compensated or run again are not listed")
+            return consequences.Preview([])
+    for line in found.lines:
+        say(clean(line))
+    return found
 
 
 def look(
@@ -117,6 +141,8 @@ def _tell_skipped(
             f"skipping {count(skipped)} failure handler jobs (when_dead handlers and their child jobs), which may be "
             "compensations: to include them, select them with --kind"
         )
+    if wanted.no_rejected and (skipped := others(replace(wanted, no_rejected=False))) > 0:
+        say(f"skipping {count(skipped)} jobs that were rejected on purpose (Reject): to retry one, give its id")
     only_scheduled = "scheduled" in wanted.statuses and {"waiting", "queued"}.isdisjoint(wanted.statuses)
     if only_scheduled and (skipped := others(replace(wanted, statuses=(*wanted.statuses, "waiting")))) > 0:
         say(

@@ -135,12 +135,15 @@ def answer(
     """
     from supervisor.cli import output
     from supervisor.cli.jobs import no_such_job
+    from supervisor.cli.matching_jobs import announce
+    from supervisor.control.job_commands import RetryJobs
     from supervisor.control.jobs import answer_step
     from supervisor.db.queries import operator as operator_sql
 
     if again == (value is not None):
         raise wrong_use("--value", "or --again: give one of the two")
     given = None if value is None else _json("--value", value)
+    announce(RetryJobs(), db.load(), [job_id])
     with db.connect() as conn:
         if again:
             answered = answer_step(conn, job_id, step, again=True, schema=db.schema)

@@ -23,7 +23,7 @@ from supervisor.control.selection import Selection, select
 from supervisor.db.schema.constants import GATES
 
 if TYPE_CHECKING:
-    from supervisor.adapters.operation import Operation
+    from supervisor.adapters.operation import Operation, Rows
     from supervisor.db.queries.job_commands import Moved
 
 
@@ -73,6 +73,7 @@ class JobCommand(ABC):
         spreads_as: The status that it sets, if the change cascades to related jobs such as child jobs.
         ends_jobs: It can unblock jobs that wait for the jobs that it changes.
         spares_running: It finds running jobs, but skips them.
+        affects_steps: It can reverse or repeat the steps of workflows, which `consequences` finds.
     """
 
     name: ClassVar[str]
@@ -89,6 +90,7 @@ class JobCommand(ABC):
     spreads_as: ClassVar[str | None] = None
     ends_jobs: ClassVar[bool] = False
     spares_running: ClassVar[bool] = False
+    affects_steps: ClassVar[bool] = False
 
     @classmethod
     def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
@@ -98,6 +100,11 @@ class JobCommand(ABC):
     def check(self, schema: str, wanted: Selection) -> Operation[None]:
         """Raise InvalidJob if the filter would miss jobs that the database has."""
         yield from ()
+
+    def consequences(self, schema: str, batch: list[int]) -> Operation[Rows]:
+        """Read which steps the command would reverse or repeat, as the fields of `Consequence` (consequences.py)."""
+        yield from ()
+        return []
 
     def disturbs(self, wanted: Selection) -> bool:
         """Whether processing one batch can change which of the remaining jobs match the filter."""

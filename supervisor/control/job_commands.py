@@ -19,7 +19,7 @@ from supervisor.db.queries import job_commands as commands
 from supervisor.errors import InvalidJob
 
 if TYPE_CHECKING:
-    from supervisor.adapters.operation import Operation
+    from supervisor.adapters.operation import Operation, Rows
 
 _LASTING: Final = frozenset({"queue", "kind", "tags", "older_than", "payload_contains"})
 
@@ -28,7 +28,7 @@ _LASTING: Final = frozenset({"queue", "kind", "tags", "older_than", "payload_con
 class RetryJobs(JobCommand):
     """Requeue dead or cancelled jobs, and reset their attempt and crash counts.
 
-    A workflow resumes after its finished steps.
+    A workflow resumes after its finished steps. A filter skips jobs that were rejected on purpose (Reject).
     """
 
     name = verb = "retry"
@@ -39,6 +39,7 @@ class RetryJobs(JobCommand):
     usual = ("dead",)
     unfit = "neither dead nor cancelled"
     why_left = "a queued or running job holds the same unique key; cancel that job first"
+    affects_steps = True
 
     from_step: str | None = None
     from_start: bool = False
@@ -49,10 +50,13 @@ class RetryJobs(JobCommand):
     def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
         wanted = super().select(values, any_name=any_name)
         if "failure" not in wanted.conditions:
-            return wanted
+            return replace(wanted, no_rejected="cancelled" in wanted.statuses)
         if "dead" not in wanted.statuses:
             raise InvalidJob("failure", "applies only to dead jobs, not to cancelled jobs")
         return replace(wanted, statuses=("dead",))
+
+    def consequences(self, schema: str, batch: list[int]) -> Operation[Rows]:
+        return commands.repeated_effects(schema, batch, commands.Start(self.from_step, self.new_keys), self.from_start)
 
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
         repeats = self.from_step is not None or self.from_start
@@ -77,7 +81,7 @@ class CancelJobs(JobCommand):
     statuses = ("queued", "running")
     unfit = "neither queued nor running"
     spreads_as = "cancelled"
-    ends_jobs = True
+    ends_jobs = affects_steps = True
 
     kill_s: float | None = None
 
@@ -86,12 +90,41 @@ class CancelJobs(JobCommand):
         wanted = super().select(values, any_name=any_name)
         return replace(wanted, no_follow_ups="kind" not in wanted.conditions)
 
+    def consequences(self, schema: str, batch: list[int]) -> Operation[Rows]:
+        return commands.reversed_effects(schema, batch, self.statuses)
+
     def disturbs(self, wanted: Selection) -> bool:
         return "waiting" in wanted.statuses or not {"waits_for", "need"}.isdisjoint(wanted.conditions)
 
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
         became = yield from commands.cancel(schema, batch, kill_s=self.kill_s)
         answer.note(batch, became, asked=list(became.values()).count("asked"))
+
+
+class CompensateJobs(JobCommand):
+    """Run the held compensations of dead workflows, which reverses their steps.
+
+    The compensations of a workflow are held if it is dead because the code does not match its recorded steps. To resume
+    the workflow instead, deploy the right code and retry it.
+    """
+
+    name = verb = "compensate"
+    past = "Compensated"
+    did = "handed over for compensation"
+    effect = "The finished steps of the workflows are reversed, and their child jobs are cancelled."
+    statuses = ("dead",)
+    unfit = "not dead, or without a held compensation"
+    final = affects_steps = True
+
+    @classmethod
+    def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
+        return super().select({**values, "compensation": values.get("compensation") or "held"}, any_name=any_name)
+
+    def consequences(self, schema: str, batch: list[int]) -> Operation[Rows]:
+        return commands.reversed_effects(schema, batch, ["held"])
+
+    def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
+        answer.note(batch, [row[0] for row in (yield from commands.call(schema, "compensate_job", batch))])
 
 
 @dataclass(frozen=True)
@@ -151,7 +184,10 @@ class DeleteJobs(JobCommand):
     statuses = STATUSES
     unfit = "not in the queue or its history"
     why_left = "still running; cancel first, and delete again after the run has stopped"
-    final = ends_jobs = spares_running = True
+    final = ends_jobs = spares_running = affects_steps = True
+
+    def consequences(self, schema: str, batch: list[int]) -> Operation[Rows]:
+        return commands.reversed_effects(schema, batch, ["queued"])  # a queued job is cancelled first
 
     def check(self, schema: str, wanted: Selection) -> Operation[None]:
         if "payload_contains" not in wanted.conditions:
@@ -203,4 +239,11 @@ class DeleteJobs(JobCommand):
         yield from paging.batches(schema, ordered, erase)
 
 
-COMMANDS: Final[tuple[type[JobCommand], ...]] = (RetryJobs, CancelJobs, RescheduleJobs, ReleaseOrder, DeleteJobs)
+COMMANDS: Final[tuple[type[JobCommand], ...]] = (
+    RetryJobs,
+    CancelJobs,
+    RescheduleJobs,
+    CompensateJobs,
+    ReleaseOrder,
+    DeleteJobs,
+)

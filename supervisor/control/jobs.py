@@ -7,6 +7,7 @@
     retry_jobs(conn, failure="3a3b0ba566eb")                    # dead jobs with this failure
     reschedule_jobs(conn, queue="bulk", in_=3600)               # queued jobs are due in an hour
     delete_jobs(conn, key="customer:7")                         # erases jobs, also done ones
+    compensate_jobs(conn, job)                                  # a workflow has diverged: reverse its steps
     release_order(conn, job)                                    # a dead job holds its ordering key: free the key
     answer_step(conn, job, "charge", again=True)                # a step is in doubt: record its outcome
 
@@ -32,7 +33,14 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar, Un
 from supervisor import adapters
 from supervisor.control import paging
 from supervisor.control.commands import Answer, JobCommand
-from supervisor.control.job_commands import CancelJobs, DeleteJobs, ReleaseOrder, RescheduleJobs, RetryJobs
+from supervisor.control.job_commands import (
+    CancelJobs,
+    CompensateJobs,
+    DeleteJobs,
+    ReleaseOrder,
+    RescheduleJobs,
+    RetryJobs,
+)
 from supervisor.control.selection import JobFilter, given, with_filter
 from supervisor.db.queries import job_commands as commands
 from supervisor.db.statements import queue_schema
@@ -53,6 +61,7 @@ __all__ = [
     "Retried",
     "answer_step",
     "cancel_jobs",
+    "compensate_jobs",
     "delete_jobs",
     "release_order",
     "reschedule_jobs",
@@ -164,8 +173,8 @@ def retry_jobs(
 ) -> Retried | Coroutine[Any, Any, Retried]:
     """Requeue dead jobs, and reset their attempt and crash counts.
 
-    To retry cancelled jobs with a filter, pass `status="cancelled"`. The common arguments are described under
-    `cancel_jobs`.
+    To retry cancelled jobs with a filter, pass `status="cancelled"`. A filter skips jobs that were rejected
+    (`Reject`). The common arguments are described under `cancel_jobs`.
 
     If you pass *jobs* by id and a queued or running job holds the unique key of any of them, the database raises a
     unique violation (23505) and no job is requeued.
@@ -231,6 +240,27 @@ def reschedule_jobs(
         return Rescheduled(answer.done, sum(one.waits_on for one in answer.moved.values()))
 
     return _give(conn, schema, command, jobs, filters, dry_run, result)
+
+
+@sync_or_async
+@with_filter
+def compensate_jobs(
+    conn: UserConn | AsyncUserConn,
+    jobs: JobsOrIds | None = None,
+    *,
+    dry_run: bool = False,
+    schema: str | None = None,
+    **filters: Unpack[JobFilter],
+) -> int | Coroutine[Any, Any, int]:
+    """Run the held compensations of dead workflows.
+
+    The compensations of a workflow are held if it is dead because the code does not match its recorded steps. To resume
+    the workflow instead, deploy the right code and call `retry_jobs`. The arguments are described under `cancel_jobs`.
+
+    Returns:
+        The number of workflows whose compensations were held, and now run.
+    """
+    return _give(conn, schema, CompensateJobs(), jobs, filters, dry_run, lambda answer: answer.done)
 
 
 @sync_or_async

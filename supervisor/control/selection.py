@@ -78,6 +78,12 @@ def _awaited(name: str, value: object) -> object:
     return value
 
 
+def _held(name: str, value: object) -> object:
+    if value != "held":
+        raise InvalidJob(name, "must be held")
+    return value
+
+
 def _id(name: str, value: object) -> int:
     if isinstance(value, bool) or not isinstance(value, int) or not 0 < value < 2**63:
         raise InvalidJob(name, "must be the id of a job")
@@ -145,6 +151,10 @@ class JobFilter(TypedDict, total=False):
     failure: Annotated[
         str | None, Condition("Only jobs with this failure (supervisor jobs failures).", check_failure, "ID")
     ]
+    compensation: Annotated[
+        Literal["held"] | None,
+        Condition("With the value held: only dead workflows whose compensation waits for your decision.", _held),
+    ]
     older_than: Annotated[
         timedelta | float | None,
         Condition(
@@ -196,12 +206,14 @@ class Selection:
         conditions: All conditions but the status, as the SQL takes them. Commands may add some of their own.
         among: Only jobs with one of these ids, which are sorted. This is for commands, not for lists.
         no_follow_ups: Exclude failure handlers and their child jobs.
+        no_rejected: Exclude jobs whose handler has raised `Reject`.
     """
 
     statuses: tuple[str, ...]
     conditions: Mapping[str, Any] = field(default_factory=dict)
     among: tuple[int, ...] | None = None
     no_follow_ups: bool = False
+    no_rejected: bool = False
 
     @property
     def narrow(self) -> bool:
@@ -219,7 +231,7 @@ class Selection:
 
     def document(self, at: int | None = None) -> dict[str, object]:
         """The filter as JSON data for the SQL. *at* is when the operator was asked to confirm, in epoch seconds."""
-        spared = {"no_follow_ups": True} if self.no_follow_ups else {}
+        spared = {name: True for name in ("no_follow_ups", "no_rejected") if getattr(self, name)}
         older = {"as_0_2": True} if "scheduled" in self.statuses and as_0_2.is_chosen() else {}
         return {"status": self.statuses, **self.conditions, **spared, **older, **({} if at is None else {"at": at})}
 

@@ -60,7 +60,10 @@ _DEAD: Final = {
     "deadline": "dead: it did not finish before its deadline (finish_within)",
     "operator": "dead: stopped by an operator",
 }
-_CANCELLED: Final = {"expired": "cancelled: it did not start before its deadline (start_within)"}
+_CANCELLED: Final = {
+    "expired": "cancelled: it did not start before its deadline (start_within)",
+    "rejected": "cancelled: its handler rejected it on purpose",
+}
 _OVER: Final = {
     "sleep": "the wait is over",
     "signal": "the signal arrived",
@@ -174,7 +177,7 @@ def _past(entries: list[Mapping[str, Any]]) -> Iterator[Step]:
     """The events of earlier runs and of commands."""
     ended = None
     for entry in entries:
-        event, began = _entry(entry), _time(entry.get("began"))
+        event, began = _entry(entry), time_of(entry.get("began"))
         if event.at and began and event.what in _RUNS:
             if event.what not in _NOT_STARTED:
                 yield Step(began, "started", f"attempt {event.attempt} started", attempt=event.attempt, run=event.run)
@@ -229,11 +232,15 @@ def _entry(entry: Mapping[str, Any]) -> Step:
     }
     facts.setdefault("attempt", "?")
     for name in ("was", "to"):
-        if (point := _time(entry.get(name))) is not None:
+        if (point := time_of(entry.get(name))) is not None:
             facts[name] = utc(point)
     sentence = _RUNS.get(event) or _COMMANDS.get(event)
     if event == "dead" and str(entry.get("error")).partition(":")[0] != "Cancel":  # the handler did not ask for this
         sentence = "attempt {attempt} failed with an error that is not retried automatically"
+    if event == "dead" and str(entry.get("error")).partition(":")[0] == "Reject":
+        sentence = "attempt {attempt} ended with a rejection"
+    if entry.get("diverged"):
+        sentence = "attempt {attempt} failed, because its replay does not match the recorded steps"
     if event == "cancelled" and "parent" in entry:
         sentence = "cancelled, because job {parent} no longer waits for it"
     if event == "rescheduled" and facts.get("was", "").startswith(str(_NEVER)):
@@ -245,7 +252,7 @@ def _entry(entry: Mapping[str, Any]) -> Step:
     if event == "corrected":
         text = _correction(entry, facts["by"])
     return Step(
-        _time(entry.get("at")),
+        time_of(entry.get("at")),
         event,
         text,
         attempt=_number(entry.get("attempt")),
@@ -358,7 +365,8 @@ def _spaced(steps: list[Step]) -> Iterator[Step]:
         before = step.at or before
 
 
-def _time(text: object) -> datetime | None:
+def time_of(text: object) -> datetime | None:
+    """Parse the time of an entry in a job's `errors`. None if it is not valid."""
     try:
         found = datetime.fromisoformat(str(text))
     except ValueError:

@@ -188,7 +188,7 @@ async def carry_out(answers: SharedAnswers, command: str, ids: list[int], fields
     elif command == "send":
         done = await _send(answers, ids, fields)
     else:
-        given = _retry(fields) if command == "retry" else job_command(command, fields)
+        given = retry(fields) if command == "retry" else job_command(command, fields)
         answer = await answers.send(lambda schema: given.carry_out(schema, ids))
         waiting = sum(one.waits_on for one in answer.moved.values())
         done = Done(command, answer.done, answer.asked, len(answer.left), len(answer.missing), waiting)
@@ -197,7 +197,7 @@ async def carry_out(answers: SharedAnswers, command: str, ids: list[int], fields
     return done
 
 
-def _retry(fields: Mapping[str, str]) -> JobCommand:
+def retry(fields: Mapping[str, str]) -> JobCommand:
     """A retry, which may begin again at `from_step` or `from_start`, and then perhaps with `new_keys`."""
     from_step = parameters.text(fields, "from_step", exact=True)
     from_start, new_keys = (parameters.choice(fields, name, ("1",)) is not None for name in ("from_start", "new_keys"))
@@ -266,15 +266,20 @@ def json_value(text: str) -> object:
         raise RequestRefused(400, f"The value must be JSON, {such}. It {error.reason}.") from None
 
 
+def failure_of(fields: Mapping[str, str]) -> str:
+    """The id of the failure that a form names. Raises RequestRefused."""
+    try:
+        return check_failure("failure", fields.get("failure"))
+    except InvalidJob as error:
+        raise RequestRefused(400, f"The failure {error.reason}.") from None
+
+
 async def carry_out_on_failure(answers: SharedAnswers, trials: Trials, fields: Mapping[str, str]) -> Done:
     """Retry all dead jobs of a failure, or try some first. Raises RequestRefused for what cannot be done."""
     command = fields.get("order", "")
     if command not in FAILURE_COMMANDS:
         raise RequestRefused(400, f"The command must be one of {', '.join(FAILURE_COMMANDS)}.")
-    try:
-        failure = check_failure("failure", fields.get("failure"))
-    except InvalidJob as error:
-        raise RequestRefused(400, f"The failure {error.reason}.") from None
+    failure = failure_of(fields)
     if command != "retry":
         if command == "stop":
             trials.stop(failure)

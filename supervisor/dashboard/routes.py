@@ -5,12 +5,14 @@ GET   /  /charts  /jobs  /jobs/ID  /failures  /queues  /schedules  /outbox  /hea
 GET   /jobs/ID/retry?from_step=...&new_keys=1      what a retry from that step would repeat
 GET   /jobs/open?id=ID                             leads to that job
 GET, POST  /jobs/all, /queues/all                  order=..., and the filter of the list: GET asks, POST does it
-POST  /jobs/order                                  order=retry|cancel|force|reschedule|release, id=..., and a time
+POST  /jobs/order                                  order=retry|cancel|force|compensate|release, id=...
+                                                   order=reschedule, id=..., and a time
                                                    order=retry, id=..., from_step=... or from_start=1, new_keys=1
                                                    order=signal, id=..., signal=... (percent-encoded), value=JSON
                                                    order=send, id=..., topic=... (percent-encoded), value=JSON
-                                                   with ask=1, these two only show what would be sent
-POST  /failures/order                              order=retry|rehearse|canary|stop, failure=...
+                                                   with ask=1, these two only show what would be sent, and the others
+                                                   only show the steps that they would reverse or repeat, if any
+POST  /failures/order                              order=retry|rehearse|canary|stop, failure=..., ask=1 as above
 POST  /queues/order, /schedules/order, /needs/order          order=..., and the name of the queue, the entry or the need
 POST  /outbox/order                                order=replay|drop, id=...
 GET, POST  /login, POST /logout                    if a token is set
@@ -42,6 +44,7 @@ from supervisor.dashboard.pages import (
     all_jobs,
     all_queues,
     charts,
+    confirmation,
     database_health,
     databases,
     failures,
@@ -154,8 +157,10 @@ def _job_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
         fields = dict(given)
         ids = actions.chosen_ids([value for name, value in given if name == "id"])
         try:
-            if fields.get("ask"):
+            if fields.get("ask") and fields.get("order") in ("signal", "send"):
                 return dashboard.answer(request, sending.ask(ids[0], fields), here="jobs")
+            if fields.get("ask") and (question := await confirmation.of_jobs(view.answers, ids, given)):
+                return dashboard.answer(request, question, here="jobs")
             done = await actions.carry_out(view.answers, fields.get("order", ""), ids, fields)
         except RequestRefused as refusal:
             if wants_json(request) or len(ids) > 1 or fields.get("order") not in _TYPED:
@@ -226,6 +231,8 @@ def _all_queues_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
 def _failure_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
     async def endpoint(request: Request) -> Response:
         fields = dict(await dashboard.command_form(request))
+        if fields.get("ask") and (question := await confirmation.of_failure(view.answers, fields, request.url.query)):
+            return dashboard.answer(request, question, here="failures")
         done = await actions.carry_out_on_failure(view.answers, view.trials, fields)
         if wants_json(request):
             return as_json({"text": done.text(), **done.query()}, 200 if done.good else 409)

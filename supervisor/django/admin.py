@@ -34,7 +34,7 @@ from django.utils.html import format_html
 from django.views.decorators.csrf import csrf_protect
 
 from supervisor import adapters
-from supervisor.control import paging
+from supervisor.control import consequences, paging
 from supervisor.control.commands import JobCommand
 from supervisor.control.describe import describe
 from supervisor.control.job_commands import COMMANDS
@@ -247,17 +247,13 @@ class JobAdmin(QueueAdminBase):
         }
 
     def give(self, request: HttpRequest, jobs: Iterable[Any], kind: type[JobCommand]) -> HttpResponse | None:
-        """Give a command for *jobs*. If it cannot be undone, first answer with a page that asks."""
+        """Give a command for *jobs*. If it is final, or reverses or repeats steps, first ask on a page."""
         upto = request.POST.get("_sure", "")
         if isinstance(jobs, QuerySet):
             # Leave out jobs that were added after the question, and those beyond the last page of the list.
             jobs = (jobs.filter(pk__lte=int(upto[:20])) if upto.isdecimal() else jobs)[:MOST_COUNTED]
-        if kind.final and "_sure" not in request.POST:
-            fields = [(name, value) for name in request.POST for value in request.POST.getlist(name)]
-            ids = jobs.values_list("pk", flat=True) if isinstance(jobs, QuerySet) else [job.pk for job in jobs]
-            question = {"title": f"{kind.verb.capitalize()} {len(ids):,} of the jobs?", "effect": kind.effect}
-            context = self.admin_site.each_context(request) | question | {"fields": fields, "upto": max(ids, default=0)}
-            return TemplateResponse(request, "admin/supervisor/job/question.html", context)
+        if "_sure" not in request.POST and (question := self.question(request, jobs, kind)) is not None:
+            return question
 
         # All in one command: if they went one by one, the end of one could start another.
         chosen, changed = list(jobs), [0]
@@ -276,6 +272,26 @@ class JobAdmin(QueueAdminBase):
         not_done = _NOT_DONE.get(kind.name, f"Skipped ({reasons})")
         self.command(request, chosen, lambda job: job.pk not in unchanged, kind.past, not_done)
         return None
+
+    def question(self, request: HttpRequest, jobs: Iterable[Any], kind: type[JobCommand]) -> HttpResponse | None:
+        """The page that asks before a command for *jobs*, or None if the command needs no confirmation."""
+        ids = list(jobs.values_list("pk", flat=True)) if isinstance(jobs, QuerySet) else [job.pk for job in jobs]
+        try:
+            found: Any = adapters.of(queue_connection()).run(consequences.preview(queue_schema(None), kind(), ids))
+        except SupervisorError as error:
+            self.message_user(request, f"Nothing was changed: {clean(error)}", messages.ERROR)
+            return HttpResponseRedirect(request.get_full_path())
+        if not (kind.final or found.lines):
+            return None
+        context = self.admin_site.each_context(request) | {
+            "title": f"{kind.verb.capitalize()} {len(ids):,} of the jobs?",
+            "effect": kind.effect,
+            "final": kind.final,
+            "consequences": [clean(line) for line in found.lines],
+            "fields": [(name, value) for name in request.POST for value in request.POST.getlist(name)],
+            "upto": max(ids, default=0),
+        }
+        return TemplateResponse(request, "admin/supervisor/job/question.html", context)
 
     def get_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         """What is shown of one job."""
@@ -315,12 +331,19 @@ class JobAdmin(QueueAdminBase):
         more = {**(extra_context or {}), "title": "Job"}
         if job is not None and self.has_view_permission(request, job):
             fitting = {name: _label(kind, "this job") for name, kind in commands.items() if job.status in kind.statuses}
+            if "compensate" in fitting and not _is_held(job):
+                del fitting["compensate"]
             more |= {"story": _story(job), "commands": fitting}
         return super().change_view(request, object_id, form_url, more)
 
 
 def _label(kind: type[JobCommand], jobs: str) -> str:
     return f"{kind.verb.capitalize()} {jobs}{' to run now' if kind.name == 'reschedule' else ''}"
+
+
+def _is_held(job: Any) -> bool:
+    row = operator.show_job(adapters.of(queue_connection()).driver, queue_schema(None), job.pk, most=0)
+    return row is not None and bool(row["compensation_held"])
 
 
 def _story(job: Any) -> list[dict[str, Any]]:

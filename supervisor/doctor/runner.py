@@ -91,6 +91,7 @@ CHECKS: Final[tuple[Check, ...]] = (
     Check("keys", Prerequisite.SCHEMA, gates.keys),
     Check("parents", Prerequisite.SCHEMA, gates.parents),
     Check("follow-ups", Prerequisite.SCHEMA, follow_ups.blocking),
+    Check("compensations", Prerequisite.SCHEMA, follow_ups.held),
     Check("gates", Prerequisite.SCHEMA, gates.odd),
     Check("set-aside", Prerequisite.SCHEMA, gates.set_aside),
     Check("schedules", Prerequisite.SCHEMA, schedules.schedules),

@@ -46,6 +46,7 @@ class HostedRun(Protocol):
     # It sets these:
     leaves: Outcome | None
     handled: str | None
+    diverged: bool
     ended_in_step: bool
     result: str | None
     calls: StepCalls | None

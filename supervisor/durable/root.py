@@ -59,6 +59,14 @@ class Root:
         job, handler = self._run.job, self._run.handler
         return UNDONE_HEADER in job.headers or (job.token > 1 and handler is not None and (handler.version or 1) > 1)
 
+    @property
+    def _is_unread(self) -> bool:
+        """Whether a workflow has ended before its first call, although earlier runs may have recorded steps."""
+        run = self._run
+        if self._steps is not None or run.job.token == 1 or run.stop_reason is not None:
+            return False
+        return run.handler is not None and run.handler.is_workflow
+
     def _reading(self) -> Awaitable[None] | None:
         """Return what to await at the end of the run, if a query is still in flight."""
         return None
@@ -100,7 +108,11 @@ class Root:
                 if self._may_leave_tasks:
                     await asyncio.sleep(0)
                     self._expect_steps()
+                if self._is_unread:
+                    await self.steps.conductor.load()
             except BaseException as error:
+                if isinstance(error, Exception) and self._is_unread:
+                    await self.steps.conductor.load()
                 if self._steps is None or isinstance(error, GeneratorExit):
                     raise
                 if (ends := await self._end(self._steps, error, task)) is error:
@@ -132,10 +144,12 @@ class Root:
         goes_on = False
         try:
             try:
-                if self._reads_first and asyncio._get_running_loop() is None:
-                    self.steps.conductor.finish(self.steps.conductor.load())
+                if self._reads_first:
+                    self._load_in_thread()
                 value = call()
             except BaseException as error:
+                if isinstance(error, Exception) and self._is_unread:
+                    self._load_in_thread()
                 if self._steps is None or isinstance(error, KeyboardInterrupt):
                     raise
                 if (ends := self._steps.conductor.finish(ending.end(self._steps, error))) is error:
@@ -145,6 +159,8 @@ class Root:
                     return self.awaited(value if inspect.iscoroutine(value) else _awaiting(value))
                 if tree.others and self._steps is None:
                     self._expect_steps()
+                if self._is_unread:
+                    self._load_in_thread()
                 if self._steps is None or ending.is_over(self._steps):
                     return value
                 if (ends := self._steps.conductor.finish(ending.end(self._steps, None))) is None:
@@ -157,6 +173,10 @@ class Root:
                 del running[key]
             else:
                 running[key] = outer
+
+    def _load_in_thread(self) -> None:
+        if asyncio._get_running_loop() is None:
+            self.steps.conductor.finish(self.steps.conductor.load())
 
     def let_go(self) -> bool:
         """Break the run's reference cycles, once it has succeeded or is waiting and its middleware has returned.

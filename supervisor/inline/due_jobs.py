@@ -36,7 +36,7 @@ from supervisor.model.claims import SettledJob
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.handler import registry
 from supervisor.model.job_options import MAX_DELAY_S, check_int, check_seconds
-from supervisor.model.outcome import Outcome
+from supervisor.model.outcome import REJECTED, Outcome
 from supervisor.model.payload import check_name
 from supervisor.model.transitions import JobEvent
 from supervisor.worker.result_writer import settlement_of
@@ -290,7 +290,7 @@ def _ran(performance: Performance, outcome: Outcome, settled: SettledJob) -> Ran
     reason = outcome.reason
     if settled.status == "done":
         reason = None
-    elif settled.status == "cancelled" and outcome.event != JobEvent.EXPIRED:
+    elif settled.status == "cancelled" and outcome.event != JobEvent.EXPIRED and reason != REJECTED:
         reason = "operator"
     elif settled.status == "dead" and outcome.event == JobEvent.EXPIRED:
         reason = "deadline"

@@ -13,14 +13,14 @@ class Ran:
         id: The job's id, or 0 if the job ran without a database.
         kind: The job's kind.
         attempt: The attempt number.
-        event: The outcome of the run: `done`, `failed`, `snoozed`, `dead` (for example after `Cancel` or an invalid
-            payload), `unknown` (no handler for the kind is imported), `interrupted`, `unavailable` (a dependency is
-            down), or `waiting` (the workflow is waiting).
+        event: The outcome of the run: `done`, `failed`, `snoozed`, `dead` (for example after `Cancel`, `Reject` or an
+            invalid payload), `unknown` (no handler for the kind is imported), `interrupted`, `unavailable` (a
+            dependency is down), or `waiting` (the workflow is waiting).
         status: The job's status after the run: `done`, `queued` (it will run again), `dead` or `cancelled`.
         reason: A code for why the job did not succeed, or `None` if nothing went wrong. Examples are `error`, `retry`,
             `timeout`, `cancel`, `need`, `no_retry`, `payload`, `result`, `unknown_kind`, `unknown_arguments`,
-            `operator` (the job was cancelled), `committed` (its transaction completed the job before a later step), and
-            `attempts` (no attempts are left).
+            `rejected`, `operator` (the job was cancelled), `committed` (its transaction completed the job before a
+            later step), and `attempts` (no attempts are left).
         error: The text that is stored as the job's error.
         due_in_s: The seconds until the job runs again, or `None` if it is not queued. Retry delays include jitter, so
             `run` reports the midpoint of the possible delays, and `drain` reports the actual delay.

@@ -82,6 +82,12 @@ _OF_DATABASE: Final = (
         ("item",),
     ),
     (
+        "held_compensations",
+        "Workflows that are dead because the code does not match their recorded steps, and whose compensations wait "
+        "for a person. The count is capped at 10,000.",
+        ("kind",),
+    ),
+    (
         "workers_wanted",
         "Number of workers that the queue needs to keep its running jobs going and to start its due jobs within "
         "SUPERVISOR_TARGET_AGE_S. Absent unless that setting is set.",

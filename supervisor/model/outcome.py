@@ -5,6 +5,7 @@
     raises Snooze            -> snoozed                              does not count an attempt
     raises Unavailable       -> unavailable: waits for the dependency to recover; does not count an attempt
     raises Cancel            -> dead, reason "cancel"
+    raises Reject            -> cancelled, reason "rejected"         the event is "dead"; the database sets the status
     payload is invalid       -> dead, reason "payload"
     kind has no handler      -> unknown, queued again for workers that have one
     is encrypted with a missing key -> unknown, reason "no_key"
@@ -17,9 +18,9 @@
     a signal, a message or gathered jobs failed -> dead, reason "signal", "message", "jobs"
     raises anything else     -> failed, after the handler's backoff, or as its retry_on says: dead, reason "no_retry"
 
-For an exception group, the member that comes first in this order decides: InDoubt, InvalidStep, Cancel, other errors
-that make the job dead, errors that leave it to other workers, Unavailable, Retry, anything else, Snooze. Within one
-class, the longest delay wins. Cancelled and suspended tasks are ignored.
+For an exception group, the member that comes first in this order decides: InDoubt, InvalidStep, Reject, Cancel, other
+errors that make the job dead, errors that leave it to other workers, Unavailable, Retry, anything else, Snooze. Within
+one class, the longest delay wins. Cancelled and suspended tasks are ignored.
 
 "Anything else" includes SystemExit, KeyboardInterrupt and CancelledError: they fail the job and never stop the worker.
 If the worker itself cancels a handler (timeout, drain, lost lease), it creates the Outcome directly.
@@ -80,6 +81,11 @@ CAUSE_PREFIX: Final = "  caused by "
 TRACEBACK_HEADER: Final = "Traceback (most recent call last):"
 TRUNCATED: Final = "... ({length} characters)"
 UNPRINTABLE: Final = "(its message could not be printed)"
+
+#: The reason of a job whose handler has raised `Reject`.
+REJECTED: Final = "rejected"
+#: Precedes the reason on its way to the database, if the run's replay did not match the recorded steps.
+DIVERGED_PREFIX: Final = "~"
 
 #: The error of a run that was interrupted because its worker was recycled.
 RECYCLED: Final = (
@@ -208,7 +214,8 @@ class Unavailable(Exception):
 class Cancel(Exception):
     """Raise this in a handler to fail the job permanently, without further attempts.
 
-    Despite the name, the job's status becomes `dead` (with the reason `cancel`), and not `cancelled`.
+    Despite the name, the job's status becomes `dead` (with the reason `cancel`), and not `cancelled`. If
+    nothing has gone wrong, and the handler turns the work down on purpose, raise `Reject` instead.
 
     Attributes:
         reason: The message that is stored as the job's error.
@@ -222,6 +229,22 @@ class Cancel(Exception):
         return str(self.reason)
 
 
+class Reject(Cancel):
+    """Raise this in a workflow, a step or a handler to turn the work down on purpose, such as for a declined card.
+
+        raise Reject("card declined")
+
+    The job becomes `cancelled` with the reason `rejected`, and its compensations or its `when_dead` handler run. A
+    rejection is not a failure: it triggers no alert, no `on_error` hook and no `on_failure` handler. A retry by filter
+    skips rejected jobs, so you can retry them only by id.
+
+    In a compensation or a `when_dead` handler, `Reject` acts like `Cancel`, because unfinished cleanup is a failure.
+
+    Attributes:
+        reason: The message that is stored as the job's error.
+    """
+
+
 class InDoubt(Exception):
     """Raise this in a step's `find` function if it cannot determine whether the step took effect.
 
@@ -231,7 +254,7 @@ class InDoubt(Exception):
 
 _DEAD: Final = (SignalTimeout, MessageTimeout, JobsFailed, InvalidResult, PayloadInvalid)
 _FOR_OTHER_WORKERS: Final = (UnknownArguments, CannotDecrypt, UnknownKind)
-_PRECEDENCE: Final = (InDoubt, InvalidStep, Cancel, *_DEAD, *_FOR_OTHER_WORKERS, Unavailable, Retry)
+_PRECEDENCE: Final = (InDoubt, InvalidStep, Reject, Cancel, *_DEAD, *_FOR_OTHER_WORKERS, Unavailable, Retry)
 
 
 def decisive(error: BaseException) -> BaseException:
@@ -273,11 +296,12 @@ class Outcome:
         event: One of RUN_ENDS (transitions.py).
         error: A human-readable, multi-line text, or None if nothing went wrong.
         delay: Seconds until the next run, if the handler chose it.
-        reason: One of error, retry, timeout, cancel, no_retry, payload, result, step, in_doubt, handled, signal,
-            message, jobs, need, unknown_kind, unknown_arguments, no_key, expired. For a successful run, "result"
-            means that there is a result to store.
+        reason: One of error, retry, timeout, cancel, rejected, no_retry, payload, result, step, in_doubt, handled,
+            signal, message, jobs, need, unknown_kind, unknown_arguments, no_key, expired. For a successful run,
+            "result" means that there is a result to store.
         backoff: The backoff that `retry_on` declares for this error. None means the handler's usual backoff.
         need: The unavailable dependency, if the event is "unavailable" or "held".
+        diverged: Whether the run failed because its replay did not match the recorded steps.
     """
 
     event: JobEvent
@@ -286,6 +310,12 @@ class Outcome:
     reason: str | None = None
     backoff: Backoff | BackoffFunction | None = None
     need: str | None = None
+    diverged: bool = False
+
+    @property
+    def sent_reason(self) -> str | None:
+        """The reason as `move_jobs` takes it in SQL."""
+        return f"{DIVERGED_PREFIX}{self.reason}" if self.diverged else self.reason
 
     @classmethod
     def done(cls) -> Outcome:
@@ -357,7 +387,7 @@ class Outcome:
             if isinstance(exc, Unavailable):
                 return cls(JobEvent.UNAVAILABLE, _headline(exc), exc.retry_after, "need", need=need_name(exc.need))
             if isinstance(exc, Cancel):
-                return cls(JobEvent.DEAD, _headline(exc), None, "cancel")
+                return cls(JobEvent.DEAD, _headline(exc), None, REJECTED if isinstance(exc, Reject) else "cancel")
             if isinstance(exc, UnknownArguments):
                 return cls(JobEvent.UNKNOWN, _headline(exc), None, "unknown_arguments")
             if isinstance(exc, CannotDecrypt) and not exc.damaged:

@@ -44,6 +44,7 @@ class JobEvent(StrEnum):
     FAILED = "failed"
     EXHAUSTED = "exhausted"  # failed on its last attempt
     DEAD = "dead"  # raised Cancel, or failed in a way that a retry cannot fix
+    REJECTED = "rejected"  # dead, with the reason that `Reject` gives
     SNOOZED = "snoozed"
     WAITING = "waiting"  # a workflow is suspended until a time, a signal, a message or its child jobs
     RELEASED = "released"  # never started, or its result was lost with the worker
@@ -164,6 +165,7 @@ TRANSITIONS: Final[Mapping[tuple[Status, JobEvent], Move]] = MappingProxyType(
         (Status.QUEUED, JobEvent.EXPIRED): Move(Status.CANCELLED),
         **{(Status.RUNNING, event): end.move for event, end in RUN_ENDS.items()},
         (Status.RUNNING, JobEvent.EXHAUSTED): Move(Status.DEAD),
+        (Status.RUNNING, JobEvent.REJECTED): Move(Status.CANCELLED),
         (Status.RUNNING, JobEvent.CRASHED_OUT): Move(Status.DEAD, attempts=-1, crashes=+1),
         (Status.RUNNING, JobEvent.SUSPECT_OUT): Move(Status.DEAD, attempts=-1, crashes=+1),
         (Status.RUNNING, JobEvent.REAPED_SUSPECT): Move(Status.QUEUED, attempts=-1, suspect=True),

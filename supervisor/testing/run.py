@@ -15,7 +15,7 @@ from supervisor.model.backoff import Backoff, jitter_range
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import BoundHandler
 from supervisor.model.job_options import check_int
-from supervisor.model.outcome import Outcome
+from supervisor.model.outcome import REJECTED, Outcome
 from supervisor.model.progress_timeout import PROGRESS_HEADER
 from supervisor.model.transitions import JobEvent, Status, apply
 from supervisor.worker.result_writer import settlement_of
@@ -112,6 +112,8 @@ def _predicted(performance: Performance, cancel: bool, steps: OneRun) -> Ran:
     wait: tuple[float, float] | None = None
     if cancel and event is not JobEvent.DONE:
         event, reason = JobEvent.CANCEL, "operator"
+    elif reason == REJECTED:
+        event = JobEvent.REJECTED
     elif event is JobEvent.FAILED and run.job.attempt >= run.job.max_attempts:
         event, reason = JobEvent.EXHAUSTED, "attempts"
     status = apply(Status.RUNNING, event).to

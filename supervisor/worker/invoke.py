@@ -23,6 +23,7 @@ import time
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
+from dataclasses import replace
 from datetime import UTC, datetime
 from functools import cached_property, partial
 from typing import Any, Final
@@ -33,10 +34,10 @@ from supervisor.errors import LeaseLost
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import Handler, Job
 from supervisor.model.hooks import hooks
-from supervisor.model.outcome import RECYCLED, Outcome
+from supervisor.model.outcome import RECYCLED, REJECTED, Outcome
 from supervisor.model.retry_on import judged
 from supervisor.model.run_services import RunServices
-from supervisor.model.steps import INHERITED_HEADER, is_wait
+from supervisor.model.steps import FOLLOWS_HEADER, INHERITED_HEADER, is_wait
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import bind, get_logger
 from supervisor.wire.scoreboard import Scoreboard
@@ -224,7 +225,7 @@ class Invoker:
             forks.leave(None)
         run.ended = time.monotonic()
         run.outcome = outcome
-        self._board.return_(run.entry, outcome.event, outcome.error, outcome.delay, outcome.reason)
+        self._board.return_(run.entry, outcome.event, outcome.error, outcome.delay, outcome.sent_reason)
 
 
 async def _lost_program(run: Run, error: BaseException, thread: HandlerThread | None) -> bool:
@@ -244,7 +245,7 @@ def check_begun(handler: Handler[...], value: object) -> None:
 
 def failure_of(run: Run, outcome: Outcome, error: BaseException) -> BaseException | None:
     """The exception to pass to the error hooks for a run that raised *error*, or None if the attempt did not fail."""
-    if outcome.event not in (JobEvent.FAILED, JobEvent.DEAD) or outcome.reason == "retry" or run.finished:
+    if outcome.event not in (JobEvent.FAILED, JobEvent.DEAD) or outcome.reason in ("retry", REJECTED) or run.finished:
         return None
     if run.stop_reason == "timeout":
         late = TimeoutError((outcome.error or "").partition("\n")[0]).with_traceback(error.__traceback__)
@@ -283,8 +284,12 @@ def judge(run: Run, error: BaseException) -> Outcome:
     if isinstance(error, PoolExhausted) and error.by_others and run.job.attempt < run.job.max_attempts:
         return Outcome(JobEvent.SNOOZED, None, 0.0)  # the job would be repeated anyway, and is not at fault
     if run.calls is None:
-        return reclassify(run, _by_class(run, Outcome.from_exception(error), error), error)
-    return _of_durable(run, error)
+        outcome = reclassify(run, _by_class(run, Outcome.from_exception(error), error), error)
+    else:
+        outcome = _of_durable(run, error)
+    if outcome.reason == REJECTED and FOLLOWS_HEADER in json.loads(run.job.headers):
+        return replace(outcome, reason="cancel")  # a compensation that gives up must not go unnoticed
+    return outcome
 
 
 def _of_durable(run: Run, error: BaseException) -> Outcome:
@@ -295,6 +300,8 @@ def _of_durable(run: Run, error: BaseException) -> Outcome:
         outcome = Outcome.from_exception(error)
         with suppress(NotKept):
             outcome = reclassify(run, _by_class(run, outcome, error), error)
+    if run.diverged and outcome.reason in ("step", "error", "no_retry"):
+        outcome = replace(outcome, diverged=True)
     if run.handled is None or outcome.event == JobEvent.DEAD:
         return outcome
     return Outcome.handled(error, run.handled, run.job.id)

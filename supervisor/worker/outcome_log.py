@@ -3,6 +3,7 @@
     job.failed        The attempt failed. The job runs again `retry_in_s` from now.
     job.dead          The job does not run again. `reason` is the same as in the dead letters.
     job.cancelled     An operator cancelled the job, and its handler has stopped.
+    job.rejected      The handler raised `Reject`, and the job is cancelled.
     job.expired       The job was not started in time (start_within), and is cancelled.
     job.interrupted   The worker is stopping, or the lease was lost. The job is queued again without a charge.
     job.snoozed       (debug) The handler asked to run later.
@@ -25,6 +26,7 @@ import time
 from typing import Final
 
 from supervisor.model.claims import SettledJob
+from supervisor.model.outcome import REJECTED
 from supervisor.model.transitions import RUN_ENDS, JobEvent
 from supervisor.runtime.log import LogThrottle, enabled, get_logger, is_short, keeps_up
 from supervisor.worker.run import Run
@@ -32,6 +34,7 @@ from supervisor.worker.run import Run
 _EVERY_S: Final = 1.0
 _MOST_SHOWN: Final = 1000  # lines of one worker in a second, in the format `short`
 _EXPIRED: Final = ("warning", "job.expired")
+_REJECTED: Final = ("info", "job.rejected")
 _NO_KEY: Final = ("error", "job.no_key")
 _OVER: Final = {"dead": ("error", "job.dead"), "cancelled": ("info", "job.cancelled")}
 
@@ -58,6 +61,8 @@ class OutcomeLog:
         over = _EXPIRED if too_late and answer.status != "dead" else _OVER.get(answer.status)
         if over is None and outcome.reason == "no_key":
             over = _NO_KEY
+        elif answer.status == "cancelled" and outcome.reason == REJECTED:
+            over = _REJECTED
         level, event = over or RUN_ENDS[outcome.event].log or ("", "")
         if not event or (level == "debug" and not self.each):
             return

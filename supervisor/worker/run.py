@@ -78,6 +78,7 @@ class Run:
         "conn",
         "context",
         "deadline",
+        "diverged",
         "ended",
         "ended_in_step",
         "ends_on",
@@ -167,6 +168,8 @@ class Run:
         """The root of the workflow's branches, which calls the handler. None if the handler cannot use steps."""
         self.handled: str | None = None
         """The failed step whose error the handler acted on and then raised. A retry would end the same way."""
+        self.diverged = False
+        """Whether it has failed because its replay does not match the recorded steps."""
         self.ended_in_step = False
         """Whether its last step has committed a transaction that, in release 0.3.0, would have finished the job."""
         self.calls: StepCalls | None = None

@@ -36,7 +36,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final
 
 from supervisor.client import tracing
-from supervisor.model.outcome import Outcome, is_failure
+from supervisor.model.outcome import REJECTED, Outcome, is_failure
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import LogThrottle, add_source, get_logger
 from supervisor.runtime.package import extra_command
@@ -273,7 +273,7 @@ class _RunSpan(RunSpan):
 
         try:
             self._span.set_attribute(tracing.OUTCOME, outcome.event.value)
-            if outcome.event in (JobEvent.FAILED, JobEvent.DEAD):
+            if outcome.event in (JobEvent.FAILED, JobEvent.DEAD) and outcome.reason != REJECTED:
                 own = outcome.reason not in (None, "error")
                 self._span.set_attribute(tracing.ERROR_TYPE, str(outcome.reason if own else self._error or "error"))
                 self._span.set_status(StatusCode.ERROR)

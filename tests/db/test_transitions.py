@@ -46,6 +46,7 @@ MOVES = sorted(TRANSITIONS, key=lambda move: (move[0].value, move[1].value))
 #: Events that the database makes out of another when the counts say so.
 REPORTED_AS = {
     JobEvent.EXHAUSTED: "failed",
+    JobEvent.REJECTED: "dead",
     JobEvent.CRASHED_OUT: "crashed",
     JobEvent.SUSPECT_OUT: "suspect",
     JobEvent.UNKNOWN_OUT: "unknown",
@@ -122,7 +123,8 @@ def drive(db: Database, job_id: int, holder: Holder, held: Held | None, event: J
                 "values (%s, 'pause', 1, 1, 'sleep', 'waiting', now() + interval '1 day')",
                 [job_id],
             )
-        assert set(holder.settle(held, REPORTED_AS.get(event, event.value), error="E: e")) == {job_id}
+        reason = {"reason": "rejected"} if event is JobEvent.REJECTED else {}
+        assert set(holder.settle(held, REPORTED_AS.get(event, event.value), error="E: e", **reason)) == {job_id}
 
 
 @pytest.mark.pg("15", "16", "18")

@@ -11,6 +11,7 @@ from django.test.utils import setup_test_environment, teardown_test_environment
 
 from supervisor import enqueue
 from tests.durable.test_waiting_jobs import waiting
+from tests.follow_ups.sagas import sagas  # noqa: F401
 from tests.support.database import Database
 from tests.support.queue import Holder
 
@@ -186,3 +187,19 @@ def test_a_job_that_waits_is_called_so_and_its_count_leads_to_it(browser: Any, d
     page = reader.get(f"/admin/supervisor/job/{asleep}/change/").content.decode()
     assert ">Waiting<" in page
     assert "waiting in step go for" in page
+
+
+def test_a_command_that_reverses_or_repeats_a_step_asks_first(browser: Any, db: Database, sagas: Any) -> None:  # noqa: F811
+    admin = browser("view_job", "change_job")
+    for state, action, said, then in (
+        ("waiting", "cancel", "is reversed by its compensation", "Cancelled: 1"),
+        ("compensated", "retry", "with a new idempotency key", "Retried: 1"),
+        ("held", "compensate", "is reversed by its compensation", "Compensated: 1"),
+    ):
+        job, before = sagas[state], db.rows("select id, status, headers from supervisor.jobs order by id")
+        page = admin.get(f"/admin/supervisor/job/{job}/change/").content.decode()
+        assert ('name="_compensate"' in page) == (state == "held")
+        question = admin.post("/admin/supervisor/job/", {"action": action, "_selected_action": [job]})
+        assert said in question.content.decode()
+        assert db.rows("select id, status, headers from supervisor.jobs order by id") == before
+        assert told(admin, "job/", action=action, _selected_action=[job], _sure=job) == [then]

@@ -1,6 +1,7 @@
 """Python, the command line, MCP, the dashboard and Django's admin have the same filters and commands for jobs."""
 
 import inspect
+import json
 import re
 from typing import Any
 
@@ -20,6 +21,7 @@ from supervisor.control.selection import CONDITIONS, from_texts
 from supervisor.dashboard.pages.jobs import FILTERS
 from supervisor.db.queries import job_commands
 from supervisor.durable.queries.steps import Wait
+from supervisor.model.steps import FOLLOW_UP_HEADER
 from supervisor.runtime import exit_codes
 from tests.django.test_admin import browser, told  # noqa: F401
 from tests.e2e.test_cli import Cli, cli  # noqa: F401
@@ -63,7 +65,15 @@ def cases(db: Database) -> list[tuple[str, str, int]]:
         "update supervisor.job set created_at = now() - interval '1 h' * case id when %s then 9 else 2 end", [old]
     )
     failure = db.value("select failure from supervisor.failed_job")
-    of_failed = {"failure": failure, "error_contains": "valueerror", "within": "1h", "status": "dead,running"}
+    headers = json.dumps({FOLLOW_UP_HEADER: {"id": later, "held": True}})
+    db.execute("update supervisor.dead_letter set headers = %s", [headers])
+    of_failed = {
+        "compensation": "held",
+        "failure": failure,
+        "error_contains": "valueerror",
+        "within": "1h",
+        "status": "dead,running",
+    }
     return [*found, ("older_than", "3h", old), *((name, text, failed) for name, text in of_failed.items())]
 
 
@@ -104,7 +114,8 @@ def test_all_five_have_the_same_filters_and_commands(
         assert dashboard.json("/jobs/all?order=delete&tag=none&tag=a")["matching"] == 0, "each of them counts"
         assert not admin.get("/admin/supervisor/job/?tags=none&tags=a").context["cl"].result_list
 
-        page, of_admin = dashboard.get("/jobs").text, admin.get("/admin/supervisor/job/").content.decode()
+        page = dashboard.get("/jobs?compensation=held").text
+        of_admin = admin.get("/admin/supervisor/job/").content.decode()
         for name in CONDITIONS:
             assert f'name="{ADDRESSES[name]}"' in page
             assert f'name="{name}"' in of_admin

@@ -1,9 +1,10 @@
-"""The doctor names a when_dead handler that blocks other jobs."""
+"""The doctor names a when_dead handler that blocks other jobs, and a compensation that waits for a decision."""
 
 import pytest
 
 from supervisor.doctor import Level, Thresholds
 from tests.doctor.conftest import Patient
+from tests.follow_ups.sagas import sagas  # noqa: F401
 from tests.support.gates import look
 from tests.support.jobs import enqueue
 from tests.support.queue import Holder
@@ -31,3 +32,12 @@ def test_a_failing_follow_up_that_blocks_the_next_job_of_a_key(patient: Patient,
     db.rows("select supervisor.cancel_job(%s)", [[alert.id]])
     look(worker.conn)
     assert [job.id for job in worker.claim().jobs] == [blocked]
+
+
+def test_a_held_compensation_is_reported_once_until_somebody_decides(patient: Patient, sagas: dict[str, int]) -> None:  # noqa: F811
+    finding = patient.finds("compensations", Level.WARNING, f"workflow {sagas['held']} (order) is dead")
+    assert "supervisor jobs retry --compensation held" in finding.remedy
+    patient.finds("parents", Level.OK)
+    patient.finds("gates", Level.OK)
+    patient.db.rows("select supervisor.retry_job(array[%s])", [sagas["held"]])
+    patient.finds("compensations", Level.OK)

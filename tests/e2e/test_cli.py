@@ -553,6 +553,7 @@ def test_version_completion_and_typing_errors(bare: Cli) -> None:
         "retry",
         "cancel",
         "reschedule",
+        "compensate",
         "release-order",
         "delete",
     ]

@@ -20,6 +20,7 @@ from supervisor import (
     SyncJob,
     answer_step,
     cancel_jobs,
+    compensate_jobs,
     delete_jobs,
     handler,
     retry_jobs,
@@ -252,6 +253,8 @@ def test_a_step_that_was_renamed_is_not_skipped(stage, shop):
     name[0] = "pay"
     workflow(stage.ran[0].kind, compensate={"pay": shop.refund})(fulfil)
     stage.signal("packed").error("step")
+    compensate_jobs(stage.conn, stage.id)
+    stage.go()
     assert "step 'charge'" in last(stage).error
     assert "list its former name too" in last(stage).error
 
@@ -273,7 +276,8 @@ def test_a_workflow_resumes_without_a_refund_if_its_dead_compensation_job_is_del
     name[0] = "pay"
     workflow(stage.ran[0].kind, compensate={"pay": shop.refund})(fulfil)
     stage.signal("packed").error("step")
-    compensation = last(stage).id
+    compensate_jobs(stage.conn, stage.id)
+    compensation = last(stage.go()).id
 
     formerly.append("charge")
     workflow(stage.ran[0].kind, compensate={"pay": shop.refund, "charge": shop.refund})(fulfil)

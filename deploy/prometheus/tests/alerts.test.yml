@@ -1001,6 +1001,29 @@ tests:
       - eval_time: 10m
         alertname: SupervisorJobStuck
         exp_alerts: []
+  - name: SupervisorCompensationsHeld fires
+    interval: 1m
+    input_series:
+      - series: 'supervisor_held_compensations{job="s",instance="a",kind="order"}'
+        values: '6x600'
+    alert_rule_test:
+      - eval_time: 9h
+        alertname: SupervisorCompensationsHeld
+        exp_alerts:
+          - exp_labels: {job: s, kind: order, severity: warning}
+            exp_annotations:
+              summary: 'Dead workflows of kind order need a decision: 6.'
+              description: 'The deployed code does not match their recorded steps. Nothing has been compensated, and they hold their keys. Deploy the right code and retry them, or reverse them with `supervisor jobs compensate`.'
+              runbook: 'docs/operations.md#supervisorcompensationsheld'
+  - name: SupervisorCompensationsHeld is silent
+    interval: 1m
+    input_series:
+      - series: 'supervisor_held_compensations{job="s",instance="a",kind="order"}'
+        values: '6x10 0x30'
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SupervisorCompensationsHeld
+        exp_alerts: []
   - name: SupervisorStepWaiting fires
     interval: 1m
     input_series:

@@ -2,7 +2,7 @@
 
 from datetime import timedelta
 
-from supervisor import AsyncJob, Cancel, Job, workflow
+from supervisor import AsyncJob, Job, Reject, workflow
 from supervisor.sqlalchemy import job_session
 
 import bank
@@ -33,7 +33,7 @@ async def fulfil(job: AsyncJob, order_id: int) -> None:
     await job.step("charge", charge, job, order_id, reservation.total, attempts=3)
 
     if not await job.wait_for(f"approval:{order_id}", timeout=timedelta(days=3)):
-        raise Cancel("rejected")
+        raise Reject("not approved")
 
     async def document(name: str) -> str:
         return await job.step("render", render, name, order_id, item=name)

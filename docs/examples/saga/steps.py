@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass
 
-from supervisor import Cancel, Job
+from supervisor import Job, Reject
 from supervisor.sqlalchemy import job_session
 
 import bank
@@ -21,7 +21,7 @@ async def reserve(job: Job, order_id: int) -> Reservation:
         order = await session.get_one(Order, order_id)
         product = await session.get_one(Product, order.product, with_for_update=True)
         if product.stock < order.count:
-            raise Cancel("out of stock")  # fails the workflow without a retry
+            raise Reject("out of stock")  # ends the workflow without a retry or an alert
         product.stock -= order.count
         order.status = "reserved"
         return Reservation(order.product, order.count, order.count * product.price)
@@ -29,7 +29,7 @@ async def reserve(job: Job, order_id: int) -> Reservation:
 
 async def screen(reservation: Reservation) -> None:
     if reservation.count > 50:
-        raise Cancel("looks like fraud")
+        raise Reject("looks like fraud")
 
 
 def charge(job: Job, order_id: int, total: int) -> bank.Payment:

@@ -27,6 +27,7 @@ from supervisor.control.selection import CONDITIONS, Selection
 from supervisor.dashboard import actions, parameters
 from supervisor.dashboard.actions import JOB_COMMANDS, Done
 from supervisor.dashboard.error_pages import RequestRefused, problem
+from supervisor.dashboard.pages import confirmation
 from supervisor.dashboard.pages.jobs import FILTERS, Asked
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
@@ -41,11 +42,15 @@ _LATEST_S: Final = 2**37
 async def ask(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
     """The page that says how many jobs the command would reach."""
     command, wanted = _command(params)
-    await _check(answers, actions.job_command(command, _options(params)), wanted)
+    given = actions.job_command(command, _options(params))
+    await _check(answers, given, wanted)
     place = await answers.read(partial(paging.begin, timed=True))
     async with answers.searching() as patience_s:
-        found = await answers.read(partial(paging.count, wanted=wanted, start=place, patience_s=patience_s))
-    return _page(params, wanted, Done(command), place, {"matching": found.total, "at_least": found.more})
+        count = partial(paging.count, wanted=wanted, start=place, patience_s=patience_s, kept=confirmation.MOST_READ)
+        found = await answers.read(count)
+    shown = await confirmation.preview(answers, given, found)
+    page = _page(params, wanted, Done(command), place, {"matching": found.total, "at_least": found.more})
+    return replace(page, data={**page.data, **shown.document()}, hints={**page.hints, "lines": shown.lines})
 
 
 async def go_on(answers: SharedAnswers, params: Mapping[str, str]) -> Page:

@@ -40,7 +40,7 @@ _MOST_TEXT: Final = 200_000
 _MOST_NAMED: Final = 100
 _MOST_OF_VALUE: Final = 160
 _MOST_OF_ALL_VALUES: Final = 12_000
-_OWN_BUTTONS: Final = ("retry", "cancel", "reschedule", "release")
+_OWN_BUTTONS: Final = ("retry", "cancel", "reschedule", "release", "compensate")
 _BAD: Final = frozenset({"failed", "dead", "crashed", "suspect", "cancelled"})
 
 

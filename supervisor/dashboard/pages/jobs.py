@@ -93,6 +93,8 @@ async def page(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
             commands[order] = kind
     if asked.filters["waits_for"] in _NO_TIME_HELPS:
         commands.pop("reschedule", None)
+    if not asked.filters["compensation"]:
+        commands.pop("compensate", None)
     hopeless = [row.id for row in found.rows if row.status == "dead" and row.reason in NO_PLAIN_RETRY]
     for_all = dict(commands)
     if hopeless and hopeless == ended:

@@ -13,6 +13,7 @@ from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.db.queries import dashboard as dashboard_sql
 from supervisor.db.queries import status as status_sql
 from supervisor.db.queries.backlog import ALL_QUEUES
+from supervisor.features.follow_ups import queries as follow_ups_sql
 from supervisor.features.needs import queries as needs_sql
 from supervisor.runtime.formatting import count, length
 
@@ -39,7 +40,9 @@ async def _gather(answers: SharedAnswers) -> dict[str, Any]:
     lines, whole, away, dead = await answers.pool.look(_read, [one.queue for one in shown])
     running = sum(worker["running"] for one in supervisors for worker in one["workers"])
     stuck = await answers.stuck_jobs() if running else []
+    held = await answers.read(follow_ups_sql.held) if any(one.dead for one in depths) else []
     data = {
+        "held_compensations": [one._asdict() | {"words": one.words} for one in held[:_DEAD_SHOWN]],
         "stuck": [one._asdict() | {"words": one.words} for one in stuck[:_SHOWN]],
         "stuck_all": len(stuck),
         "needs": [one._asdict() | {"words": one.words} for one in away[:_DEAD_SHOWN]],
@@ -106,6 +109,9 @@ def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
         did = "was charged with a worker's crash" if cause == "crash" else "ignored its timeout, so a worker was killed"
         text = f"Kind {kind} is in quarantine: one of its jobs {did}. Its jobs now run apart from other kinds."
         yield {"level": "warn", "text": text, "path": f"/jobs?{urlencode({'kind': kind})}"}
+    for one in data["held_compensations"]:
+        path = f"/jobs?{urlencode({'status': 'dead', 'compensation': 'held', 'kind': one['kind']})}"
+        yield {"level": "bad", "text": f"{one['words']}. Retry with the right code, or compensate.", "path": path}
     for one in data["stuck"][:_STUCK_SHOWN]:
         text = f"Job {one['id']} ({one['kind']}) may be stuck: it {one['words']}. See its stack."
         yield {"level": "bad", "text": text, "path": f"/jobs/{one['id']}#where"}

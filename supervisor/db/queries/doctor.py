@@ -34,6 +34,7 @@ from supervisor.db.schema.rights import TABLES
 from supervisor.db.statements import channel, statement
 from supervisor.errors import DatabaseUnavailable
 from supervisor.features.cron.queries import Schedule, read_schedules
+from supervisor.features.follow_ups.queries import MOST_HELD, Held
 from supervisor.outbox.queries.debezium import DebeziumState
 from supervisor.outbox.queries.operator import MOST_PER_PART, OutboxState
 from supervisor.runtime import direct_hosts
@@ -340,6 +341,10 @@ class Asker:
         """Failure handlers' jobs that block other jobs. At most *limit* held keys and links between jobs are read."""
         rows = await self._rows("doctor_follow_ups", plans=True, older_s=older_s, limit=limit)
         return [BlockingFollowUp(*row) for row in rows]
+
+    async def held_compensations(self) -> list[Held]:
+        """Dead workflows whose compensation waits for a decision, by kind."""
+        return [Held(*row) for row in await self._rows("held_compensations", plans=True, limit=MOST_HELD)]
 
     async def odd_gates(self, *, limit: int) -> dict[str, list[int]]:
         """Ids in inconsistent rows of `gated`. gone: the job no longer exists. stuck: it is blocked by nothing."""

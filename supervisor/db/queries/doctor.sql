@@ -201,9 +201,10 @@ select c.relname::text, coalesce(c.reloptions, '{}')
 -- Index    job_after_pkey from its start; dead_letter_pkey and gated_pkey once per link.
 select l.parent, d.status, l.child
   from (select x.parent, x.child, x.failed from {schema}.job_after x order by x.parent, x.child limit %(limit)s) l
- cross join lateral (select p.status from {schema}.dead_letter p where p.id = l.parent offset 0) d
+ cross join lateral (select p.status, p.headers -> {follow_up_header} -> 'id' as held
+                       from {schema}.dead_letter p where p.id = l.parent offset 0) d
  cross join lateral (select from {schema}.gated g where g.job_id = l.child and g.gate = {parents_gate} offset 0) w
- where l.failed = 'hold'
+ where l.failed = 'hold' and d.held is distinct from to_jsonb(l.child)  -- held compensations have their own check
  order by l.parent, l.child
 
 
@@ -229,7 +230,8 @@ select f.id, f.kind, extract(epoch from clock_timestamp() - f.created_at)::float
        select j.id, j.kind, j.created_at,
               j.last_error is not null or exists (select from {schema}.step s where s.job_id = j.id and s.state || '' = 'begun'
                                                      and s.failures > 0) as is_failing
-         from {schema}.job j where j.id = w.holder and j.headers ? {follows_header} offset 0) f
+         from {schema}.job j where j.id = w.holder and j.headers ? {follows_header}
+          and not exists (select from {schema}.job_after l where l.child = j.id and l.failed = 'hold') offset 0) f
  where f.created_at <= clock_timestamp() - make_interval(secs => %(older_s)s::float8)
  order by f.is_failing desc, f.id
 

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, LiteralString, NamedTuple, TypeVar
 
 from supervisor.adapters.operation import Block, refusal, sqlstate
 from supervisor.db.arrays import numbers
-from supervisor.db.sending import ask, beside_claims, send
+from supervisor.db.sending import array, ask, beside_claims, send
 from supervisor.errors import InvalidJob
 from supervisor.runtime.encryption import seal
 
@@ -98,6 +98,16 @@ def committed(schema: str, ids: Sequence[int]) -> Operation[list[int]]:
 def repeated_steps(schema: str, job_id: int, start: Start, from_start: bool) -> Operation[Rows]:
     """The steps that a retry would run again. Without *from_start*, a *start* without a step is a plain retry."""
     return (yield from ask(schema, "repeated_steps", id=job_id, from_start=from_start, **start._asdict()))
+
+
+def repeated_effects(schema: str, ids: Sequence[int], start: Start, from_start: bool) -> Operation[Rows]:
+    """What a retry of the jobs would do a second time. *start* and *from_start* are as in `repeated_steps`."""
+    return ask(schema, "repeated_effects", ids=numbers(ids), from_start=from_start, **start._asdict())
+
+
+def reversed_effects(schema: str, ids: Sequence[int], statuses: Sequence[str]) -> Operation[Rows]:
+    """What would be compensated for those of the jobs that are queued, running or held, as *statuses* selects."""
+    return ask(schema, "reversed_effects", ids=numbers(ids), statuses=array(statuses))
 
 
 def answer_step(schema: str, job_id: int, step: str, value: str | None) -> Operation[bool]:

@@ -33,31 +33,12 @@ select b.id from unnest(%(ids)s::bigint[]) as i (id)
  cross join lateral {schema}.retry_job_from(i.id, %(step)s, %(new_keys)s::boolean) as b (id)
 
 
--- repeated_steps: the steps that a retry of a dead or cancelled job would run again.
+-- repeated_steps: the steps that a retry of a dead or cancelled job would run again. See durable/sql/repair.sql.
 --
--- Params   id. step, new_keys: as in retry_job_from. from_start: whether all steps are repeated.
--- Returns  a row per step, in their order: unfinished ones, those from the given step on, and those that an earlier undo or
---          retry has left to be repeated. Waits are left out. An encrypted item is null.
--- Locks    none.
--- Index    step_pkey, past_step_pkey.
-with start as materialized (
-    select case when %(from_start)s::boolean then 0 else (
-        select s.place from {schema}.step s
-         where s.job_id = %(id)s::bigint and s.kind <> 'branch' and (s.name || '#' || s.number = %(step)s::text or s.name = %(step)s::text and s.number = 1)
-         order by s.name = %(step)s::text limit 1) end as place),
-known as (
-    select s.name, s.number, s.place, s.kind, s.identity ->> 'item' as item, s.began_at, null::timestamptz as left_at, false as renewed,
-           s.place >= start.place or s.kind <> 'jobs' and (s.state = 'begun' and s.seen is distinct from 0 or s.again in ('next', 'retry')) as repeats
-      from {schema}.step s, start where s.job_id = %(id)s::bigint and s.origin is distinct from {forgotten_origin}
-     union all
-    select s.name, s.number, s.place, s.kind, s.identity ->> 'item', s.began_at, s.left_at, s.renewed, null
-      from {schema}.past_step s where s.job_id = %(id)s::bigint)
-select k.name || case when k.number > 1 then '#' || k.number else '' end, k.item, k.kind,
-       k.kind = 'jobs' or k.renewed or %(new_keys)s::boolean and (k.left_at is not null or k.place >= start.place)
-  from (select x.*, max(x.began_at) over (partition by x.name, x.number) as last_begun from known x) k, start
- where k.kind in ('step', 'transaction', 'jobs') and coalesce(k.repeats, k.left_at > k.last_begun)
-   and exists (select from {schema}.dead_letter d where d.id = %(id)s::bigint and d.reason <> 'committed')
- order by k.place
+-- Returns  a row per step, in their order: its label, item and kind, and whether it gets a new idempotency key.
+select r.name || case when r.number > 1 then '#' || r.number else '' end, r.item, r.kind, r.new_key
+  from {schema}.repeated_steps(%(id)s::bigint, %(step)s::text, %(from_start)s::boolean, %(new_keys)s::boolean) r
+ order by r.place
 
 
 -- answer_step: say what became of a step, and retry its job. See durable/sql/repair.sql.

@@ -5,6 +5,7 @@
 --          null if none is kept, or if it is too large; result_bytes tells the two apart. No row if the job never
 --          existed, or if the history no longer has it. waiting: whether people see it as waiting. parent: the
 --          job that has enqueued it in a gather. follows, follow_up: the two ends of when_dead.
+--          compensation_held: its compensation waits for a decision.
 -- Locks    none.
 -- Index    job_pkey, dead_letter_pkey, history_id, result_pkey.
 select id, status, queue, kind, priority, attempts, max_attempts, crashes, max_crashes, suspect, claims,
@@ -23,7 +24,8 @@ select id, status, queue, kind, priority, attempts, max_attempts, crashes, max_c
        case when %(most)s::integer is null or pg_column_size(r.value) <= %(most)s::integer then r.value end as result,
        pg_column_size(r.value) as result_bytes, coalesce(r.expires_at, result_until) as result_until,
        (select j.finish_by from {schema}.job j where j.id = %(id)s::bigint) as finish_by,
-       (select j.start_by from {schema}.job j where j.id = %(id)s::bigint) as start_by, {row_is_waiting} as waiting
+       (select j.start_by from {schema}.job j where j.id = %(id)s::bigint) as start_by, {row_is_waiting} as waiting,
+       exists (select from {schema}.dead_letter d where d.id = %(id)s::bigint and {is_held}) as compensation_held
   from {schema}.jobs_of(array[%(id)s::bigint]) jobs
   left join {schema}.result r on r.job_id = %(id)s::bigint and r.expires_at > now()
 

@@ -55,7 +55,7 @@ def _settling(session: int, settlements: Sequence[Settlement], keep: int, unknow
         "claims": numbers([item.token for item in settlements]),
         "events": quoted([outcome.event for outcome in outcomes]),
         "errors": quoted([outcome.error for outcome in outcomes]),
-        "reasons": quoted([outcome.need or outcome.reason for outcome in outcomes]),
+        "reasons": quoted([outcome.need or outcome.sent_reason for outcome in outcomes]),
         "delays_s": numbers([outcome.delay for outcome in outcomes]),
         "bases_s": numbers([item.base_s for item in settlements]),
         "caps_s": numbers([item.cap_s for item in settlements]),

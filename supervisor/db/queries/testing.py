@@ -300,7 +300,7 @@ def settle(schema: str, session: int, item: Settlement) -> Operation[SettledJob 
         claims=numbers([item.token]),
         events=array([outcome.event]),
         errors=array([outcome.error]),
-        reasons=array([outcome.reason]),
+        reasons=array([outcome.sent_reason]),
         delays_s=numbers([outcome.delay]),
         bases_s=numbers([item.base_s]),
         caps_s=numbers([item.cap_s]),

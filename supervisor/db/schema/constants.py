@@ -12,7 +12,7 @@ from supervisor.model import options
 from supervisor.model.backoff import JITTER
 from supervisor.model.claims import CLAIM_BYTES, SUSPECTS
 from supervisor.model.job_options import MAX_DELAY_S, MAX_PARENTS
-from supervisor.model.outcome import MAX_NEED_BYTES, RECYCLED_PREFIX
+from supervisor.model.outcome import DIVERGED_PREFIX, MAX_NEED_BYTES, RECYCLED_PREFIX
 from supervisor.model.payload import MAX_DEPTH, MAX_HEADERS_BYTES, MAX_KEY_BYTES, MAX_NAME_BYTES, MAX_PAYLOAD_BYTES
 from supervisor.model.progress_timeout import PROGRESS_HEADER
 from supervisor.model.steps import (
@@ -137,6 +137,9 @@ PLACEHOLDERS: Final = {
     # is_waiting for a row of the view jobs.
     "row_is_waiting": "exists (select from {schema}.job x"
     " where x.id = jobs.id and x.lease is null and {is_waiting} offset 0)",
+    # Whether d, a row of dead_letter, is a workflow whose compensation waits for a decision.
+    "is_held": """(d.headers -> {follow_up_header} @> '{"held": true}' and exists (select from {schema}.job h"""
+    " where h.id = substring(d.headers -> {follow_up_header} ->> 'id' from '^[0-9]{1,18}$')::bigint offset 0))",
     "read_jobs_values": ", ".join(READ_JOBS_VALUES),
     **{name: f"${position}" for position, name in enumerate(READ_JOBS_VALUES, 1)},
     "jitter": f"({1 - JITTER:g} + {2 * JITTER:g} * random())",
@@ -171,6 +174,7 @@ PLACEHOLDERS: Final = {
     "claim_bytes": str(CLAIM_BYTES),
     # The constraint name of the error for a key template that cannot be filled in from an encrypted payload.
     "encrypted_code": "'encrypted_payload'",
+    "diverged_prefix": f"'{DIVERGED_PREFIX}'",
     "recycled_prefix": f"'{RECYCLED_PREFIX}'",
     **{f"{name}_prefix": f"'{prefix}'" for name, prefix in STEP_TIMER_PREFIXES.items()},
     "suspects": str(SUSPECTS),

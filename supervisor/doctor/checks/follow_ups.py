@@ -1,4 +1,4 @@
-"""The check of failure handlers (`when_dead`) that have blocked other jobs for long."""
+"""Checks of held compensations, and of failure handlers (`when_dead`) that have blocked other jobs for long."""
 
 from collections.abc import Iterable
 from typing import Final
@@ -7,8 +7,21 @@ from supervisor import compatibility
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, warning
 from supervisor.runtime.formatting import count, length
+from supervisor.runtime.suggestions import quoted
 
 _NAMED: Final = 5
+
+
+async def held(context: Context) -> Iterable[Verdict]:
+    """Finds dead workflows whose compensation waits for a decision."""
+    return [
+        warning(
+            one.words[0].lower() + one.words[1:],
+            f"deploy the right code, then `supervisor jobs retry --compensation held --kind {quoted(one.kind)}`. "
+            f"To reverse a workflow instead, preview that with `supervisor jobs compensate {one.first} --dry-run`",
+        )
+        for one in await context.db.held_compensations()
+    ] or [ok("no compensation waits for a decision")]
 
 
 async def blocking(context: Context) -> Iterable[Verdict]:

@@ -24,7 +24,8 @@ from supervisor.durable.branches.progress import Closed
 from supervisor.durable.branches.tree import Branch, upwards
 from supervisor.durable.journal.call import CANCELLED, Call, Timer
 from supervisor.durable.journal.origin import FORGOTTEN
-from supervisor.model.outcome import Outcome
+from supervisor.errors import InvalidStep
+from supervisor.model.outcome import Outcome, decisive
 from supervisor.model.steps import ROUND_HEADER, Afresh, is_wait, round_of
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.causes import with_causes
@@ -80,6 +81,7 @@ async def end(steps: WorkerSteps, error: BaseException | None) -> BaseException 
         if ends is None and restarts:
             ends = await _restart(steps)
     elif ends is not None and not is_wait(ends):
+        run.diverged = _has_diverged(conductor, ends)
         await _mark(steps, ends, by_handler=ends is error)
         ends = steps.explained(ends, by_handler=ends is error)
     steps.unawaited.close()
@@ -88,6 +90,18 @@ async def end(steps: WorkerSteps, error: BaseException | None) -> BaseException 
         del conductor.unwinding
     tree.root.ended = False
     return ends
+
+
+def _has_diverged(conductor: Conductor, error: BaseException) -> bool:
+    """Return whether the run fails because the code does not match the recorded steps, and not because of its work.
+
+    That is also the case if the code between the steps raises at a point that an earlier run has passed.
+    """
+    if isinstance(decided := decisive(error), InvalidStep) and decided._diverged:
+        return True
+    if not conductor.loaded or conductor.journal.count > conductor.journal.read_upto:  # new work has begun
+        return False
+    return bool(conductor.journal.skipped()) and not any(follows_from(error, call.error) for call in conductor.failed)
 
 
 async def _until_still(conductor: Conductor) -> None:

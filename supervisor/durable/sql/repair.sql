@@ -161,6 +161,57 @@ language sql security definer set search_path = pg_catalog, pg_temp {pinned_scan
     select * from {schema}.retry_job_from(p_id, p_step, false)
 $fn$;
 
+-- repeated_steps: the steps that a retry of a dead or cancelled job would run again. Internal.
+--
+-- Params   p_step, p_new_keys: as in retry_job_from. p_from_start: whether all steps are repeated.
+-- Returns  the unfinished steps, those from the given step on, those that a compensation or an earlier retry has left to
+--          be repeated, and those that an unfinished compensation job will reverse first (pending). finished: the step
+--          has succeeded before. Waits are left out. An encrypted item is null.
+-- Locks    none.
+-- Index    dead_letter_pkey, follow_up_pkey, step_pkey, past_step_pkey.
+create or replace function {schema}.repeated_steps(p_id bigint, p_step text, p_from_start boolean, p_new_keys boolean)
+returns table (
+    name text, number integer, place integer, kind text, item text, new_key boolean, finished boolean, pending boolean
+) language plpgsql stable {pinned_scans} as $fn$
+#variable_conflict use_column
+declare
+    v_from    integer;
+    v_pending jsonb;
+begin
+    select (select f.job -> 'compensates' from {schema}.follow_up f
+             where f.kind = d.kind and {schema}.pending_follow_up(d.headers) is not null
+               and not d.headers -> {follow_up_header} ? 'held')
+      into v_pending from {schema}.dead_letter d where d.id = p_id and d.reason <> 'committed';
+    if not found then
+        return;
+    end if;
+    v_from := case when p_from_start then 0 else (
+        select s.place from {schema}.step s
+         where s.job_id = p_id and s.kind <> 'branch'
+           and (s.name || '#' || s.number = p_step or s.name = p_step and s.number = 1)
+         order by s.name = p_step limit 1) end;
+    return query
+    with known as (
+        select s.name, s.number, s.place, s.kind, s.identity ->> 'item' as item, s.state, s.began_at,
+               null::timestamptz as left_at, false as renewed, p.pending,
+               p.pending or s.place >= v_from
+               or s.kind <> 'jobs' and (s.state = 'begun' and s.seen is distinct from 0 or s.again in ('next', 'retry'))
+               as repeats
+          from {schema}.step s
+         cross join lateral (select (v_pending ? s.name and s.state = 'done' and s.kind <> 'jobs') is true) p (pending)
+         where s.job_id = p_id and s.origin is distinct from {forgotten_origin}
+         union all
+        select s.name, s.number, s.place, s.kind, s.identity ->> 'item', s.state, s.began_at,
+               s.left_at, s.renewed, false, null
+          from {schema}.past_step s where s.job_id = p_id)
+    select k.name::text, k.number, k.place, k.kind::text, k.item,
+           k.kind = 'jobs' or k.renewed or k.pending or p_new_keys and (k.left_at is not null or k.place >= v_from),
+           k.state = 'done', k.pending
+      from (select x.*, max(x.began_at) over (partition by x.name, x.number) as last_begun from known x) k
+     where k.kind in ('step', 'transaction', 'jobs') and coalesce(k.repeats, k.left_at > k.last_begun);
+end
+$fn$;
+
 -- answer_step: record the outcome of a dead workflow's step by hand, and retry the workflow.
 --
 -- Steps    a step or transaction that failed, whose outcome is unknown, or whose result cannot be stored or read. You

@@ -4,7 +4,7 @@ A *follow-up* is the job that runs the `when_dead` handler of a dead or cancelle
 of this feature is in sql/. Start with sql/when_dead.sql.
 
     model.py     what a worker declares about the failure handlers of each kind
-    queries.py   the statements of `job.undo`, and of tests that run jobs without a worker
+    queries.py   the statements of `job.undo`, of held compensations (sql/held.sql), and of tests without a worker
 
 Always true: a follow-up is enqueued in the transaction that marks its job as dead or cancelled. Nothing in that job's
 data can make the enqueue fail.

@@ -27,6 +27,8 @@ def keeps_follow_ups(handler: Handler[...]) -> bool:
 def declaration(handler: Handler[...]) -> dict[str, Any] | None:
     """The row of the table `follow_up` for *handler*, or None if it needs none."""
     row = dict(handler.follow_up or {}) | ({} if handler.alert is None else {"on_failure": handler.alert})
+    if handler.compensations:
+        row["compensates"] = sorted(handler.compensations)
     if compatibility.is_kept(POINT) or compatibility.chosen():  # otherwise the database's default is right
         row["as_0_3"] = keeps_follow_ups(handler)
     return row or None

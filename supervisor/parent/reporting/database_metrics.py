@@ -17,6 +17,7 @@ from supervisor.db.queries.failures import Failure
 from supervisor.db.queries.gates import Gates
 from supervisor.db.queries.set_aside import ItemAside
 from supervisor.db.queries.stuck import StuckJob
+from supervisor.features.follow_ups.queries import Held
 from supervisor.metrics import OTHER, bounded_label, known_labels, learned_label
 from supervisor.metrics.gauges import Values
 
@@ -81,6 +82,15 @@ def of_stuck(stuck: Iterable[StuckJob]) -> Values:
 def of_set_aside(items: Sequence[ItemAside]) -> Values:
     """Return the gauge of the jobs and keys that maintenance skips. *items* begins with the longest pauses."""
     return {"set_aside_seconds": {(one.name,): one.pause_s for one in reversed(items[:_MOST_SET_ASIDE])}}
+
+
+def of_held(held: Iterable[Held]) -> Values:
+    """Return the gauge of held compensations."""
+    jobs: dict[tuple[str, ...], float] = {(OTHER,): 0.0}
+    for one in held:
+        kind = (bounded_label("kind", one.kind),)
+        jobs[kind] = jobs.get(kind, 0.0) + one.jobs
+    return {"held_compensations": jobs}
 
 
 def of_failures(failures: Iterable[Failure], now: datetime) -> Values:

@@ -23,12 +23,14 @@ from datetime import UTC, datetime
 from typing import Final, TypeVar
 
 from supervisor.db.connections.shared_links import Caller
+from supervisor.db.fetch import rows
 from supervisor.db.queries import backlog as backlog_sql
 from supervisor.db.queries import database_health as health_sql
 from supervisor.db.queries import set_aside as set_aside_sql
 from supervisor.db.queries import stuck as stuck_sql
 from supervisor.db.queries.depths import Depths
 from supervisor.db.queries.figures import DEPTHS, FAILURES, GATES, OUTBOX, SharedFigure
+from supervisor.features.follow_ups.queries import MOST_HELD, Held
 from supervisor.metrics import Gauges
 from supervisor.metrics.gauges import Values
 from supervisor.outbox.outbox_metrics import of_outbox
@@ -37,6 +39,7 @@ from supervisor.parent.periodic import Periodic
 from supervisor.parent.reporting.database_metrics import (
     of_failures,
     of_gates,
+    of_held,
     of_queues,
     of_set_aside,
     of_stuck,
@@ -158,9 +161,11 @@ class MetricsRefresh:
         waiting, age_s = await self._figure(GATES, self._every * _TABLES_EVERY)
         failures, _ = await self._figure(FAILURES, self._every * _TABLES_EVERY)
         stuck = await self._link.call(lambda conn: stuck_sql.stuck_jobs_async(conn, self._schema))
+        held = await self._link.call(lambda conn: rows(conn, self._schema, "held_compensations", limit=MOST_HELD))
         now = datetime.fromtimestamp(found.server_now, UTC)
         values = {**of_tables(found), **of_gates(waiting), **of_failures(failures, now), **of_stuck(stuck)}
         values |= of_set_aside(await self._link.call(lambda conn: set_aside_sql.items(conn, self._schema)))
+        values |= of_held(Held(*row) for row in held)
         self._put("tables", values, self._every * _TABLES_EVERY, age_s)
         self._tables_due = self._now() + self._every * (_TABLES_EVERY - 0.5)
         oldest = found.oldest

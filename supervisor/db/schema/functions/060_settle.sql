@@ -23,7 +23,8 @@ $fn$;
 --
 -- Only this function and bury_finished insert into dead_letter.
 -- Params   parallel arrays, with each job once. The caller has locked the rows. p_statuses: dead or cancelled.
---          p_reasons: attempts, crashes, payload, cancel, unknown_kind, no_key, operator, parent, expired or deadline.
+--          p_reasons: attempts, crashes, payload, cancel, unknown_kind, no_key, operator, parent, expired, deadline,
+--          rejected, and so on.
 --          p_attempts, p_crashes: the final counts. p_errors, p_entries: the last error, and its entry for
 --          `append_event`. A null in these last four keeps the job's current value.
 -- Seams    `buried` releases the jobs' keys, enqueues their failure handlers, and unblocks what waits for them.
@@ -98,7 +99,8 @@ $fn$;
 -- Params   parallel arrays, with each job once. A shorter array is padded with nulls.
 --          p_ids: the caller has locked the rows and has checked that it may change them.
 --          p_events: any of RUN_ENDS except done. A queued job can only expire. p_errors: the error texts to store.
---          p_reasons: why the job is dead, or the name of its unavailable dependency.
+--          p_reasons: why the job is dead, or the name of its unavailable dependency. A prefix says that the run
+--          diverged from its recorded steps (model/outcome.py), which its entry in the event history then records.
 --          p_delays_s: an explicit delay, or null. For a waiting workflow, it is the longest time until it is due.
 --          p_bases_s, p_caps_s: the backoff. p_limit_s: for how many seconds a job of an unknown kind is requeued.
 --          p_front: the new run_at of a released or interrupted job. null: it keeps its run_at, or moves up to its
@@ -135,7 +137,8 @@ begin
         with reported as materialized (
             select j.tid, j.id, j.queue, j.run_at, j.started_at, j.claims, j.attempts, j.max_attempts, j.crashes, j.max_crashes,
                    j.priority, j.unknown_since, j.cancel_at, j.kind, j.gated, j.fair_key,
-                   m.event, m.reason, m.delay_s, m.base_s, m.cap_s, o.overdue,
+                   m.event, m.delay_s, m.base_s, m.cap_s, o.overdue, w.diverged,
+                   case when w.diverged then substr(m.reason, 2) else m.reason end as reason,
                    coalesce({seam.deadline_error(j, m.event, m.error, o.overdue)}, left(m.error, 10000),
                             case when o.once and m.reason = 'result_lost'
                                  then 'its handler finished, but its worker died before the result was stored' end
@@ -157,6 +160,7 @@ begin
               from unnest(p_ids, p_events, p_errors, p_reasons, p_delays_s, p_bases_s, p_caps_s)
                    as m (id, event, error, reason, delay_s, base_s, cap_s)
              cross join lateral (select x.ctid as tid, x.* from {schema}.job x where x.id = m.id offset 0) j
+             cross join lateral (select m.event in ('failed', 'dead') and m.reason ^@ {diverged_prefix} as diverged) w
              cross join lateral (select {seam.is_overdue(j, m.event)} as overdue,
                                         j.max_attempts = 1 and j.max_crashes = 0 as once) o),
         counted as (
@@ -186,7 +190,8 @@ begin
                         then case when x.reason = 'no_key' then x.reason else 'unknown_kind' end end as over,
                    case when x.error is not null
                         then jsonb_build_object('at', v_now, 'event', x.ends, 'attempt', x.attempts, 'claims', x.claims,
-                                                'began', x.started_at, 'error', {short_error}) end as entry
+                                                'began', x.started_at, 'error', {short_error})
+                             || case when x.diverged then '{"diverged": true}' else '{}' end::jsonb end as entry
               from counted x),
         queued as (
             update {schema}.job j
@@ -234,7 +239,7 @@ begin
         id := r.id;
         {seam.run_ended(r)}
         if r.over is not null then
-            status := case when r.over in ('operator', 'expired') then 'cancelled' else 'dead' end;
+            status := case when r.over in ('operator', 'expired', 'rejected') then 'cancelled' else 'dead' end;
             v_over := v_over || id;
             v_statuses := v_statuses || status;
             v_reasons := v_reasons || r.over;

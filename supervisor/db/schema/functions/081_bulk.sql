@@ -70,7 +70,7 @@ $fn$;
 
 -- retry_jobs: retry one batch of the dead or cancelled jobs that match a filter. The parameters are those of
 -- `cancel_jobs`, except that `statuses` takes `dead` and `cancelled`. The filter is optional: without one, every dead
--- job matches.
+-- job matches. Jobs that were rejected (`Reject`) never match.
 --
 -- Returns  the number of jobs that were `retried`, the number that were skipped because their unique key is `taken` by
 --          a queued or running job, and the cursor `edge`, as in `cancel_jobs`.
@@ -93,6 +93,9 @@ begin
     select m.ids, m.edge into v_ids, edge
       from {schema}.matching(false, statuses, null, kind, queue, older_than, key, after,
                              coalesce(upto, 9223372036854775807), most, 20000) m;
+    if 'cancelled' = any (statuses) then
+        v_ids := array(select d.id from {schema}.dead_letter d where d.id = any (v_ids) and d.reason <> 'rejected');
+    end if;
     retried := 0;
     taken := 0;
     if dry_run then

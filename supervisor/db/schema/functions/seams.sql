@@ -262,7 +262,8 @@ begin
         perform {schema}.cancel_gathered(b.id) from unnest(v_gated, v_statuses) as b (id, status)
           where b.status = 'cancelled' or p_reasons[array_position(p_ids, b.id)] = 'deadline'
              or v_followed and exists (select from {schema}.follow_up f where f.kind = v_ended[array_position(v_buried, b.id)]
-                                          and f.job ? 'job' and not {schema}.keeps_follow_ups(f.kind));
+                                          and f.job ? 'job' and not {schema}.keeps_follow_ups(f.kind))
+                           and not {schema}.must_hold(b.id);
     end if;
     if v_followed then
         perform {schema}.follow_up_jobs(v_buried);
@@ -291,6 +292,7 @@ perform {schema}.go_back($id, $at, true);
 
 
 -- before_retry(ids): dead or cancelled jobs are about to be requeued.
+perform {schema}.withdraw_held($ids);
 {keys.drop_blocked_unique_keys($ids)}
 perform {schema}.await_follow_ups($ids);
 
@@ -371,6 +373,10 @@ and (not $1 ? 'is_gathered' or exists (
 and (not $1 ? 'holds_order' or exists (
          select from {schema}.gated g
           where g.job_id = x.id and g.gate = {dead_gate} and coalesce(g.ordering_hold, false) and g.ordering_key is not null offset 0))
+and (not $1 ? 'compensation' or x.status = 'dead' and x.headers -> {follow_up_header} ? 'held'
+                                and {schema}.held_compensation(x.id) is not null)
+and (not $1 ? 'no_rejected' or x.status <> 'cancelled' or not exists (
+         select from {schema}.dead_letter d where d.id = x.id and d.reason = 'rejected' offset 0))
 and (not $1 ? 'no_follow_ups' or not x.headers ?| array[{follows_header}, {parent_header}] or not {schema}.follows_up(x.headers))
 
 
@@ -425,6 +431,7 @@ perform {schema}.prune_gates($ids, 0);  -- steps, links and keys
 -- keeps_dead(id): whether retention must keep a dead or cancelled job.
 {durable.keeps_dead($id)}
 or {follow_ups.keeps_dead($id)}
+or {schema}.held_compensation($id) is not null
 
 
 -- before_prune_dead(ids, limit, links): retention has locked these jobs. Sets `links` to how many links were removed.

@@ -11,7 +11,7 @@
 --
 -- Params   p_kinds: a JSON object that maps each kind to its value for follow_up.job, or to null for no row. The value
 --          has `job` and `parameter` for a when_dead handler, the same two keys under `on_failure` for an on_failure
---          handler, and optionally `as_0_3` (keeps_follow_ups).
+--          handler, optionally `as_0_3` (keeps_follow_ups), and `compensates`, the names of the steps in `compensate=`.
 create or replace function {schema}.declare_follow_ups(p_kinds jsonb) returns void
 language sql as $fn$
     with gone as (delete from {schema}.follow_up f where p_kinds -> f.kind = 'null')
@@ -102,8 +102,10 @@ begin
     update {schema}.dead_letter d
        set headers = d.headers || jsonb_build_object({follow_up_header}, jsonb_build_object('id', f.added, 'claims', d.claims, 'steps', f.has_steps))
       from filled f where d.id = f.ended;
-    perform {schema}.ready_follow_up(n.added) from unnest(v_ended, v_added) as n (ended, added)
-      where exists (select from {schema}.job_after l where l.child = n.ended offset 0);
+    perform case when {schema}.must_hold(n.ended) then {schema}.hold_compensation(n.ended, n.added)
+                 when exists (select from {schema}.job_after l where l.child = n.ended offset 0)
+                 then {schema}.ready_follow_up(n.added) end
+       from unnest(v_ended, v_added) as n (ended, added);
 end
 $fn$;
 

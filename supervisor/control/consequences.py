@@ -1,0 +1,88 @@
+"""Previews which workflow steps a command would reverse or repeat. Every front end shows this before it acts.
+
+    a command + job ids --preview--> Preview --lines--> the command line, MCP, the dashboard, Django's admin
+
+Always true: a preview changes nothing. It is empty if no step is reversed and no finished step runs again, so commands
+for ordinary jobs ask no extra question.
+
+Elsewhere: the statements (features/follow_ups/queries.sql); each step of a single retry (retry_preview.py).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
+
+from supervisor.control import paging
+
+if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation
+    from supervisor.control.commands import JobCommand
+
+_MOST_LINES: Final = 20
+_EFFECTS: Final = {
+    "compensated": "step {step!r} is reversed by its compensation",
+    "maybe_compensated": "step {step!r} has not finished, and may be reversed by its compensation",
+    "handler": "the failure handler runs, and may compensate finished steps",
+    "new_key": "step {step!r} runs again with a new idempotency key, so its effect is repeated",
+    "compensated_and_repeated": "step {step!r} is first reversed by the unfinished compensation, and then runs again "
+    "with a new idempotency key, so its effect is repeated",
+    "handler_pending": "the failure handler has not finished, and each step that it compensates runs again with a new "
+    "idempotency key",
+    "same_key": "the finished step {step!r} runs again with the same idempotency key",
+    "writes_again": "the finished transaction {step!r} writes again",
+    "new_children": "step {step!r} enqueues its child jobs again, with new idempotency keys",
+}
+
+
+class Consequence(NamedTuple):
+    """What happens to one step in a number of jobs of one kind. *first* is the lowest id of those jobs."""
+
+    kind: str
+    step: str | None
+    effect: str
+    jobs: int
+    first: int
+
+    @property
+    def text(self) -> str:
+        """The consequence for people. It quotes the user's names, so escape it on a page."""
+        which = f"job {self.first}" if self.jobs == 1 else f"{self.jobs:,} jobs, such as job {self.first}"
+        return f"{self.kind} ({which}): {_EFFECTS[self.effect].format(step=self.step)}"
+
+
+class Preview(NamedTuple):
+    """The consequences of a command. If it may reach more jobs than were read, *read* is their number."""
+
+    found: list[Consequence]
+    read: int | None = None
+
+    @property
+    def lines(self) -> list[str]:
+        """The preview for people. It is empty if there is nothing to warn about."""
+        lines = [one.text for one in self.found[:_MOST_LINES]]
+        if (more := len(self.found) - _MOST_LINES) > 0:
+            lines.append(f"{more:,} more steps are reversed or repeated")
+        if self.read is not None:
+            lines.append(f"only the first {self.read:,} jobs were checked for steps that are compensated or repeated")
+        return lines
+
+    def document(self) -> dict[str, Any]:
+        """The keys to add to a command's answer for programs."""
+        return {"consequences": [one._asdict() for one in self.found]} if self.found else {}
+
+
+def preview(schema: str, command: JobCommand, ids: list[int], *, more: bool = False) -> Operation[Preview]:
+    """Find the consequences of *command* for the jobs *ids*. With *more*, it may reach other jobs too."""
+    found: dict[tuple[str, str | None, str], Consequence] = {}
+
+    def read(batch: list[int]) -> Operation[None]:
+        for one in map(Consequence._make, (yield from command.consequences(schema, batch))):
+            if (known := found.get(key := one[:3])) is not None:
+                found[key] = known._replace(jobs=known.jobs + one.jobs, first=min(known.first, one.first))
+            else:
+                found[key] = one
+
+    if not command.affects_steps:
+        return Preview([])
+    yield from paging.batches(schema, ids, read)
+    return Preview(list(found.values()), len(ids) if more else None)

@@ -1,0 +1,127 @@
+-- Held compensations. A workflow that is dead because the code does not match its recorded steps may be a perfectly
+-- good order, so `compensate=` waits for a person.
+--
+--   follow_up_jobs --hold_compensation--> the compensation job waits, with the dead workflow as its prerequisite
+--       retry_job --withdraw_held--> it is deleted, and the workflow resumes       compensate_job --> it runs
+--
+-- What must hold   The compensation job exists while it is held, so it reserves the workflow's keys (reserved_keys.sql).
+--                  The workflow's child jobs go on until somebody asks for the compensation.
+--                  Both decisions lock the workflow's row of dead_letter first, so only one of them takes effect.
+
+-- has_diverged: whether a job is dead because the deployed code cannot continue it. Internal.
+--
+-- That is so if its replay diverged, if no worker accepted it after it had recorded steps, or if it failed because one
+-- of its child jobs has diverged.
+create or replace function {schema}.has_diverged(p_id bigint) returns boolean
+language plpgsql stable {pinned_joins} as $fn$
+begin
+    return exists (
+        with recursive dead (id, reason, entry) as (
+            select d.id, d.reason, d.errors -> -1 from {schema}.dead_letter d where d.id = p_id
+             union
+            select d.id, d.reason, d.errors -> -1
+              from dead w
+             cross join lateral (select l.parent from {schema}.job_after l
+                                  where l.child = w.id and l.failed = 'gather' offset 0) l
+             cross join lateral (select x.* from {schema}.dead_letter x where x.id = l.parent offset 0) d
+             where w.reason = 'jobs')
+        select from dead d
+         where d.reason in ('step', 'attempts', 'no_retry') and d.entry ? 'diverged'
+            or d.reason in ('payload', 'unknown_kind', 'no_key')
+               and exists (select from {schema}.step s where s.job_id = d.id offset 0));
+end
+$fn$;
+
+-- must_hold: whether the compensation of a job that has just moved to dead_letter waits for a person. Internal.
+create or replace function {schema}.must_hold(p_id bigint) returns boolean
+language plpgsql stable {pinned_joins} as $fn$
+begin
+    return exists (select from {schema}.dead_letter d join {schema}.follow_up f on f.kind = d.kind
+                    where d.id = p_id and d.status || '' = 'dead' and f.job ? 'compensates')
+           and {schema}.has_diverged(p_id);
+end
+$fn$;
+
+-- hold_compensation: make the new job p_follow_up wait for a decision about the dead workflow p_id. Internal.
+create or replace function {schema}.hold_compensation(p_id bigint, p_follow_up bigint) returns boolean
+language plpgsql {pinned_scans} as $fn$
+begin
+    insert into {schema}.job_after (parent, child, failed) values (p_id, p_follow_up, 'hold');
+    update {schema}.dead_letter d set headers = jsonb_set(d.headers, array[{follow_up_header}, 'held'], 'true')
+     where d.id = p_id;
+    return {schema}.wait_behind(p_follow_up, array[p_id]);
+end
+$fn$;
+
+-- held_compensation: the compensation job that waits for a decision about the workflow p_id, or null. Internal.
+create or replace function {schema}.held_compensation(p_id bigint) returns bigint
+language plpgsql stable {pinned_joins} as $fn$
+begin
+    return (select {schema}.pending_follow_up(d.headers) from {schema}.dead_letter d where d.id = p_id and {is_held});
+end
+$fn$;
+
+-- withdraw_held: delete the held compensation jobs of workflows that are about to be retried. Internal; called by
+-- retry_job.
+--
+-- Keys     The workflow takes its ordering_key back, because it is the key's oldest job. If a newer job has taken its
+--          unique_key and waits for the compensation, that job waits for the workflow instead, and keeps the key.
+-- Locks    the dead_letter rows of the workflows in id order, then the compensation jobs and the jobs behind them.
+create or replace function {schema}.withdraw_held(p_ids bigint[]) returns void
+language plpgsql {pinned_joins} as $fn$
+declare
+    v_ended bigint[];
+    v_held  bigint[];
+begin
+    select array_agg(d.id), array_agg({schema}.pending_follow_up(d.headers)) into v_ended, v_held
+      from (select x.id, x.headers from {schema}.dead_letter x
+             where x.id = any (p_ids) and x.headers -> {follow_up_header} @> '{"held": true}'
+             order by x.id for update) d;
+    if v_ended is null then
+        return;
+    end if;
+    perform from {schema}.job j
+     where j.id = any (v_held || array(select l.child from {schema}.job_after l where l.parent = any (v_held)))
+     order by j.id for update;
+    with behind as (delete from {schema}.job_after l where l.parent = any (v_held) returning l.*)
+    insert into {schema}.job_after (parent, child, failed)
+    select v_ended[array_position(v_held, b.parent)], b.child, b.failed from behind b where b.child <> all (v_ended)
+        on conflict do nothing;
+    update {schema}.dead_letter d
+       set headers = d.headers - {follow_up_header},
+           unique_key = case when not exists (
+               select from {schema}.job_after l
+                cross join lateral (select j.unique_key from {schema}.job j where j.id = l.child offset 0) j
+                where l.parent = d.id and j.unique_key = d.unique_key) then d.unique_key end
+     where d.id = any (v_ended);
+    delete from {schema}.job j where j.id = any (v_held);
+    delete from {schema}.dead_letter d where d.id = any (v_held);  -- an operator has cancelled it
+    perform {schema}.prune_gates(array_remove(v_held, null), 0);
+end
+$fn$;
+
+-- compensate_job: run the compensations of dead workflows that wait for a decision.
+--
+-- The compensations of a workflow are held if it is dead because the code does not match its recorded steps. Its child
+-- jobs are cancelled first. To resume the workflow instead, call `retry_job`.
+-- Returns  the ids of the workflows. A missing job has no held compensation.
+-- Rights   as retry_job.
+create or replace function {schema}.compensate_job(p_ids bigint[]) returns setof bigint
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+declare
+    v_id   bigint;
+    v_held bigint;
+begin
+    foreach v_id in array array(select d.id from {schema}.dead_letter d where d.id = any (p_ids) order by d.id for update)
+    loop
+        v_held := {schema}.held_compensation(v_id);
+        perform from {schema}.job j where j.id = v_held for update;
+        continue when not found;
+        update {schema}.dead_letter d set headers = d.headers #- array[{follow_up_header}, 'held'] where d.id = v_id;
+        delete from {schema}.job_after l where l.parent = v_id and l.child = v_held;
+        perform {schema}.cancel_gathered(v_id);
+        perform {schema}.announce_timer({schema}.add_gate_timers(array[v_held]));
+        return next v_id;
+    end loop;
+end
+$fn$;

@@ -1,0 +1,297 @@
+"""A workflow that the deployed code cannot continue is dead, but its compensations wait for a person."""
+
+import pytest
+
+from supervisor import (
+    Cancel,
+    Ended,
+    SyncJob,
+    cancel_jobs,
+    compensate_jobs,
+    correct_job,
+    delete_jobs,
+    handler,
+    retry_jobs,
+    signal,
+    workflow,
+)
+from supervisor.model.handler import _registry
+from tests.db.shared import shares_db
+from tests.durable.stage import DAY, db, key, shared_dbs, stage  # noqa: F401
+
+pytestmark = shares_db
+# ruff: noqa: F811 - the fixtures
+
+
+class Shop:
+    """A saga whose code can be replaced, as by a deploy."""
+
+    def __init__(self, stage, kind="order", **options):
+        self.stage, self.kind, self.options = stage, kind, options
+        self.deploy(self.original)
+
+    def charge(self, order: int) -> int:
+        self.stage.do("charge", order)
+        return order
+
+    def refund(self, payment: int) -> None:
+        self.stage.do("refund", payment)
+
+    def original(self, job: SyncJob, order: int):
+        job.step("charge", self.charge, order)
+        job.wait_for(f"approval:{order}")
+        job.step("ship", self.stage.do, "ship", order)
+
+    def deploy(self, function):
+        for kind in (self.kind, f"{self.kind}.compensate"):
+            _registry.pop(kind, None)
+
+        def fulfil(job: SyncJob, order: int):
+            function(job, order)
+
+        options = {"max_attempts": 2, "compensate": {"charge": self.refund}, **self.options}
+        self.workflow = workflow(self.kind, **options)(fulfil)
+
+    def start(self, order=1, **options):
+        self.stage.id = self.workflow.at(**options).enqueue(self.stage.conn, order=order).id
+        self.stage.go()
+        return self.stage.id
+
+    def break_it(self, change=None, order=1):
+        self.deploy(lambda job, order: (change or with_new_step)(self, job, order))
+        self.stage.signal(f"approval:{order}").finish()
+        assert self.stage.status == "dead"
+
+    def held(self):
+        return compensate_jobs(self.stage.conn, compensation="held", dry_run=True)
+
+
+def with_new_step(shop, job, order):
+    job.step("charge", shop.charge, order)
+    job.step("log", str)
+
+
+def with_other_arguments(shop, job, order):
+    job.step("charge", shop.charge, order + 1)
+
+
+def with_other_type(shop, job, order):
+    def charge(order: int) -> list[str]: ...
+
+    job.step("charge", charge, order)
+
+
+def with_other_signal(shop, job, order):
+    job.step("charge", shop.charge, order)
+    job.wait_for("approved")
+
+
+def with_error_between_steps(shop, job, order):
+    job.step("charge", shop.charge, order)["new field"]
+
+
+def with_error_before_steps(shop, job, order):
+    raise KeyError("new setting")
+
+
+CHANGES = {
+    with_new_step: "step",
+    with_other_arguments: "step",
+    with_other_type: "step",
+    with_other_signal: "step",
+    with_error_between_steps: "attempts",
+    with_error_before_steps: "attempts",
+}
+
+
+@pytest.fixture
+def shop(stage):
+    return Shop(stage)
+
+
+@pytest.mark.parametrize("change", CHANGES)
+def test_an_incompatible_deploy_reverses_nothing_and_a_retry_after_the_rollback_ships(stage, shop, change):
+    shop.start()
+    shop.break_it(change)
+    stage.error(CHANGES[change])
+    assert (stage.effects, shop.held()) == (["charge 1"], 1)
+    shop.deploy(shop.original)
+    assert retry_jobs(stage.conn, compensation="held").retried == 1
+    assert stage.go().done() == ["charge 1", "ship 1"]
+    assert stage.conn.execute("select count(*) from supervisor.jobs").fetchone() == (1,)
+    for table in ("job_after", "gated", "key_hold"):
+        assert stage.conn.execute(f"select count(*) from supervisor.{table}").fetchone() == (0,)
+
+
+def test_an_async_workflow_that_fails_before_its_first_step_is_held_too(stage, shop):
+    broken = []
+
+    async def fulfil(job: SyncJob):
+        if broken:
+            raise KeyError("new setting")
+        await job.step("charge", shop.charge, 1)
+        await job.wait_for("approval")
+
+    stage.start(fulfil, declare=workflow, compensate={"charge": shop.refund})
+    broken.append(True)
+    stage.signal("approval").finish().error("attempts")
+    assert (stage.effects, shop.held()) == (["charge 1"], 1)
+
+
+def test_arguments_that_no_longer_fit_are_no_reason_for_a_refund(stage, shop, key):
+    shop.start()
+    _registry.pop("order"), _registry.pop("order.compensate")
+
+    @workflow("order", compensate={"charge": shop.refund})
+    def fulfil(job: SyncJob, order: list[int]):
+        job.step("charge", shop.charge, 1)
+
+    stage.signal("approval:1").error("payload")
+    assert (stage.effects, shop.held()) == (["charge 1"], 1)
+
+
+@pytest.mark.parametrize("error", [ValueError("no stock"), Cancel("no stock")])
+@pytest.mark.parametrize("in_step", [False, True])
+def test_a_failure_after_the_recorded_steps_is_compensated_at_once(stage, shop, error, in_step):
+    def fail():
+        raise error
+
+    def failing(shop, job, order):
+        job.step("charge", shop.charge, order)
+        job.wait_for(f"approval:{order}")
+        job.step("ship", fail) if in_step else fail()
+
+    shop.start()
+    shop.break_it(failing)
+    assert (stage.effects, shop.held()) == (["charge 1", "refund 1"], 0)
+
+
+def test_cancel_before_the_recorded_steps_still_compensates(stage, shop):
+    def giving_up(shop, job, order):
+        raise Cancel("withdrawn")
+
+    shop.start()
+    shop.break_it(giving_up)
+    assert stage.effects == ["charge 1", "refund 1"]
+
+
+def test_a_person_can_ask_for_the_compensation_once(stage, shop):
+    shop.start()
+    shop.break_it()
+    assert [compensate_jobs(stage.conn, stage.id) for _ in range(2)] == [1, 0]
+    assert (stage.go().effects, shop.held()) == (["charge 1", "refund 1"], 0)
+    shop.deploy(shop.original)
+    assert stage.retry().done() == ["charge 1", "refund 1", "charge 1", "ship 1"]
+
+
+def test_a_retry_with_the_wrong_code_is_held_again(stage, shop):
+    shop.start()
+    shop.break_it()
+    stage.retry().error("step")
+    assert (stage.effects, shop.held()) == (["charge 1"], 1)
+
+
+@pytest.mark.parametrize("option", ["ordering_key", "unique_key"])
+@pytest.mark.parametrize(("decision", "then"), [(retry_jobs, "ship 1"), (compensate_jobs, "refund 1")])
+def test_the_next_job_of_a_key_waits_for_the_decision(stage, shop, option, decision, then):
+    first = shop.start(**{option: "customer"})
+    shop.break_it()
+    shop.deploy(shop.original)
+    shop.start(2, **{option: "customer"})
+    assert stage.go(DAY).effects == ["charge 1"]
+    decision(stage.conn, first)
+    assert stage.go(DAY).effects == ["charge 1", then, "charge 2"]
+
+
+@pytest.mark.parametrize("dismiss", [cancel_jobs, delete_jobs])
+def test_a_retry_still_works_after_the_compensation_job_was_removed(stage, shop, dismiss):
+    shop.start()
+    shop.break_it()
+    dismiss(stage.conn, kind="order.compensate")
+    assert shop.held() == 0
+    shop.deploy(shop.original)
+    assert stage.retry().done() == ["charge 1", "ship 1"]
+
+
+def test_deleting_the_workflow_refunds_nothing_and_frees_its_key(stage, shop):
+    first = shop.start(ordering_key="customer")
+    shop.break_it()
+    shop.start(2, ordering_key="customer")
+    shop.deploy(shop.original)
+    delete_jobs(stage.conn, first)
+    assert stage.go(DAY).effects == ["charge 1", "charge 2"]
+
+
+def test_an_edit_that_is_taken_back_resumes_the_workflow(stage, shop):
+    shop.start()
+    correct_job(stage.conn, stage.id, {"order": 2})
+    stage.signal("approval:1").error("step")
+    correct_job(stage.conn, stage.id, {"order": 1}, retry=True)
+    assert stage.go().done() == ["charge 1", "ship 1"]
+
+
+def test_retention_keeps_the_workflow_until_the_decision(stage, shop):
+    def is_kept():
+        return stage.conn.execute("select supervisor.is_still_needed(%s)", [stage.id]).fetchone()[0]
+
+    shop.start()
+    shop.break_it()
+    assert is_kept()
+    compensate_jobs(stage.conn, stage.id)
+    stage.go()
+    assert not is_kept()
+
+
+def test_a_child_job_that_diverges_does_not_refund_its_parent(stage, shop):
+    parent = Shop(stage, "parent")
+    parent.deploy(
+        lambda job, order: (job.step("charge", shop.charge, 9), job.gather("all", [shop.workflow.new_job(1)]))
+    )
+    parent.start()
+    shop.break_it()
+    stage.error("jobs")
+    assert (stage.effects, shop.held()) == (["charge 9", "charge 1"], 2)
+    shop.deploy(shop.original)
+    retry_jobs(stage.conn, compensation="held")
+    assert stage.go().done() == ["charge 9", "charge 1", "ship 1"]
+
+
+def test_child_jobs_go_on_until_the_compensation_is_asked_for(stage, shop):
+    def with_child(job, order):
+        job.step("charge", shop.charge, 9)
+        branch = job.spawn("child", lambda: job.gather("all", [shop.workflow.new_job(1)]))
+        job.wait_for("approval:9")
+        job.wait_all([branch])
+
+    parent = Shop(stage, "parent")
+    parent.deploy(with_child)
+    parent.start(9)
+    parent.break_it(order=9)
+    assert stage.effects == ["charge 9", "charge 1"]
+    compensate_jobs(stage.conn, stage.id)
+    assert sorted(stage.go().effects[2:]) == ["refund 1", "refund 9"]
+
+
+def test_when_dead_and_on_failure_are_called_at_once(stage):
+    @handler("order.compensate")
+    def clean_up(ended: Ended):
+        stage.do("when_dead", ended.reason)
+
+    @handler("alert")
+    def alert(ended: Ended):
+        stage.do("on_failure", ended.kind)
+
+    saga = Shop(stage, "saga", on_failure=alert)
+    saga.start()
+    saga.break_it()
+    assert (stage.effects, saga.held()) == (["charge 1", "on_failure saga"], 1)
+
+    @workflow("order", when_dead=clean_up)
+    def fulfil(job: SyncJob):
+        job.step(f"step {job.token}", str)
+        job.wait_for("late")
+
+    fulfil.enqueue(stage.conn)
+    stage.go()
+    signal(stage.conn, "late")
+    assert stage.go().effects[2:] == ["when_dead step"]
