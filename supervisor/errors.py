@@ -31,6 +31,7 @@ Messages never contain secrets or payload values, because they are logged, store
       BrokerRefused, ServiceNotReady    the process cannot start
 
 The exceptions that a handler raises on purpose, such as `Retry` and `Cancel`, are in model/outcome.py.
+`WorkflowWarning` is a warning, and not an error.
 """
 
 from __future__ import annotations
@@ -270,6 +271,15 @@ class InvalidStep(_KindError, ValueError):
         return f"{subject} of kind {self.kind!r}: {self.reason}"
 
 
+class WorkflowWarning(UserWarning):
+    """A workflow does something that a replay would repeat or miss, such as a query outside a step.
+
+    The [test helpers](testing.md) issue this warning after the run, with the line and the remedy. A worker logs the
+    same mistakes. To make your tests fail on them, add `error::supervisor.errors.WorkflowWarning` to pytest's
+    `filterwarnings`.
+    """
+
+
 class SignalTimeout(SupervisorError, TimeoutError):
     """`job.wait_for` or `job.wait_for_first` timed out before a signal arrived.
 
@@ -475,8 +485,8 @@ class JobFailed(SupervisorError):
     * `step`: a step cannot be run, recorded or replayed (`InvalidStep`).
     * `handled`: the workflow caught a step's exception, ran another step, and then raised. A retry would replay the
       same exception and fail again.
-    * `committed`: the handler called a step after `job.transaction()` had already completed the job. The job cannot be
-      retried.
+    * `committed`: the handler called a step after `job.transaction()` had already completed the job, or it was
+      interrupted and committed that transaction while it cleaned up. The job cannot be retried.
     * `in_doubt`: it is unknown whether a step took effect. Record the outcome with `supervisor jobs answer`.
     * `signal`: the workflow did not catch `SignalTimeout`.
     * `message`: the workflow did not catch `MessageTimeout`.

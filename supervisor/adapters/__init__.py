@@ -24,6 +24,7 @@ from typing import Final
 from supervisor.adapters import psycopg
 from supervisor.adapters.base import Adapter, AsyncAdapter, SyncAdapter
 from supervisor.errors import InvalidJob
+from supervisor.model.steps import inside_workflow
 
 __all__ = ["SUPPORTED", "Adapter", "of"]
 
@@ -49,6 +50,8 @@ def of(conn: object, refused: Callable[[str, str], Exception] = InvalidJob) -> S
         refused: *conn* is not a connection, or is closed, not started, or not connected to PostgreSQL.
             The exception is created as `refused("conn", reason)`.
     """
+    if (workflow := inside_workflow.get()) is not None:
+        workflow.uses_queue()
     found: SyncAdapter | AsyncAdapter | None = psycopg.adapt(conn)
     if found is not None:
         return found

@@ -84,6 +84,8 @@ def check(
     Notes: `skipped` means that the code no longer has a recorded step. `former` means that a failure handler will see a
     renamed step under its old name.
 
+    The warning `clock` reports Django's `timezone.now()` outside a step. It does not affect the exit code.
+
     For a Celery application, `refused` is a problem that prevents tasks from running. `ignored` is a warning about a
     setting or option that has no effect. `differs` is a note about one that works differently or is no longer needed.
 
@@ -96,7 +98,7 @@ def check(
     from supervisor.db.queries.preflight import Wanted
     from supervisor.errors import SchemaMissing
     from supervisor.preflight import caller
-    from supervisor.preflight.findings import LEVELS, Findings
+    from supervisor.preflight.findings import LEVELS, RULES, Findings
     from supervisor.runtime import exit_codes
 
     settings = load(
@@ -132,7 +134,8 @@ def check(
             output.print_json(found[0].document())
         else:
             _show(found[0])
-    worst = min((group.level for one in found for group in one.groups), key=LEVELS.index, default=None)
+    levels = [group.level for one in found for group in one.groups if RULES[group.rule].can_fail]
+    worst = min(levels, key=LEVELS.index, default=None)
     if worst is not None and fail_on is not FailOn.NEVER and LEVELS.index(worst) <= LEVELS.index(fail_on.value):
         raise typer.Exit(exit_codes.PROBLEMS if worst == "problem" else exit_codes.WARNINGS)
 

@@ -198,10 +198,10 @@ class _RetryForm(CommandForm):
     def _tell_obstacles(self, job_id: int, found: retry_preview.Obstacles) -> None:
         if found.blocked_by is not None:
             say(
-                f"job {job_id} cannot start until its compensation job (failure handler), job {found.blocked_by}, has "
+                f"job {job_id} cannot start until its compensation job, job {found.blocked_by}, has "
                 f"succeeded, but that job is dead or cancelled. Fix the cause, then run "
-                f"`supervisor jobs retry {found.blocked_by}`. That undoes the remaining steps, and job {job_id} then "
-                "runs them again"
+                f"`supervisor jobs retry {found.blocked_by}`. That compensates the remaining steps, and "
+                f"job {job_id} then runs them again"
             )
         if found.handled and not self._repeats:
             verb = "may" if self._steps.get(job_id) or found.blocked_by else "will"  # compensated steps run again

@@ -110,7 +110,7 @@ def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: 
         job = describe(conn, db.schema, job_id, max_chars=None if as_json or decrypt else _MOST_OF_VALUE)
         if job is None:
             raise no_such_job(job_id, db.schema)
-        row, steps, mailbox = job
+        row, steps, mailbox = job.row, job.steps, job.mailbox
         gate = gates_sql.of_job(conn, db.schema, job_id)
         will_run = forecast_sql.forecast_of(conn, db.schema, job_id) if job.is_unfinished else None
         row["need"] = needs_sql.of_job(conn, db.schema, job_id) if job.is_unfinished else None
@@ -123,7 +123,7 @@ def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: 
         messages = {"messages": [_document(one._asdict()) for one in mailbox.first], "messages_all": mailbox.total}
         output.print_json({**row, **outlook, "steps": [_document(step) for step in steps], **messages})
         return
-    _show(output.console(), row, gate, steps_of({**row, "steps": steps}), will_run, aside)
+    _show(output.console(), row, gate, steps_of({**row, "steps": steps}), will_run, aside, job.follower)
     if mailbox.total:
         output.console().print(_messages(mailbox))
 
@@ -166,7 +166,7 @@ def _steps(steps: list[HandlerStep]) -> Table:
         table.add_row(
             "" if step.began_at is None else _local(step.began_at),
             output.cell(step.title),
-            output.cell(step.state, "bold red" if step.state == "failed" or step.asks else ""),
+            output.cell(step.shown_state, "bold red" if step.state == "failed" or step.asks else ""),
             "" if step.took_s is None else output.length(step.took_s),
             str(step.failures or ""),
             output.cell(f"for {step.line}" if step.waits else step.line),
@@ -224,6 +224,7 @@ def _show(
     steps: list[HandlerStep],
     will_run: Forecast | None,
     aside: list[ItemAside],
+    follower: str,
 ) -> None:
     from rich.table import Table
     from rich.text import Text
@@ -239,7 +240,11 @@ def _show(
     why = f" ({output.clean(row['reason'])})" if row["reason"] else ""
     status = output.status_cell(status_word(row["status"], row["waiting"]))
     grid.add_row("job", Text.assemble((str(row["id"]), "bold"), "  ", status, why))
-    for relation, label in (("parent", "parent"), ("follows", "handles failure of"), ("follow_up", "failure handler")):
+    for relation, label in (
+        ("parent", "parent"),
+        ("follows", "handles failure of"),
+        ("follow_up", follower.removesuffix(" job")),
+    ):
         if row[relation] is not None:
             grid.add_row(label, f"job {row[relation]}")
     grid.add_row("kind", output.cell(row["kind"], "bold"))

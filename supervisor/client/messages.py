@@ -26,7 +26,7 @@ from supervisor.errors import InvalidJob
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.job_options import Enqueued, check_int
 from supervisor.model.new_job import NewJob
-from supervisor.model.payload import check_key, encode_value
+from supervisor.model.payload import check_key, encode_typed
 from supervisor.model.steps import MAX_STEP_BYTES, MAX_STEP_NAME_BYTES
 from supervisor.runtime.encryption import seal
 
@@ -52,7 +52,8 @@ def send(
         conn: Any connection that `enqueue` accepts. With an async connection, await the call.
         job: An `Enqueued` or a job id. The job may have been enqueued in the same transaction.
         topic: The topic that the job receives on, up to 512 bytes.
-        value: Any JSON-serializable value, up to 1 MiB. `job.receive` returns it.
+        value: Anything that a handler accepts as an argument, such as a dict or a Pydantic model, up to 1 MiB.
+            `job.receive` returns it as plain JSON data.
         schema: The PostgreSQL schema of the queue. The default is `SUPERVISOR_SCHEMA`, or else `"supervisor"`.
 
     Raises:
@@ -128,4 +129,4 @@ def _id(field: str, job: Enqueued | int) -> int:
 def _text(topic: str, value: object) -> str:
     """Check a message, and return its value as it is stored."""
     check_key("topic", topic, MAX_STEP_NAME_BYTES)
-    return seal(encode_value(value, field="value", max_bytes=MAX_STEP_BYTES))
+    return seal(encode_typed(value, field="value", max_bytes=MAX_STEP_BYTES))

@@ -22,7 +22,7 @@ from supervisor.db.statements import queue_schema
 from supervisor.errors import InvalidJob
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 from supervisor.model.job_options import Seconds, check_seconds
-from supervisor.model.payload import check_key, encode_value
+from supervisor.model.payload import check_key, encode_typed
 from supervisor.model.steps import MAX_STEP_BYTES, MAX_STEP_NAME_BYTES
 from supervisor.runtime.encryption import seal
 
@@ -53,7 +53,8 @@ def signal(
         conn: Any connection that `enqueue` accepts. With an async connection, await the call.
         name: The signal's name, up to 512 bytes. Only the first signal with a given name counts, so use a new name for
             each decision.
-        value: Any JSON-serializable value, up to 1 MiB. `job.wait_for` returns it.
+        value: Anything that a handler accepts as an argument, such as a dict or a Pydantic model, up to 1 MiB.
+            `job.wait_for` returns it as plain JSON data.
         keep: How long the signal is kept for workflows that start waiting later, in seconds or as a `timedelta`. The
             default is 30 days.
         schema: The PostgreSQL schema of the queue. The default is `SUPERVISOR_SCHEMA`, or else `"supervisor"`.
@@ -97,7 +98,7 @@ def signal_many(
 def _text(name: str, value: object) -> str:
     """Check a signal, and return its value as it is stored."""
     check_key("name", name, MAX_STEP_NAME_BYTES)
-    return seal(encode_value(value, field="value", max_bytes=MAX_STEP_BYTES))
+    return seal(encode_typed(value, field="value", max_bytes=MAX_STEP_BYTES))
 
 
 @sync_or_async

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from supervisor.control.story import Story, tell
+from supervisor.control.story import Story, follower, tell
 from supervisor.db.queries import messages as messages_sql
 from supervisor.db.queries import operator as operator_sql
 
@@ -25,6 +25,12 @@ class JobDescription(NamedTuple):
     row: dict[str, Any]
     steps: list[dict[str, Any]]
     mailbox: messages_sql.Mailbox
+    follow_up_kind: str | None = None
+
+    @property
+    def follower(self) -> str:
+        """What to call the job that follows this job's failure, or this job if it is such a one."""
+        return follower({**self.row, "follow_up_kind": self.follow_up_kind})
 
     @property
     def is_unfinished(self) -> bool:
@@ -33,7 +39,8 @@ class JobDescription(NamedTuple):
 
     def story(self, now: datetime) -> Story:
         """The job's event history, as of *now*."""
-        return tell({**self.row, "steps": self.steps, "messages": self.mailbox.first}, now)
+        more = {"steps": self.steps, "messages": self.mailbox.first, "follow_up_kind": self.follow_up_kind}
+        return tell(self.row | more, now)
 
 
 def describe(
@@ -56,4 +63,6 @@ def describe(
     if row is None:
         return None
     steps = operator_sql.job_steps(conn, schema, job_id, most=max_steps, chars=max_chars)
-    return JobDescription(row, steps, messages_sql.waiting(conn, schema, job_id, chars=max_chars))
+    found = {} if row["follow_up"] is None else operator_sql.job_names(conn, schema, [row["follow_up"]])
+    kind = next((one["kind"] for one in found.values()), None)
+    return JobDescription(row, steps, messages_sql.waiting(conn, schema, job_id, chars=max_chars), kind)

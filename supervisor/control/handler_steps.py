@@ -64,6 +64,11 @@ class HandlerStep:
         return self.name if self.item is None else f"{self.name} ({self.item})"
 
     @property
+    def shown_state(self) -> str:
+        """The state in the words of the manual. JSON has `state`."""
+        return "compensated" if self.state == "undone" else self.state
+
+    @property
     def waits(self) -> bool:
         """Whether the job is waiting in this step."""
         return self.state == "waits"

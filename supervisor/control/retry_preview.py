@@ -24,7 +24,7 @@ RENAMED: Final = (
     "If you have changed a step's name or item in the code, it gets a new idempotency key and repeats its effect."
 )
 COMPENSATING: Final = (
-    "The job's failure handler has not finished, and each step that it reverses gets a new idempotency key too."
+    "The compensation job has not finished, and each step that it compensates gets a new idempotency key too."
 )
 
 

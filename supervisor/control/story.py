@@ -25,6 +25,7 @@ from typing import Any, Final
 from supervisor.control import time_spent
 from supervisor.control.handler_steps import HandlerStep, steps_of, utc
 from supervisor.control.time_spent import KeptRun, Period
+from supervisor.model.steps import COMPENSATION_SUFFIX
 from supervisor.model.transitions import RUN_ENDS
 from supervisor.runtime.formatting import length
 from supervisor.runtime.tracebacks import with_whole_errors
@@ -53,7 +54,7 @@ _DEAD: Final = {
     "in_doubt": "dead: a step may or may not have taken effect; resolve it with `supervisor jobs answer`",
     "step": "dead: a step could not be run or stored, or does not match the recorded steps",
     "handled": "dead: its handler caught a step's error and then failed, so a plain retry would fail the same way",
-    "committed": "dead: a step did not run after its transaction had committed; it cannot be retried",
+    "committed": "dead: its work did not finish, but its transaction has committed; it cannot be retried",
     "signal": "dead: timed out waiting for a signal",
     "message": "dead: timed out waiting for a message",
     "jobs": "dead: one or more of its child jobs failed",
@@ -138,6 +139,12 @@ def status_word(status: str, waiting: bool) -> str:
     return "waiting" if waiting else status
 
 
+def follower(row: Mapping[str, Any]) -> str:
+    """What to call the job that follows the failure of the job in *row*, or this job if it is such a one."""
+    kind = row.get("follow_up_kind") or row["kind"]
+    return "compensation job" if kind.endswith(COMPENSATION_SUFFIX) else "failure handler"
+
+
 def tell(row: Mapping[str, Any], now: datetime) -> Story:
     """Build the event history of a job from *row*, a row of the `jobs` view.
 
@@ -203,7 +210,7 @@ def _follow_up(row: Mapping[str, Any], past: list[Step]) -> Iterator[Step]:
         earlier = (one.period.began if one.period else one.at for one in reversed(past) if one.what == "retried")
         at = row["finished_at"] if row["status"] in ("dead", "cancelled") else next(earlier, None)
         yield Step(
-            at, "follow_up", f"its failure handler was enqueued: job {row['follow_up']}", jobs=(row["follow_up"],)
+            at, "follow_up", f"its {follower(row)} was enqueued: job {row['follow_up']}", jobs=(row["follow_up"],)
         )
 
 
@@ -286,8 +293,7 @@ def _of_handler(one: HandlerStep) -> Step:
     elif one.state == "cancelled":
         text = f": cancelled by the handler{took}{tries}"
     elif one.follow_up is not None:
-        later = "compensated" if one.state == "undone" else one.state
-        text = f": {one.line or ('ended' if one.ended_at else 'began')}{took}{tries}; later {later}"
+        text = f": {one.line or ('ended' if one.ended_at else 'began')}{took}{tries}; later {one.shown_state}"
     elif one.state == "no value":
         text = f": {one.line}"
     elif one.state == "done":

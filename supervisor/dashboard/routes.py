@@ -157,7 +157,7 @@ def _job_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
         fields = dict(given)
         ids = actions.chosen_ids([value for name, value in given if name == "id"])
         try:
-            if fields.get("ask") and fields.get("order") in ("signal", "send"):
+            if fields.get("ask") and (fields.get("order") in ("signal", "send") or {"signal", "topic"} & fields.keys()):
                 return dashboard.answer(request, sending.ask(ids[0], fields), here="jobs")
             if fields.get("ask") and (question := await confirmation.of_jobs(view.answers, ids, given)):
                 return dashboard.answer(request, question, here="jobs")

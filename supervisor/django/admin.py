@@ -351,7 +351,7 @@ def _story(job: Any) -> list[dict[str, Any]]:
     found = describe(conn, schema, job.pk, max_bytes=_MOST_BYTES, max_steps=_MOST_STEPS, max_chars=_MOST_OF_VALUE)
     if found is None:
         return []
-    row = {**found.row, "steps": found.steps}  # the admin does not show messages
+    row = {**found.row, "steps": found.steps, "follow_up_kind": found.follow_up_kind}  # without messages
     return [
         {"at": step.at, "text": clean(step.text), "error": shorten_traceback(step.error or "")}
         for step in tell(row, operator.now(conn, schema)).steps

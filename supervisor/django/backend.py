@@ -79,19 +79,11 @@ class Backend(BaseTaskBackend):
         databases, the innermost one is used, regardless of the router. A task is never enqueued on a replica. A task
         that you enqueue in `on_commit` goes to the database that just committed.
         """
-        self.validate_task(task)
-        if task_of(task.module_path) is None:
-            raise backport.error(
-                InvalidTask, f"{task.module_path} is not a task, so workers would not find it: decorate the function"
-            )
-        payload: dict[str, Any] = {"args": normalize_json(args), "kwargs": normalize_json(kwargs)}
-        options = self._job(task)
+        payload, options = self._described(task, args, kwargs)
         try:
             database = enqueue_alias()
             refuse_task_in(database)
             _check_parents(task, database)
-            if keys := with_braces(options):
-                options |= filled(keys, encode(payload), arguments_of_call(task.func, task.takes_context))
             job = enqueue(connections[database], task.module_path, payload, **options)
         except InvalidJob as error:
             raise backport.error(InvalidTask, f"{task.module_path}: {error.field}: {error.reason}") from None
@@ -103,6 +95,30 @@ class Backend(BaseTaskBackend):
             result = replace(result, task=task)
             backport.send("task_enqueued", type(self), result)
         return result
+
+    def job_for(self, task: AnyTask[..., Any], args: Any, kwargs: Any) -> NewJob:
+        """Describe the job that `enqueue` would add for *task*."""
+        payload, options = self._described(task, args, kwargs)
+        try:
+            return NewJob(task.module_path, payload, **job_options(options))
+        except InvalidJob as error:
+            raise backport.error(InvalidTask, f"{task.module_path}: {error.field}: {error.reason}") from None
+
+    def _described(self, task: AnyTask[..., Any], args: Any, kwargs: Any) -> tuple[dict[str, Any], dict[str, Any]]:
+        """The payload and the options of a job for *task*. Raises InvalidTask."""
+        self.validate_task(task)
+        if task_of(task.module_path) is None:
+            raise backport.error(
+                InvalidTask, f"{task.module_path} is not a task, so workers would not find it: decorate the function"
+            )
+        payload: dict[str, Any] = {"args": normalize_json(args), "kwargs": normalize_json(kwargs)}
+        options = self._job(task)
+        try:
+            if keys := with_braces(options):
+                options |= filled(keys, encode(payload), arguments_of_call(task.func, task.takes_context))
+        except InvalidJob as error:
+            raise backport.error(InvalidTask, f"{task.module_path}: {error.field}: {error.reason}") from None
+        return payload, options
 
     def get_result(self, result_id: str) -> TaskResult[..., Any]:
         """Fetch the result of a task, as seen by your current transaction.

@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from supervisor.model.cron import Cron
     from supervisor.model.handler import Handler
     from supervisor.model.job_options import Enqueued, Seconds
+    from supervisor.model.new_job import NewJob
     from supervisor.model.options import AfterFailed, OnConflict
     from supervisor.model.retry_on import RetryOn
 
@@ -138,6 +139,13 @@ class Task(Plain[P, R]):
         given = {"priority": priority, "queue_name": queue_name, "run_after": run_after, "backend": backend}
         chosen: dict[str, Any] = {name: value for name, value in given.items() if value is not None}
         return replace(self, options=overridden(self.options, options), **chosen)
+
+    def new_job(self, *args: P.args, **kwargs: P.kwargs) -> NewJob:
+        """Describe a job without enqueueing it, for `job.gather` or `enqueue_many`. Raises InvalidTask."""
+        if (job_for := getattr(self.get_backend(), "job_for", None)) is None:
+            raise backport.error(interface.InvalidTask, f"{self.module_path}: new_job needs supervisor.django.Backend")
+        job: NewJob = job_for(self, args, kwargs)
+        return job
 
     def get_result(self, result_id: str) -> interface.TaskResult[P, R]:
         """Read a result of this task. Raises TaskResultDoesNotExist, TaskResultMismatch."""

@@ -181,6 +181,18 @@ class Host(Protocol):
         """Report that the calling thread, which runs a branch, is about to exit."""
         ...
 
+    def watch_statements(self) -> None:
+        """Make ORMs report their statements to the workflow that sends them, from this thread too."""
+        ...
+
+    def stack_trace(self, coroutine: object | None) -> list[tuple[str, int]]:
+        """Return the files and lines of *coroutine*, or else of this thread, the innermost last. Only for messages."""
+        ...
+
+    def bypasses_test(self, connection: Any) -> bool:
+        """Return whether a test has opened a transaction on another thread's version of this Django connection."""
+        ...
+
     def open_connections(self) -> Collection[Any]:
         """Return the framework connections on which the handler has an open transaction in this thread."""
         ...

@@ -16,8 +16,9 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 from supervisor.durable.branches import ending
 from supervisor.durable.branches.conductor import Conductor
 from supervisor.durable.branches.tree import Branch, Tree, follow, running
+from supervisor.durable.calls.mistakes import Mistakes
 from supervisor.durable.calls.steps import WorkerSteps
-from supervisor.model.steps import UNDONE_HEADER
+from supervisor.model.steps import UNDONE_HEADER, inside_workflow
 
 if TYPE_CHECKING:
     from supervisor.durable.host import Host, HostedRun
@@ -29,7 +30,7 @@ _NOBODY: Final = 0  # no thread has this id
 class Root:
     """The entry point through which the host calls the handler for one run."""
 
-    __slots__ = ("_host", "_run", "_steps", "_tree")
+    __slots__ = ("_host", "_run", "_steps", "_tree", "mistakes")
     _tree_class: ClassVar[type[Tree]] = Tree
 
     def __init__(self, run: HostedRun, host: Host) -> None:
@@ -38,6 +39,11 @@ class Root:
         self._steps: WorkerSteps | None = None
         package = "" if run.handler is None else str(run.handler.fn.__module__).partition(".")[0]
         self._tree = self._tree_class(package, run.job.id)
+        self.mistakes: Mistakes | None = None
+        """Only a `@workflow` has them."""
+        if run.handler is not None and run.handler.is_workflow:
+            self.mistakes = Mistakes(run, self._tree, host)
+            host.watch_statements()
 
     def _make_steps(self) -> WorkerSteps:
         return WorkerSteps(Conductor(self._run, self._tree, self._host.steps), self._host)
@@ -65,7 +71,14 @@ class Root:
         run = self._run
         if self._steps is not None or run.job.token == 1 or run.stop_reason is not None:
             return False
-        return run.handler is not None and run.handler.is_workflow
+        return self.mistakes is not None
+
+    async def _report_skipped(self) -> None:
+        """Warn if a workflow that has returned before its first call has recorded steps. The job is done anyway."""
+        conductor = self.steps.conductor
+        await conductor.load()
+        if self.mistakes is not None and (skipped := conductor.journal.skipped()):
+            await self.mistakes.skipped(skipped)
 
     def _reading(self) -> Awaitable[None] | None:
         """Return what to await at the end of the run, if a query is still in flight."""
@@ -100,6 +113,7 @@ class Root:
         task = tree.root_key = root.task = asyncio.current_task(loop)
         assert task is not None
         root.coroutine, running[task] = coroutine, root
+        outside = None if self.mistakes is None else inside_workflow.set(self.mistakes)
         try:
             try:
                 if self._reads_first:
@@ -109,7 +123,8 @@ class Root:
                     await asyncio.sleep(0)
                     self._expect_steps()
                 if self._is_unread:
-                    await self.steps.conductor.load()
+                    await self._report_skipped()
+                    return value
             except BaseException as error:
                 if isinstance(error, Exception) and self._is_unread:
                     await self.steps.conductor.load()
@@ -126,14 +141,17 @@ class Root:
             raise ends
         finally:
             tree.over, tree.loop_thread, root.coroutine, root.task = True, None, None, None
+            ends = None  # its traceback refers to this frame
             del running[task]
+            if outside is not None:
+                inside_workflow.set(None)  # `reset` would fail if the garbage collector closes this coroutine
             if (reading := self._reading()) is not None:
                 await reading
 
     async def _end(self, steps: WorkerSteps, error: BaseException | None, task: asyncio.Task[Any]) -> Any:
         for _ in range(steps.conductor.unwinding.root_cancels):
             task.uncancel()  # otherwise a middleware's timeout would mistake these cancellations for its own
-        return await ending.end(steps, error)
+        return await ending.end(steps, error, self.mistakes)
 
     def called(self, call: Callable[[], Any]) -> Any:
         """Call a synchronous handler in the current thread. If the handler returns an awaitable, so does this."""
@@ -141,18 +159,21 @@ class Root:
         self._begin()
         key = tree.root_key = root.thread = threading.get_ident()
         outer, running[key] = running.get(key), root
-        goes_on = False
+        goes_on, outside = False, None
+        if self.mistakes is not None:
+            self._host.watch_statements()
+            outside = inside_workflow.set(self.mistakes)
         try:
             try:
                 if self._reads_first:
-                    self._load_in_thread()
+                    self._wait_in_thread(self._load)
                 value = call()
             except BaseException as error:
                 if isinstance(error, Exception) and self._is_unread:
-                    self._load_in_thread()
+                    self._wait_in_thread(self._load)
                 if self._steps is None or isinstance(error, KeyboardInterrupt):
                     raise
-                if (ends := self._steps.conductor.finish(ending.end(self._steps, error))) is error:
+                if (ends := self._steps.conductor.finish(ending.end(self._steps, error, self.mistakes))) is error:
                     raise
             else:
                 if goes_on := inspect.isawaitable(value):
@@ -160,34 +181,42 @@ class Root:
                 if tree.others and self._steps is None:
                     self._expect_steps()
                 if self._is_unread:
-                    self._load_in_thread()
+                    self._wait_in_thread(self._report_skipped)
+                    return value
                 if self._steps is None or ending.is_over(self._steps):
                     return value
-                if (ends := self._steps.conductor.finish(ending.end(self._steps, None))) is None:
+                if (ends := self._steps.conductor.finish(ending.end(self._steps, None, self.mistakes))) is None:
                     return value
             assert ends is not None
             raise ends
         finally:
-            tree.over = not goes_on
+            tree.over, ends = not goes_on, None
+            if outside is not None:
+                inside_workflow.reset(outside)
             if outer is None:
                 del running[key]
             else:
                 running[key] = outer
 
-    def _load_in_thread(self) -> None:
+    async def _load(self) -> None:
+        await self.steps.conductor.load()
+
+    def _wait_in_thread(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         if asyncio._get_running_loop() is None:
-            self.steps.conductor.finish(self.steps.conductor.load())
+            self.steps.conductor.finish(work())
 
     def let_go(self) -> bool:
-        """Break the run's reference cycles, once it has succeeded or is waiting and its middleware has returned.
+        """Break the run's reference cycles, once it has ended and its middleware and error hooks have returned.
 
-        The objects are then freed immediately. Leaving them to the garbage collector costs a tenth of a short job's
-        time. Code that kept the `Job` can still reach them, and its calls are rejected as too late. If a branch is
-        still alive, this does nothing and returns False.
+        The objects are then freed immediately. The garbage collector costs a tenth of a short job's time, and may not
+        run before the local variables in many tracebacks have filled the memory. Code that kept the `Job` can still
+        reach the run, and its calls are rejected as too late. Returns False if a branch is still alive.
         """
+        if self._steps is not None:
+            self._steps.forget_values()
         if self._tree.others or not (self._steps is None or self._steps.conductor.let_go()):
             return False
-        self._tree.root_key = _NOBODY
+        self._tree.root_key, self.mistakes = _NOBODY, None
         return True
 
 

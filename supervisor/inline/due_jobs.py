@@ -256,7 +256,7 @@ class Runs:
         run = performance.run
         done = run.finished or (run.outcome is not None and run.outcome.event == JobEvent.DONE)
         settled: SettledJob | None = None
-        if kept and (refusal := run.refused_step) is not None:
+        if kept and (refusal := run.revoked_success) is not None:
             outcome, settled = refusal, SettledJob(job.id, "dead", None)
             yield ask(schema, "bury_finished", **burial(job, refusal.error, testing_sql.KEEP_ALL))
         elif done and kept:

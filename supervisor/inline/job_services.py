@@ -33,6 +33,7 @@ from supervisor.errors import LeaseLost
 from supervisor.inline import own_loop
 from supervisor.inline.savepoints import Savepoints
 from supervisor.model.handler import registry
+from supervisor.model.steps import inside_workflow
 from supervisor.worker.shared_services import SharedServices
 from supervisor.worker.transactions import Transactions
 
@@ -280,8 +281,13 @@ class OnConnection(InTest):
         return answer
 
     async def _use(self, work: Callable[[], Any]) -> Any:
+        def unnoticed() -> Any:
+            with _as_engine():
+                return work()
+
         async with self._turn():
-            return await (own_loop.outside(work) if self.loop is None else work())
+            with _as_engine():
+                return await (own_loop.outside(unnoticed) if self.loop is None else work())
 
     @asynccontextmanager
     async def _turn(self) -> AsyncIterator[None]:
@@ -308,6 +314,16 @@ class OnConnection(InTest):
 
 
 _has_turn: Final[ContextVar[bool]] = ContextVar("has_turn", default=False)
+
+
+@contextmanager
+def _as_engine() -> Iterator[None]:
+    """Keep the engine's statements on the connection of an ORM from being taken for those of the workflow."""
+    outer = inside_workflow.set(None)
+    try:
+        yield
+    finally:
+        inside_workflow.reset(outer)
 
 
 def _nothing() -> Operation[None]:

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from fnmatch import fnmatchcase
 from functools import cache
 from glob import escape
-from itertools import chain
+from itertools import chain, islice, starmap
 from types import FunctionType
 from typing import Final
 
@@ -21,6 +21,7 @@ from supervisor.model.handler import Handler
 _STEPS: Final = ("step", "step_transaction")
 _FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
 _CLOCKS: Final = ("datetime.now", "datetime.utcnow", "datetime.today", "date.today")
+_OF_DJANGO: Final = tuple(f"django.utils.timezone.{name}" for name in ("now", "localtime", "localdate"))
 _RANDOM: Final = (uuid.uuid1, uuid.uuid4, random.random, random.randint, random.uniform, random.choice, random.shuffle)
 
 
@@ -43,6 +44,13 @@ def mistakes_in(handler: Handler[...]) -> list[str]:
     places = [(sources[0], sources[0].outside_of_steps())]
     places += [(one, chain(one.in_loops(), one.in_calls(compensations))) for one in sources]
     return found + [f"{source.path}:{line}: {advice}" for source, each in places for line, advice in each]
+
+
+@cache
+def cautions_in(handler: Handler[...]) -> list[tuple[str, int, str]]:
+    """The file, line and advice of each mistake that only gets a warning, because earlier releases accepted it."""
+    own = islice(sources_of(handler.written), 1) if handler.is_workflow else ()
+    return [(source.path, *found) for source in starmap(_Source, own) for found in source.clocks_of_django()]
 
 
 class _Source:
@@ -86,12 +94,25 @@ class _Source:
         given = (one for call in self._calls if name_of(call.func) == "step_key" for one in call.args)
         return [str(one.value) for one in given if isinstance(one, ast.Constant) and one.value]
 
-    def outside_of_steps(self) -> Iterator[tuple[int, str]]:
-        """What the workflow's own function does that a replay would repeat."""
+    def _own_calls(self) -> list[ast.Call]:
+        """The calls that are not in a nested function, which may be a step."""
         functions = [node for node in self._nodes if isinstance(node, _FUNCTIONS)]
         inner = {one for function in functions[1:] for one in ast.walk(function)}
+        return [one for one in self._calls if one not in inner]
+
+    def clocks_of_django(self) -> Iterator[tuple[int, str]]:
+        """Where the workflow's own function asks Django for the current time."""
+        for call in self._own_calls():
+            called = self._global(call.func)
+            is_clock = isinstance(called, FunctionType) and f"{called.__module__}.{called.__name__}" in _OF_DJANGO
+            if is_clock and not call.args and all(one.arg != "value" for one in call.keywords):
+                remedy = "use job.now(), or timezone.localtime(job.now()) for the local time"
+                yield call.lineno, f"{ast.unparse(call.func)}() differs in each replay: {remedy}"
+
+    def outside_of_steps(self) -> Iterator[tuple[int, str]]:
+        """What the workflow's own function does that a replay would repeat."""
         awaited = {node.value for node in self._nodes if isinstance(node, ast.Await)}
-        for call in (one for one in self._calls if one not in inner):
+        for call in self._own_calls():
             text, called = ast.unparse(call.func), self._global(call.func)
             is_global = text.partition(".")[0] in self._function.__globals__ and not text.startswith("asyncio.")
             if text.endswith(_CLOCKS) or called in _RANDOM:

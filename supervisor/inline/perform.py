@@ -11,15 +11,16 @@ import asyncio
 import inspect
 import math
 import time
+import warnings
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager, nullcontext
-from typing import TYPE_CHECKING, Any, ClassVar, cast
+from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
 
 from supervisor.client.inheriting import hidden_from_hooks, parent_headers
-from supervisor.errors import InvalidHandler, UnknownKind
+from supervisor.errors import InvalidHandler, UnknownKind, WorkflowWarning
 from supervisor.inline import own_loop
 from supervisor.inline.hooks import concerning, provided
-from supervisor.inline.mistakes import mistakes_in
+from supervisor.inline.mistakes import cautions_in, mistakes_in
 from supervisor.model.batch import outcomes
 from supervisor.model.finders import find
 from supervisor.model.handler import Handler, registry
@@ -36,6 +37,8 @@ if TYPE_CHECKING:
     from supervisor.model.claims import ClaimedJob
     from supervisor.model.hooks import Hooks
     from supervisor.worker.shared_services import SharedServices
+
+_warned: Final[dict[Any, Any]] = {}  # the registry in which `warnings` notes what it has shown
 
 
 class Services(WorkerRunServices):
@@ -93,6 +96,7 @@ class Performance:
                 own_loop.run(self._call_within_hooks(handler, in_one_context(own_loop.outside)))
             else:
                 self._call(handler)
+        self._report(handler)
 
     async def perform_async(self) -> None:
         """Run the handler in the current event loop. A plain handler runs in a thread."""
@@ -106,6 +110,16 @@ class Performance:
                 await self._call_within_hooks(handler, in_one_context(asyncio.to_thread))
             else:
                 await asyncio.to_thread(self._call, handler)
+        self._report(handler)
+
+    def _report(self, handler: Handler[...]) -> None:
+        """Warn about the mistakes of a workflow. This waits for the end of the run, where no handler can catch it."""
+        if self._shared.rehearsal or self.run.root is None or (mistakes := self.run.root.mistakes) is None:
+            return
+        if mistakes.refusal is not None:
+            raise mistakes.refusal
+        for file, line, text in (*cautions_in(handler), *mistakes.found.values()):
+            warnings.warn_explicit(text, WorkflowWarning, file, line, handler.module, _warned)
 
     @contextmanager
     def _as_parent(self, handler: Handler[...]) -> Iterator[None]:

@@ -23,7 +23,7 @@ from supervisor.model.handler import Handler, handler
 from supervisor.model.job import Job
 from supervisor.model.outcome import InDoubt
 from supervisor.model.return_values import Returned, Unstorable
-from supervisor.model.steps import inside_step
+from supervisor.model.steps import COMPENSATION_SUFFIX, inside_step
 from supervisor.runtime.suggestions import quoted
 
 _FORM: Final = (
@@ -100,7 +100,7 @@ def declare_compensations(workflow: Handler[...], functions: Mapping[str, Callab
     function: Any = awaited if workflow.is_async else plain
     function.__module__, function.__qualname__ = workflow.module, f"{workflow.fn.__qualname__}.compensate"
     function.__signature__ = inspect.Signature([*inspected(function).parameters.values()][:2])
-    kind, *aliases = (f"{name}.compensate" for name in (workflow.kind, *workflow.aliases))
+    kind, *aliases = (name + COMPENSATION_SUFFIX for name in (workflow.kind, *workflow.aliases))
     made = handler(kind, aliases=aliases, queue=workflow.queue, priority=workflow.priority, replay="strict")(function)
     hooks = {hook.name: hook for one in by_name.values() for hook in one.signature.provided.values()}
     made.signature, made.keep_payload = replace(made.signature, provided=hooks), workflow.keep_payload

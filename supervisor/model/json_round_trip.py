@@ -48,6 +48,23 @@ def change(sent: object, read: object, annotation: object) -> tuple[str, str] | 
     return _change(sent, read, _untyped(annotation))
 
 
+def secret_in(value: object, depth: int = 32) -> tuple[str, str] | None:
+    """Return where *value* has a secret, and the reason for refusing it, as `change` does. None if it has none."""
+    if isinstance(value, _SECRETS):
+        return "", _MASKED
+    parts: list[tuple[str, object]] = []
+    if (fields := _fields(value)) is not None:
+        parts = [(f".{name}", getattr(value, name, None)) for name in fields]
+    elif isinstance(value, Mapping):
+        parts = [(f".{key}", one) for key, one in value.items()]
+    elif isinstance(value, _LISTS):
+        parts = [(f"[{index}]", one) for index, one in enumerate(value)]
+    for path, one in parts if depth else ():
+        if (found := secret_in(one, depth - 1)) is not None:
+            return path + found[0], found[1]
+    return None
+
+
 def _change(sent: object, read: object, untyped: bool) -> tuple[str, str] | None:
     """Like `change`. *untyped* says whether the declared type accepts any value here."""
     fields = _fields(sent)

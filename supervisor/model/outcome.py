@@ -354,6 +354,17 @@ class Outcome:
         return cls(JobEvent.DEAD, _fit("\n".join(filter(None, [headline, why, rest]))), None, "handled")
 
     @classmethod
+    def interrupted_after_commit(cls, error: str | None) -> Outcome:
+        """The handler was interrupted with *error*, and then finished its job in a transaction that only cleaned up."""
+        headline, _, rest = (error or "interrupted").partition("\n")
+        why = (
+            "  no retry: after the interruption, the handler committed job.transaction(), and a retry would repeat its "
+            "writes. Its work may be incomplete: check that, and enqueue the job again if necessary. For cleanup in "
+            "`finally` or `except`, use a connection of your own"
+        )
+        return cls(JobEvent.DEAD, _fit("\n".join(filter(None, [headline, why, rest]))), None, "committed")
+
+    @classmethod
     def timed_out(cls, seconds: float) -> Outcome:
         """The handler ran longer than its timeout of *seconds*: a failure."""
         said = f"{TIMEOUT_PREFIX} still running after {seconds:g} s (the job's timeout)"

@@ -91,6 +91,24 @@ def encode_value(value: Any, *, field: str, max_bytes: int, nul: bool = False) -
     return JsonText(data, "utf-8")
 
 
+def encode_typed(value: Any, *, field: str, max_bytes: int) -> JsonText:
+    """Like `encode_value`, but also for what a handler's arguments may be: models, dataclasses, sets and so on."""
+    try:
+        return encode_value(value, field=field, max_bytes=max_bytes)
+    except InvalidJob as refusal:
+        from pydantic_core import to_jsonable_python
+
+        from supervisor.model.json_round_trip import secret_in
+
+        if (secret := secret_in(value)) is not None:
+            raise InvalidJob(field + secret[0], secret[1]) from None
+        try:
+            plain = to_jsonable_python(value, by_alias=True, bytes_mode="base64")
+        except Exception:  # serializers are the user's code, and the first error names the place
+            raise refusal from None
+    return encode_value(plain, field=field, max_bytes=max_bytes)
+
+
 def encode_flat(payload: dict[str, Any], types: Mapping[str, Collection[type]]) -> JsonText | None:
     """A fast path of `encode` for scalar values. *types* has the allowed types for each name.
 

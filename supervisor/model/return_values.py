@@ -15,16 +15,18 @@ from __future__ import annotations
 
 import inspect
 import typing
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import suppress
 from functools import partial
 from types import NoneType, SimpleNamespace, UnionType
 from typing import Any, Final
 
 from pydantic import ConfigDict, PydanticUserError, TypeAdapter, ValidationError
-from pydantic_core import PydanticSerializationError
+from pydantic_core import PydanticSerializationError, to_json
 
 from supervisor.errors import InvalidHandler, InvalidJob, InvalidResult
 from supervisor.model.annotations import written_in
+from supervisor.model.conversions import fetched, fetched_type, is_equal
 from supervisor.model.large_floats import taking_large_floats
 from supervisor.model.payload import SIMPLE_INT_BITS, JsonText, encode_value
 
@@ -95,6 +97,18 @@ class Returned:
         except InvalidJob as error:
             raise Unstorable(f"{error.field} {error.reason}") from None
 
+    def converted(self, value: object) -> Any:
+        """Return *value* as the declared type, such as 0 as a Decimal. Raises Unfit if anything would be lost."""
+        try:
+            declared = self._adapter.validate_python(value)
+            plain = self._adapter.dump_python(declared, mode="json", by_alias=True, warnings=False)
+            read = self._read(to_json(plain).decode(), by_alias=True, by_name=True)
+            if is_equal(value, read) and _has_same_containers(declared, read):
+                return read
+        except Exception as error:  # validators and serializers are the user's code
+            raise Unfit(f"converting it raised {type(error).__name__}") from None
+        raise Unfit("converting it would change it")
+
     def decode(self, text: str) -> Any:
         """Return the value that was stored as *text*. Raises Unstorable if it no longer fits the annotation."""
         try:
@@ -135,6 +149,9 @@ class Returns:
         try:
             return self._form.encode(value, field="result", max_bytes=self.max_bytes)
         except Unstorable as error:
+            with suppress(Unstorable):
+                converted = self._form.converted(fetched(value))
+                return self._form.encode(converted, field="result", max_bytes=self.max_bytes)
             raise InvalidResult(self.kind, str(error)) from error.__cause__
 
     def decode(self, text: str) -> Any:
@@ -169,7 +186,27 @@ def _annotation(fn: Callable[..., object]) -> Any:
         ) from error
     except (TypeError, SyntaxError) as error:
         raise Unstorable(f"its return type cannot be read: {error}") from error
-    return found["return"]
+    return fetched_type(_awaited(found["return"]))
+
+
+def _awaited(annotation: Any) -> Any:
+    """Leave coroutines out of a union. A function such as `enqueue` returns its result, or a coroutine for it."""
+    if typing.get_origin(annotation) not in (typing.Union, UnionType):
+        return annotation
+    parts = typing.get_args(annotation)
+    kept = tuple(part for part in parts if typing.get_origin(part) is not Coroutine)
+    return typing.Union[kept] if 0 < len(kept) < len(parts) else annotation  # noqa: UP007 - made at run time
+
+
+def _has_same_containers(declared: Any, read: Any) -> bool:
+    """Whether JSON has kept each tuple and set in *declared*. It does not where the annotation allows anything."""
+    if isinstance(declared, dict) and isinstance(read, dict):
+        return all(map(_has_same_containers, declared.values(), read.values()))
+    if isinstance(declared, list | tuple | set | frozenset):
+        return type(declared) is type(read) and (
+            isinstance(read, set | frozenset) or all(map(_has_same_containers, declared, read))
+        )
+    return True
 
 
 def _entry(annotation: Any) -> Any:

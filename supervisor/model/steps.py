@@ -50,6 +50,10 @@ to all uses of the name, or is an object keyed by use ("TURN BRANCH"), with an o
 """
 BEGUN_BY_HEADER: Final = "supervisor-begun-by"
 """Marks a job whose steps were begun by release 0.2.0. It keeps that release's step keys and behaviour."""
+COMPENSATION_SUFFIX: Final = ".compensate"
+"""The kind of a compensation job is that of its workflow, followed by this."""
+SKIPPED_PREFIX: Final = "skipped:"
+"""Begins the stored error of the first recorded step that the last replay of a workflow did not reach."""
 FROM_TEXT: Final = "_supervisor_text"
 """Release 0.2.0 stored only the text of a step's error. The class generated for it keeps the text in this attribute."""
 MAX_ENDED_BYTES: Final = 32 * 1024 * 1024
@@ -67,6 +71,22 @@ class _Named(Protocol):
 
 
 inside_step: Final[ContextVar[_Named | None]] = ContextVar("step", default=None)
+
+
+class WorkflowCode(Protocol):
+    """The run of a workflow, which notices what its code does outside of steps (durable/calls/mistakes.py)."""
+
+    def uses_queue(self) -> None:
+        """The caller is about to send one of this package's statements on a connection of the application."""
+        ...
+
+    def uses_database(self, django_connection: Any = None) -> None:
+        """The caller is about to send a statement through an ORM."""
+        ...
+
+
+inside_workflow: Final[ContextVar[WorkflowCode | None]] = ContextVar("workflow", default=None)
+"""Set in the code of a `@workflow`, including its steps, but not in its middleware."""
 
 
 def current_step() -> str | None:

@@ -12,15 +12,19 @@ _EXAMPLES: Final = 5
 _MOST_GROUPS: Final = 200
 _OTHERS: Final = "other findings of this sort"
 _OTHER_PARAMETERS: Final = re.compile(r"\((missing|extra_forbidden|unexpected_)")
+# What distinguishes jobs in a step's or signal's name: the rest of a quoted name after a colon, and words with digits.
+_OF_ONE_JOB: Final = re.compile(r"(?<=\S:)[^\s']+(?=')|[\w.@-]*\d[\w.@-]*")
+_OF_REPLAYS: Final = ("step", "order", "error", "unknown", "skipped")
 _WRONG_VALUE: Final = "make the parameter's type accept the stored values until these jobs are done"
 
 
 class Rule(NamedTuple):
-    """A sort of finding: how bad it is, what a deploy would do, and the remedy."""
+    """A sort of finding: how bad it is, what a deploy would do, the remedy, and whether it can fail the check."""
 
     level: str
     outcome: str
     remedy: str
+    can_fail: bool = True
 
 
 RULES: Final = {
@@ -66,6 +70,7 @@ RULES: Final = {
         "would fail permanently on reaching two steps that share a name",
         "do not reuse the current or former name of another step, unless both steps have the same original name",
     ),
+    "clock": Rule("warning", "may diverge in a replay", "change the workflow as described above", can_fail=False),
     "agent": Rule(
         "warning",
         "could not be checked, because an agent run was started under release 0.2.0",
@@ -143,11 +148,11 @@ class Findings:
     _groups: dict[tuple[str, str, str, str], Group] = field(default_factory=dict)
 
     def add(self, of: str, kind: str, found: Misfit, examples: Iterable[int | str], count: int = 1) -> None:
-        """Count *found* for *count* jobs or schedules."""
-        key = (of, kind, *found)
+        """Count *found* for *count* jobs or schedules. Replays that differ only in ids are one finding."""
+        key = (of, kind, found.rule, _OF_ONE_JOB.sub("#", found.detail) if found.rule in _OF_REPLAYS else found.detail)
         if key not in self._groups and len(self._groups) >= _MOST_GROUPS:  # errors may quote the values of each job
-            key = (of, kind, found.rule, _OTHERS)
-        group = self._groups.setdefault(key, Group(*key))
+            key, found = (of, kind, found.rule, _OTHERS), Misfit(found.rule, _OTHERS)
+        group = self._groups.setdefault(key, Group(of, kind, *found))
         group.count += count
         group.examples = sorted([*group.examples, *examples])[:_EXAMPLES]
 

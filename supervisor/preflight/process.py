@@ -27,7 +27,7 @@ from supervisor.db.queries import preflight as preflight_sql
 from supervisor.db.schema import expected_release
 from supervisor.durable.queries.steps import read_step
 from supervisor.errors import CannotDecrypt, HandlersFailed, PayloadInvalid, SupervisorError
-from supervisor.inline.mistakes import mistakes_in
+from supervisor.inline.mistakes import cautions_in, mistakes_in
 from supervisor.model.finders import advisers, find
 from supervisor.model.handler import registry
 from supervisor.model.replay import use as use_replay
@@ -102,6 +102,8 @@ def _of_handlers() -> Findings:
             )
         for mistake in mistakes_in(handler):
             findings.add("handlers", handler.kind, Misfit("workflow", mistake), [])
+        for file, line, advice in cautions_in(handler):
+            findings.add("handlers", handler.kind, Misfit("clock", f"{file}:{line}: {advice}"), [])
     for adviser in advisers:
         for remark in adviser():
             findings.add("settings", "", Misfit(*remark), [])

@@ -67,3 +67,14 @@ def leaves(error: BaseException) -> list[BaseException]:
     if not isinstance(error, BaseExceptionGroup):
         return [error]
     return [one for one in with_causes(error, depth=1, members=True) if not isinstance(one, BaseExceptionGroup)]
+
+
+def drop_tracebacks(error: BaseException) -> None:
+    """Remove the tracebacks of *error*, its causes and its members, which frees their frames' local variables."""
+    left, seen = [error], set[int]()
+    while left:
+        if id(one := left.pop()) not in seen:
+            seen.add(id(one))
+            one.__traceback__ = None
+            left += [other for other in (one.__cause__, one.__context__) if other is not None]
+            left += one.exceptions if isinstance(one, BaseExceptionGroup) else ()

@@ -77,7 +77,7 @@ class AsyncConnections:
             self._idle_since = time.monotonic() + IDLE_S
         elif time.monotonic() >= self._idle_since:
             self._idle_since = float("inf")
-            if _connections() is not None:
+            if django_connections() is not None:
                 from asgiref.sync import SyncToAsync
 
                 SyncToAsync.single_thread_executor.submit(give_back_connections)
@@ -115,7 +115,7 @@ def close_all_connections() -> None:
 
 def close_pools() -> None:
     """Close Django's connection pools, whose threads would not survive a fork."""
-    found = _connections()
+    found = django_connections()
     for wrapper in () if found is None else found.all(initialized_only=True):
         if _pooled(wrapper):
             wrapper.close_pool()
@@ -123,14 +123,14 @@ def close_pools() -> None:
 
 def atomic_blocks() -> list[tuple[Any, Any]]:
     """The `atomic()` blocks that this thread is in, as (connection, block) pairs."""
-    found = _connections()
+    found = django_connections()
     wrappers = () if found is None else found.all(initialized_only=True)
     return [(wrapper, block) for wrapper in wrappers for block in wrapper.atomic_blocks]
 
 
 def forget_connections() -> None:
     """In a fork: make Django and SQLAlchemy reconnect. Processes that share a socket receive each other's replies."""
-    if (found := _connections()) is not None:
+    if (found := django_connections()) is not None:
         for database in found.settings.values():
             database["OPTIONS"].pop("pool", None)  # the pool has the worker's connections
         for wrapper in found.all(initialized_only=True):
@@ -149,7 +149,7 @@ def forget_connections() -> None:
         sqlalchemy.event.listen(sqlalchemy.pool.Pool, "checkout", replace)
 
 
-def _connections() -> Any:
+def django_connections() -> Any:
     """Django's connections. None if this process does not use Django."""
     django, conf = sys.modules.get("django.db"), sys.modules.get("django.conf")
     return None if django is None or conf is None or not conf.settings.configured else django.connections
@@ -157,7 +157,7 @@ def _connections() -> Any:
 
 def _for_each_open(do: Callable[[Any], None]) -> None:
     """Call *do* with each open connection of this thread that is not in a transaction."""
-    found = _connections()
+    found = django_connections()
     if found is None:
         return
     try:

@@ -72,9 +72,6 @@ def job_of(job: ClaimedJob, deadline: float | None, services: RunServices) -> Jo
     )
 
 
-_WITHOUT_ERROR = (JobEvent.DONE, JobEvent.WAITING)
-
-
 class Invoker:
     """Calls the handlers of one worker."""
 
@@ -124,7 +121,7 @@ class Invoker:
         self.ended(run, outcome)
         if span is not NO_SPAN:
             span.end(outcome)
-        if run.root is not None and outcome.event in _WITHOUT_ERROR and run.root.let_go():
+        if run.root is not None and run.root.let_go():
             run.context = run.root = None
 
     def call_sync(self, run: Run, handler: Handler[...]) -> None:
@@ -148,7 +145,7 @@ class Invoker:
         self.ended(run, outcome)
         if span is not NO_SPAN:
             span.end(outcome)
-        if run.root is not None and outcome.event in _WITHOUT_ERROR and run.root.let_go():
+        if run.root is not None and run.root.let_go():
             run.context = run.root = None
         give_back_pooled_connections()
 

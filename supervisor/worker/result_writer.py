@@ -157,7 +157,7 @@ class ResultWriter:
 
     def _add_ended(self, run: Run, outcome: Outcome) -> None:
         """Handle a run that has lost its lease, or has finished its job in its own transaction."""
-        if outcome is not _SUCCESS and run.refused_step is not None:
+        if outcome is not _SUCCESS and run.revoked_success is not None:
             self._with_result.append(run)
             return
         if run.finished and outcome.event != JobEvent.DONE:
@@ -302,13 +302,13 @@ class ResultWriter:
         Raises:
             DatabaseUnavailable, DatabaseError: They may not have been stored, and remain pending.
         """
-        if (refusal := (first := self._with_result[0]).refused_step) is not None:
+        if (refusal := (first := self._with_result[0]).revoked_success) is not None:
             await self._bury(first, refusal)
             return [first]
         batch: list[Run] = []
         size, keep = 0, self._keep(first)
         for run in self._with_result[: self._batch]:
-            if self._keep(run) != keep or run.refused_step is not None:
+            if self._keep(run) != keep or run.revoked_success is not None:
                 continue
             size += len(run.result or "")
             if batch and size > _MOST_RESULT_CHARS:

@@ -39,6 +39,7 @@ from supervisor.model.progress_timeout import PROGRESS_HEADER, progress_timeout_
 from supervisor.model.return_values import MOST_BYTES, Returns, returns_nothing
 from supervisor.model.steps import GATHERED_FOR_S, PARENT_HEADER
 from supervisor.model.task_rules import TaskRules
+from supervisor.model.transitions import JobEvent
 from supervisor.runtime.encryption import seal
 from supervisor.runtime.log import get_logger
 from supervisor.worker.features import last_stack
@@ -85,6 +86,7 @@ class Run:
         "entry",
         "excused_s",
         "finished",
+        "finished_in_cleanup",
         "finishing",
         "handled",
         "handler",
@@ -186,6 +188,8 @@ class Run:
         """Whether its lease was lost; then its result is dropped."""
         self.finished = False
         """Whether its handler's own transaction has acknowledged it."""
+        self.finished_in_cleanup = False
+        """Whether that transaction began after the handler had been interrupted, as in a `finally` block."""
         self.finishing = False
         """Whether the handler's own transaction is about to acknowledge it."""
         self.unsure = False
@@ -336,11 +340,18 @@ class Run:
         return seal(self.result or "null"), kept_s
 
     @property
-    def refused_step(self) -> Outcome | None:
-        """The outcome that makes the job dead, if a step was rejected after the handler's transaction finished it."""
-        if not self.finished or self.outcome is None or self.outcome.reason != "step":
+    def revoked_success(self) -> Outcome | None:
+        """The outcome that makes the job dead although the handler's transaction has finished it, or None.
+
+        That happens if a later step was rejected, or if the transaction only cleaned up after an interruption.
+        """
+        if not self.finished or self.outcome is None:
             return None
-        return replace(self.outcome, reason="committed")
+        if self.outcome.reason == "step":
+            return replace(self.outcome, reason="committed")
+        if self.finished_in_cleanup and self.outcome.event != JobEvent.DONE:
+            return Outcome.interrupted_after_commit(self.outcome.error)
+        return None
 
     @property
     def still_owes(self) -> bool:

@@ -14,7 +14,8 @@ from typing import TYPE_CHECKING, Any
 
 from supervisor.model.handler import Handler
 from supervisor.model.run_services import Lend
-from supervisor.patches import sync_to_async
+from supervisor.patches import stacks, sync_to_async
+from supervisor.worker import orm_statements
 from supervisor.worker.frameworks import atomic_blocks, give_back_connections
 from supervisor.worker.hooks import RunningHooks
 from supervisor.worker.run import Run
@@ -50,7 +51,7 @@ class SharedServices:
     time_limits: RunTimeouts = field(default_factory=RunTimeouts)
     rehearsal: bool = False
     undone: bool = False
-    outer_blocks: Sequence[object] = field(default_factory=atomic_blocks)
+    outer_blocks: Sequence[tuple[Any, Any]] = field(default_factory=atomic_blocks)
 
     @property
     def schema(self) -> str:
@@ -87,3 +88,17 @@ class SharedServices:
     def open_connections(self) -> set[object]:
         """The connections of Django on which the handler has entered `atomic()` in this thread."""
         return {block[0] for block in atomic_blocks() if block not in self.outer_blocks}
+
+    def watch_statements(self) -> None:
+        """Make ORMs report their statements to workflows."""
+        orm_statements.watch()
+
+    def stack_trace(self, coroutine: object | None) -> list[tuple[str, int]]:
+        """The files and lines of *coroutine*, or else of this thread."""
+        return [(file, line) for file, line, _ in stacks.of_caller(coroutine)]
+
+    def bypasses_test(self, connection: Any) -> bool:
+        """Whether a test has a transaction on this database, but on another thread's Django connection."""
+        if not self.outer_blocks or self.rehearsal:
+            return False
+        return any(one.alias == connection.alias and one is not connection for one, _ in self.outer_blocks)

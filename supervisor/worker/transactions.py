@@ -13,7 +13,9 @@ Elsewhere: the pools (db/connections/handler_pools.py); steps (durable/calls/tra
 
 from __future__ import annotations
 
+import asyncio
 import math
+import sys
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import (
@@ -270,6 +272,7 @@ class FinishingTransaction(HandlerTransaction):
     def __init__(self, runs: Sequence[Run], transactions: Transactions) -> None:
         super().__init__(runs[0], transactions)
         self._runs = runs
+        self._is_cleanup = False
 
     @property
     def _steps(self) -> WorkerSteps | None:
@@ -277,12 +280,16 @@ class FinishingTransaction(HandlerTransaction):
         return root.steps if root is not None and root.is_durable else None
 
     async def __aenter__(self) -> Any:
+        self._is_cleanup = self._run.all_stopped or isinstance(sys.exception(), asyncio.CancelledError)
         if (steps := self._steps) is not None:
             await steps.others_ended()
         self._run.ends_on = await super().__aenter__()
         return self._conn
 
     def __enter__(self) -> Any:
+        # A thread may go on with its work although it was asked to stop, so only an exception shows that it has not.
+        raised = sys.exception()
+        self._is_cleanup = raised is not None and (self._run.all_stopped or isinstance(raised, asyncio.CancelledError))
         if (steps := self._steps) is not None:
             steps.wait_for_others()
         self._run.ends_on = super().__enter__()
@@ -314,7 +321,7 @@ class FinishingTransaction(HandlerTransaction):
 
     def _committed(self) -> None:
         for run in self._runs:
-            run.finished = True
+            run.finished, run.finished_in_cleanup = True, self._is_cleanup
 
     def _ended(self, accepted: bool) -> None:
         for run in self._runs:

@@ -2,7 +2,7 @@
 
 import asyncio
 
-from supervisor import Cancel, Ended, Job, Retry, Unavailable, handler
+from supervisor import AsyncJob, Cancel, Ended, Job, Reject, Retry, Unavailable, handler, workflow
 
 
 async def work(seconds: float = 0.1) -> str:
@@ -68,3 +68,34 @@ async def branches(job: Job) -> None:
         await job.step("quote", work, seconds, item=str(seconds))
 
     await job.wait_all([job.spawn("ask", ask, seconds, item=str(seconds)) for seconds in (0.1, 0.4, 3600)])
+
+
+async def refund(payment: str) -> None:
+    raise Cancel("the bank does not know this payment")
+
+
+async def release(booking: str) -> None:
+    await work()
+
+
+@workflow("trip", compensate={"charge": refund, "flight": release, "hotel": release})
+async def trip(job: AsyncJob) -> None:
+    both_began = asyncio.Barrier(2)
+
+    async def book(seconds: float) -> str:
+        await both_began.wait()
+        return await work(seconds)
+
+    await job.step("charge", work)
+    await job.wait_all(
+        [job.spawn(name, job.step, name, book, took) for name, took in (("flight", 0.4), ("hotel", 0.2))]
+    )
+    await job.wait_for("approval")
+    raise Reject("not approved")
+
+
+@workflow("guarded")
+async def guarded(job: AsyncJob) -> None:
+    if job.token == 1:
+        await job.step("charge", work)
+        await job.wait_for("approval")

@@ -137,10 +137,8 @@ def test_an_order_is_followed_and_approved_in_the_browser(db, service, dashboard
     page = dashboard(payload_keys=KEY)
     browser.open(f"{page.address}/jobs/{order}")
     browser.wait_text("waiting", "#job h1 .status")
-    story = (
-        r"enqueued.*step reserve: done.*step pack: its child jobs are done.*w\.pack done.*waiting in step .*rejected:7"
-    )
-    assert re.search(story, browser.text("#timeline"), re.DOTALL)
+    story = r"reserve\s+done.*pack\s+done.*w\.pack done.*waits.*for the signal 'rejected:7'"
+    assert re.search(story, browser.text("#steps"), re.DOTALL)
     assert "every job that waits for its name" in browser.text("#signals")
     browser.screenshot("job-waiting")
     browser.dark()
@@ -159,7 +157,7 @@ def test_an_order_is_followed_and_approved_in_the_browser(db, service, dashboard
     [(name, stored)] = db.rows("select name, value from supervisor.signal")
     assert (name, encryption.Keyring(KEY).open_(stored["key_id"], stored["encrypted"])) == (ODD, '{"by":"ann"}')
 
-    browser.one("#timeline .child a").click()
+    browser.one("#steps .child a").click()
     browser.wait_text(f"A child of job {order} w.order done", "#parent")
     browser.one("#parent a").click()
     browser.one("#gathered a").click()

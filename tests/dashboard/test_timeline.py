@@ -9,29 +9,34 @@ from tests.support.browser import PHONE, WIDE
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 
-TEXT = "return document.querySelector('.timeline').innerText"
-UNDONE = "failure handler was enqueued.*undo done.*step charge was compensated.*step reserve was compensated"
-#: For each job: its kind, its story, and activities that have taken some of its time.
+TEXT = "return [...document.querySelectorAll('#steps tbody, .timeline')].map(one => one.innerText).join()"
+UNDONE = r"reserve\s+compensated.*compensation\s+done.*charge\s+compensated.*compensation\s+done"
+HANDLED = "failure handler was enqueued.*undo done"
+#: For each job: its kind, its steps and its story, and activities that have taken some of its time.
 STORIES = {
     "plain": ("plain", "attempt 1 of 20 started.*done after", {"queue", "run"}),
     "later": ("plain", "due", {"held"}),
     "flaky": ("flaky", "1 started.*1 failed.*2 started.*2 failed.*3 of 20 started.*done", {"failed", "retry", "run"}),
-    "broken": ("broken", "1 started.*read: done.*1 failed.*2 failed.*ValueError.*dead: all", {"step", "retry"}),
+    "broken": ("broken", r"read\s+done.*1 started.*1 failed.*2 failed.*ValueError.*dead: all", {"step", "retry"}),
     "needy": ("needy", "started.*was unavailable", {"provider"}),
     "order": (
         "order",
-        "charge: done.*its child jobs are done.*plain done ran for.*wait is over"
-        ".*signal arrived.*PX-1.*ship: done.*done after",
+        r"charge\s+done.*pack\s+done.*plain done ran for.*cool off\s+done.*packed\s+done.*PX-1.*ship\s+done"
+        ".*enqueued.*done after",
         {"step", "jobs", "sleep", "signal"},
     ),
     "talk": (
         "talk",
-        "sent on the topic 'other': not received.*<b>.*message arrived.*hello.*answer: done.*waiting in",
+        r"question\s+done.*hello.*answer\s+done.*waits.*sent on the topic 'other': not received.*<b>",
         {"message"},
     ),
-    "undone": ("saga", f"step reserve.*step charge.*no such address.*dead: .*{UNDONE}", {"step"}),
-    "mended": ("saga", f"{UNDONE}.*address.*retried by.*reserve: done.*charge: done.*done after", {"ended", "step"}),
-    "branches": ("branches", r"claimed by worker.*quote\S* \(0.4\): done", {"step"}),
+    "undone": ("saga", f"{UNDONE}.*no such address.*dead: .*{HANDLED}", {"step"}),
+    "mended": (
+        "saga",
+        rf"{UNDONE}.*reserve\s+done.*charge\s+done.*{HANDLED}.*address.*retried by.*done after",
+        {"ended", "step"},
+    ),
+    "branches": ("branches", r"quote\S* \(0.4\)\s+\(parallel\)\s+done.*claimed by worker", {"step"}),
 }
 
 
@@ -52,7 +57,7 @@ def test_ten_jobs_tell_their_stories(db, service, dashboard, browser):
     browser.size(*PHONE)
     for name, (_, story, activities) in STORIES.items():
         browser.open(f"{page.address}/jobs/{ids[name]}")
-        told = re.compile(f"enqueued.*{story}", re.DOTALL)
+        told = re.compile(f"(?=.*enqueued).*{story}", re.DOTALL)
         browser.wait(lambda told=told: told.search(browser.script(TEXT)), 30, f"the story of {name}")
         drawn = browser.script("return [...document.querySelectorAll('#spent rect')].map(one => one.classList[0])")
         assert {f"in-{one}" for one in activities} <= set(drawn), name
@@ -64,4 +69,48 @@ def test_ten_jobs_tell_their_stories(db, service, dashboard, browser):
             browser.size(*WIDE)
             browser.screenshot(f"story-{name}")
             browser.size(*PHONE)
+    browser.quiet()
+
+
+def test_a_saga_with_branches_is_one_picture(db, service, dashboard, browser):
+    conn, page = db.connect(), dashboard()
+    service(handlers="tests.dashboard.story_handlers", processes=1, keep_payload=True)
+    trip, guarded = enqueue(conn, "trip", headers={"tenant": "acme"}).id, enqueue(conn, "guarded").id
+    db.wait_for("select count(*) from supervisor.jobs where waits_for = 'signal'", 2, 30)
+    db.execute("update supervisor.job set created_at = created_at - interval '2 days' where id = %s", [trip])
+    db.execute(
+        "update supervisor.step set began_at = began_at - interval '2 days', ended_at = ended_at - interval '2 days' "
+        "where job_id = %s",
+        [trip],
+    )
+    signal(conn, "approval", {"ok": False})
+    db.wait_for("select count(*) from supervisor.jobs where finished_at is not null", 3, 30)
+
+    browser.open(f"{page.address}/jobs/{trip}")
+    rows = browser.script(
+        "return [...document.querySelectorAll('#steps tbody tr')].map(row => [row.className, "
+        "row.querySelector('.status').innerText, row.querySelector('rect').getBoundingClientRect()])"
+    )
+    assert [(kind, state) for kind, state, _ in rows] == [
+        ("step", "done"),
+        ("compensation bad", "failed"),
+        *[("step parallel", "compensated"), ("compensation parallel", "done")] * 2,
+        ("step", "superseded"),
+    ]
+    charge, _, flight, _, hotel, _, approval = (bar for *_, bar in rows)
+    assert charge["left"] < flight["left"] < hotel["right"]
+    assert hotel["left"] < flight["right"] < approval["right"]
+    assert "Long waits are shortened" in browser.text("#steps")
+    assert browser.text("#failing").startswith("The compensation job has stopped. Step charge has not been compensated")
+    assert "flight" not in browser.text("#timeline")
+    shown = browser.text("main")
+    assert "acme" in shown
+    assert not re.search("supervisor-|failure handler|undone", shown)
+    for size, name in ((WIDE, "saga"), (PHONE, "saga-phone")):
+        browser.size(*size)
+        browser.screenshot(name)
+        assert browser.script("return document.documentElement.scrollWidth") <= size[0]
+
+    browser.open(f"{page.address}/jobs/{guarded}")
+    assert "before it reached the recorded step 'charge'" in browser.text("#skipped")
     browser.quiet()

@@ -1,15 +1,16 @@
-"""A run that has succeeded needs no garbage collection, and a `Job` that was kept still runs no step."""
+"""A run that has ended needs no garbage collection, and a `Job` that was kept still runs no step."""
 
 import asyncio
 import gc
 import weakref
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import Any, cast
 
 import pytest
 from structlog.testing import capture_logs
 
-from supervisor import Job, handler, signal
+from supervisor import AsyncJob, Cancel, Job, Reject, Retry, Snooze, SyncJob, Unavailable, handler, signal, workflow
 from supervisor.db.connections.link import Link
 from supervisor.durable.worker.step_store import StepStore
 from supervisor.features.needs.worker import KnownNeeds
@@ -51,6 +52,67 @@ async def kept(job: Job) -> None:
     seen.append(job)
 
 
+class Large:
+    """Stands for a large object in a local variable."""
+
+    def __init__(self) -> None:
+        seen.append(weakref.ref(self))
+
+
+#: For each way in which a run can end: what it raises.
+ENDINGS: dict[str, Callable[[], BaseException]] = {
+    "error": ValueError,
+    "retry": Retry,
+    "cancel": lambda: Cancel("no"),
+    "reject": lambda: Reject("no"),
+    "snooze": lambda: Snooze(60),
+    "unavailable": lambda: Unavailable("bank"),
+}
+PLACES = ("step", "after", "caught", "branch", "waiting")
+
+
+def fail(ending: str) -> None:
+    _held = Large()
+    raise ENDINGS[ending]()
+
+
+def declare(ending: str, place: str) -> None:
+    @workflow(f"freed.sync.{ending}.{place}")
+    def in_thread(job: SyncJob) -> None:
+        _held = Large()
+        job.step("first", int)
+        if place in ("caught", "waiting"):
+            with suppress(ValueError):
+                job.step("caught", fail, "error", attempts=1)
+        if place == "waiting":
+            job.wait_for("never")
+        elif place == "branch":
+            job.spawn("branch", job.step, "fail", fail, ending).result()
+        elif place == "step":
+            job.step("fail", fail, ending)
+        fail(ending)
+
+    @workflow(f"freed.async.{ending}.{place}")
+    async def on_loop(job: AsyncJob) -> None:
+        _held = Large()
+        await job.step("first", int)
+        if place in ("caught", "waiting"):
+            with suppress(ValueError):
+                await job.step("caught", fail, "error", attempts=1)
+        if place == "waiting":
+            await job.wait_for("never")
+        elif place == "branch":
+            await job.spawn("branch", job.step, "fail", fail, ending).result()
+        elif place == "step":
+            await job.step("fail", fail, ending)
+        fail(ending)
+
+
+CASES = [(ending, place) for ending in ENDINGS for place in PLACES if ending == "error" or place in ("step", "after")]
+for case in CASES:
+    declare(*case)
+
+
 @pytest.fixture(autouse=True)
 def no_collector() -> Iterator[None]:
     seen.clear()
@@ -83,7 +145,7 @@ async def run_one(db: Database, kind: str, event="done", claims=0) -> None:
     finally:
         await link.close()
         board.close()
-    assert sink.events() == [(job_id, event)]
+    assert event is None or sink.events() == [(job_id, event)]
 
 
 async def test_what_a_run_has_made_for_its_steps_is_freed_at_its_success(db: Database) -> None:
@@ -110,3 +172,11 @@ async def test_a_job_that_was_kept_runs_no_step_after_its_success(db: Database) 
         await seen[0].step("again", charge)
     assert [line["event"] for line in told] == ["step.too_late"]
     assert db.rows("select name from supervisor.step") == [("charge",)]
+
+
+@pytest.mark.parametrize("style", ["sync", "async"])
+@pytest.mark.parametrize(("ending", "place"), CASES)
+async def test_the_local_variables_of_a_run_are_freed_however_it_ends(db, style, ending, place):
+    await run_one(db, f"freed.{style}.{ending}.{place}", None)
+    assert len(seen) > 1
+    await wait_until_async(lambda: [one for one in seen if one() is not None] == [], 5)

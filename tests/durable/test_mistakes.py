@@ -11,6 +11,7 @@ import pytest
 from supervisor import AsyncJob, Job, handler, workflow
 from supervisor.errors import InvalidHandler
 from supervisor.inline.mistakes import mistakes_in
+from supervisor.preflight.findings import Findings, Misfit
 from supervisor.runtime import exit_codes
 from supervisor.testing import run
 from tests.durable.stage import stage  # noqa: F401
@@ -139,3 +140,23 @@ def test_the_check_reports_a_compensation_that_matches_no_step(cli, tmp_path):
     assert ran.code == exit_codes.PROBLEMS, ran
     [found] = json.loads(ran.out)["findings"]
     assert "`compensate` names 'chrage', but no step" in found["detail"]
+
+
+def test_the_check_warns_of_djangos_clock_and_still_passes(cli, tmp_path):
+    (tmp_path / "shop.py").write_text(
+        "from django.utils.timezone import now\n"
+        "from supervisor import SyncJob, workflow\n"
+        "@workflow('pay')\n"
+        "def pay(job: SyncJob) -> None: job.step('charge', str, now())\n"
+    )
+    ran = cli("check", "--handlers", "shop", "--json", "--fail-on", "warning", PYTHONPATH=f"{ROOT}:{tmp_path}")
+    assert ran.code == exit_codes.OK, ran
+    [found] = json.loads(ran.out)["findings"]
+    assert "shop.py:4: now() differs in each replay" in found["detail"]
+
+
+def test_replays_that_differ_only_in_ids_are_one_finding():
+    findings = Findings()
+    for job, name in enumerate(["approval:7", "approval:ann@example.org", "approval:a1b2", "packed:7"]):
+        findings.add("jobs", "order", Misfit("order", f"the job recorded {name!r} next: retry {job}"), [job])
+    assert sorted(group.count for group in findings.groups) == [1, 3]

@@ -1,7 +1,6 @@
 """@workflow: where transactions are allowed, which results a step may have, and what happens to a refused step."""
 
 import uuid
-from collections import defaultdict
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -16,7 +15,7 @@ from sqlalchemy import text
 from sqlalchemy.ext.asyncio import AsyncSession
 from sqlalchemy.orm import DeclarativeBase, Mapped, MappedAsDataclass, mapped_column
 
-from supervisor import AsyncJob, Ended, Job, SyncJob, handler, retry_jobs, workflow
+from supervisor import AsyncJob, Ended, Job, SyncJob, handler, retry_jobs, send, signal, workflow
 from supervisor.errors import InvalidHandler
 from supervisor.model.handler import HandlerOptions
 from supervisor.sqlalchemy import job_session
@@ -181,6 +180,51 @@ def test_a_result_that_comes_back_as_it_was_is_accepted(stage, value, annotation
 
 
 @pytest.mark.parametrize(
+    ("value", "annotation", "converted"),
+    [
+        ([Colour.RED], list[str], [Colour.RED.value]),
+        ({"colour": Colour.RED}, dict[str, Any], {"colour": Colour.RED.value}),
+        (0, Decimal, Decimal(0)),
+        ({"net": 0}, dict[str, Decimal], {"net": Decimal(0)}),
+        ((1, 2), list[int], [1, 2]),
+        ([(1, "a")], list[list[int | str]], [[1, "a"]]),
+        ({"a": 1}.keys(), list[str], ["a"]),
+        (range(2), list[int], [0, 1]),
+    ],
+)
+def test_a_result_is_converted_to_its_declared_type_if_nothing_is_lost(stage, value, annotation, converted):
+    got = []
+
+    def read(job: SyncJob):
+        got.append(repr(job.step("read", returning(value, annotation))))
+        job.sleep("replay", 60)
+
+    stage.play(read, declare=workflow).done()
+    assert got == [repr(converted)] * 2
+
+
+@pytest.mark.parametrize(("value", "annotation"), [("7", int), (0.1, Decimal), (2.5, int), ([1, 1], set[int])])
+def test_a_result_is_not_converted_if_that_would_change_it(stage, value, annotation):
+    def read(job: SyncJob):
+        job.step("read", returning(value, annotation))
+
+    stage.play(read, declare=workflow).error("step")
+
+
+@pytest.mark.parametrize("is_message", [False, True])
+def test_a_signal_and_a_message_take_what_a_payload_takes(stage, is_message):
+    def listen(job: SyncJob) -> Any:
+        return job.receive("paid") if is_message else job.wait_for("paid")
+
+    stage.start(listen, declare=workflow)
+    value = {"receipt": Receipt(id="a"), "box": Box(1, NOON), "colours": {Colour.RED}}
+    send(stage.conn, stage.id, "paid", value) if is_message else signal(stage.conn, "paid", value)
+    got = stage.go().result
+    assert (Receipt(**got["receipt"]), got["colours"]) == (value["receipt"], [Colour.RED.value])
+    assert len(got["box"]) == 2
+
+
+@pytest.mark.parametrize(
     ("value", "annotation", "said"),
     [
         (Receipt(id="a"), ..., "the value is of type Receipt, and would come back as dict"),
@@ -189,8 +233,7 @@ def test_a_result_that_comes_back_as_it_was_is_accepted(stage, value, annotation
         (uuid.UUID(int=1), ..., "of type UUID, and would come back as str"),
         ({"at": NOON}, dict, "the value[...] is of type datetime"),
         ({1: "a"}, dict[Any, str], "of type int, and would come back as str"),
-        ([Colour.RED], list[str], "of type Colour"),
-        (defaultdict(list), dict[str, list[int]], "of type defaultdict"),
+        ({"pair": (1, 2)}, dict[str, Any], "of type tuple"),
         (Receipt(id="a", extra=Decimal(1)), Receipt, "the value.extra is of type Decimal"),
         (NOON, str | datetime, "of type datetime, and would come back as str"),
     ],

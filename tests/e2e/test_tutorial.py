@@ -31,9 +31,9 @@ def test_a_newcomer_builds_the_shop_and_sees_what_the_page_shows(tmp_path: Path)
             reader.follow(blocks[1:])
 
             with httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=30) as dashboard:
-                timeline = dashboard.get("/jobs/5").text.partition('id="timeline"')[2]
+                steps = dashboard.get("/jobs/5").text.partition('id="steps"')[2]
             for step in ("charge", "packed:4", "ship"):
-                assert f"step {step}: " in timeline
+                assert f">{step}</th>" in steps
             orders = user.types("echo 'select item, parcel from orders order by id' | supervisor database --psql")
             assert orders.stdout.split()[4:-2] == ["lamp", "|", "chair", "|", "table", "|", "PX-17"]
             log = reader.shell("first").text

@@ -15,6 +15,7 @@ from supervisor import (
     signal,
     workflow,
 )
+from supervisor.errors import WorkflowWarning
 from supervisor.model.handler import _registry
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, key, shared_dbs, stage  # noqa: F401
@@ -171,7 +172,8 @@ def test_cancel_before_the_recorded_steps_still_compensates(stage, shop):
         raise Cancel("withdrawn")
 
     shop.start()
-    shop.break_it(giving_up)
+    with pytest.warns(WorkflowWarning, match="recorded step 'charge'"):
+        shop.break_it(giving_up)
     assert stage.effects == ["charge 1", "refund 1"]
 
 

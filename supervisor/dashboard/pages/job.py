@@ -6,11 +6,12 @@ from collections.abc import Mapping
 from dataclasses import asdict, replace
 from datetime import UTC, datetime, timedelta
 from functools import partial
-from typing import Final
+from itertools import pairwise
+from typing import Any, Final
 
 from supervisor.client.signals import KEPT_S
 from supervisor.control.describe import JobDescription, describe
-from supervisor.control.handler_steps import steps_of
+from supervisor.control.handler_steps import HandlerStep, steps_of
 from supervisor.control.signals import awaited
 from supervisor.control.time_spent import Period, fine_length, summary
 from supervisor.dashboard.actions import FORCE_S, JOB_COMMANDS
@@ -19,6 +20,7 @@ from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.pages import retry
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import PATIENCE_S, SharedAnswers
+from supervisor.dashboard.step_chart import StepChart
 from supervisor.dashboard.time_bars import bars
 from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.db.queries import dashboard as dashboard_sql
@@ -31,6 +33,7 @@ from supervisor.features.forecast.estimate import words
 from supervisor.features.job_logs import queries as logs_sql
 from supervisor.features.stacks import queries as stacks_sql
 from supervisor.features.stacks.api import LOOK_EVERY_S, JobStack, described
+from supervisor.model.steps import SKIPPED_PREFIX
 from supervisor.runtime.encryption import key_of
 from supervisor.runtime.tracebacks import shorten_traceback
 
@@ -40,6 +43,7 @@ _MOST_TEXT: Final = 200_000
 _MOST_NAMED: Final = 100
 _MOST_OF_VALUE: Final = 160
 _MOST_OF_ALL_VALUES: Final = 12_000
+_INTERNAL: Final = "supervisor-"
 _OWN_BUTTONS: Final = ("retry", "cancel", "reschedule", "release", "compensate")
 _BAD: Final = frozenset({"failed", "dead", "crashed", "suspect", "cancelled"})
 
@@ -81,6 +85,30 @@ def _describe(conn: Conn, schema: str, job_id: int) -> JobDescription | None:
     return job._replace(steps=found)
 
 
+def _steps_of(conn: Conn, schema: str, follow_up: int) -> list[HandlerStep]:
+    """Read the steps of a compensation job, which has two for each compensation."""
+    job = describe(conn, schema, follow_up, max_bytes=0, max_steps=2 * retry.MOST_STEPS, max_chars=_MOST_OF_VALUE)
+    if job is None:
+        return []
+    return [replace(one, text=one.line) for one in steps_of({**job.row, "steps": job.steps})]
+
+
+def _failing(chart: StepChart, follow_up: Mapping[str, Any] | None) -> str | None:
+    """What has gone wrong with the compensation of the job, if anything."""
+    if follow_up is None or follow_up["status"] == "done" or not chart.rows:
+        return None
+    for above, row in pairwise(chart.rows):
+        if row.is_failing:
+            return f"Step {above.step.title} has not been compensated."
+    return "Finished steps may not have been compensated." if follow_up["finished_at"] else None
+
+
+def _skipped(row: Mapping[str, Any], steps: list[dict[str, Any]]) -> str | None:
+    """What the worker has noted if the last replay ended before its recorded steps."""
+    notes = (one["last_error"] or "" for one in steps if row["finished_at"] is not None)
+    return next((one.removeprefix(SKIPPED_PREFIX).strip() for one in notes if one.startswith(SKIPPED_PREFIX)), None)
+
+
 async def refused(answers: SharedAnswers, job_id: int, fields: Mapping[str, str], refusal: RequestRefused) -> Page:
     """The page of this job, with a form as it was sent and the reason for its *refusal*."""
     try:
@@ -101,20 +129,23 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             f"There is no job {job_id}. It never existed, or it was deleted after SUPERVISOR_KEEP_HISTORY_DAYS (done) "
             "or SUPERVISOR_KEEP_DEAD_DAYS (dead).",
         )
-    row, found, mailbox = job
+    row, found, mailbox = job.row, job.steps, job.mailbox
     held = await answers.pool.look(dashboard_sql.holder, job_id) if row["status"] == "running" else None
     stack = await _stack(answers, job_id) if row["status"] == "running" else None
     gate = await answers.pool.look(gates_sql.of_job, job_id)
     steps = steps_of({**row, "steps": found})
     logs = await answers.pool.look(logs_sql.job_logs, job_id)
     story = job.story(datetime.now(UTC))
-    of_runs = [event for event in story.steps if event.what not in ("step", "waiting")]
+    of_runs = [event for event in story.steps if event.what not in ("step", "waiting", "undone")]
     ends = [event.text for event in of_runs if event.what in ("dead", "cancelled")]
     errors = [event for event in of_runs if event.error]
     linked = [one for step in steps for one in step.jobs][-_MOST_NAMED:]
     linked += [one for one, *_ in (gate and gate.parents) or ()]
     linked += [row[name] for name in ("parent", "follows", "follow_up") if row[name] is not None]
     names = await answers.pool.look(operator_sql.job_names, linked) if linked else {}
+    reversals = await answers.pool.look(_steps_of, row["follow_up"]) if steps and row["follow_up"] in names else []
+    chart = StepChart(steps, row["follow_up"], reversals, datetime.now(UTC))
+    headers = row["headers"] or {}
     living = job.is_unfinished
     will_run = await answers.pool.look(forecast_sql.forecast_of, job_id) if living else None
     stuck = [one for one in await answers.stuck_jobs() if one.id == job_id] if row["status"] == "running" else []
@@ -152,7 +183,13 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "logs": logs,
             "stack": stack,
             "most_runs": logs_sql.MOST_RUNS,
-            "events": story.steps,
+            "events": of_runs,
+            "chart": chart,
+            "follower": job.follower,
+            "failing": _failing(chart, names.get(row["follow_up"])),
+            "skipped": _skipped(row, found),
+            "own_headers": {name: value for name, value in headers.items() if not name.startswith(_INTERNAL)},
+            "internal_headers": {name: value for name, value in headers.items() if name.startswith(_INTERNAL)},
             "life": story.periods,
             "spent": summary(story.periods),
             "last_runs": {

@@ -11,9 +11,9 @@ from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
 from supervisor.db.connections.dashboard_pool import Conn
 from supervisor.db.queries import dashboard as dashboard_sql
+from supervisor.db.queries import held as held_sql
 from supervisor.db.queries import status as status_sql
 from supervisor.db.queries.backlog import ALL_QUEUES
-from supervisor.features.follow_ups import queries as follow_ups_sql
 from supervisor.features.needs import queries as needs_sql
 from supervisor.runtime.formatting import count, length
 
@@ -40,7 +40,7 @@ async def _gather(answers: SharedAnswers) -> dict[str, Any]:
     lines, whole, away, dead = await answers.pool.look(_read, [one.queue for one in shown])
     running = sum(worker["running"] for one in supervisors for worker in one["workers"])
     stuck = await answers.stuck_jobs() if running else []
-    held = await answers.read(follow_ups_sql.held) if any(one.dead for one in depths) else []
+    held = await answers.read(held_sql.held) if any(one.dead for one in depths) else []
     data = {
         "held_compensations": [one._asdict() | {"words": one.words} for one in held[:_DEAD_SHOWN]],
         "stuck": [one._asdict() | {"words": one.words} for one in stuck[:_SHOWN]],

@@ -27,6 +27,7 @@ from supervisor.db.queries import citus as citus_sql
 from supervisor.db.queries import database_health as health_sql
 from supervisor.db.queries import set_aside as set_aside_sql
 from supervisor.db.queries import stuck as stuck_sql
+from supervisor.db.queries.held import MOST_HELD, HeldCompensations
 from supervisor.db.queries.status import ParentRow
 from supervisor.db.schema import expected_release, naming
 from supervisor.db.schema.migrate import Installed
@@ -34,7 +35,6 @@ from supervisor.db.schema.rights import TABLES
 from supervisor.db.statements import channel, statement
 from supervisor.errors import DatabaseUnavailable
 from supervisor.features.cron.queries import Schedule, read_schedules
-from supervisor.features.follow_ups.queries import MOST_HELD, Held
 from supervisor.outbox.queries.debezium import DebeziumState
 from supervisor.outbox.queries.operator import MOST_PER_PART, OutboxState
 from supervisor.runtime import direct_hosts
@@ -342,9 +342,9 @@ class Asker:
         rows = await self._rows("doctor_follow_ups", plans=True, older_s=older_s, limit=limit)
         return [BlockingFollowUp(*row) for row in rows]
 
-    async def held_compensations(self) -> list[Held]:
+    async def held_compensations(self) -> list[HeldCompensations]:
         """Dead workflows whose compensation waits for a decision, by kind."""
-        return [Held(*row) for row in await self._rows("held_compensations", plans=True, limit=MOST_HELD)]
+        return [HeldCompensations(*row) for row in await self._rows("held_compensations", plans=True, limit=MOST_HELD)]
 
     async def odd_gates(self, *, limit: int) -> dict[str, list[int]]:
         """Ids in inconsistent rows of `gated`. gone: the job no longer exists. stuck: it is blocked by nothing."""

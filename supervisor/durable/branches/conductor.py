@@ -195,8 +195,6 @@ class Conductor:
         """Break the reference cycles through this object, unless something is still in progress."""
         if self.task is not None or not self.loaded or self.tree.timers or self.tree.others:
             return False
-        if self.halted is not None:
-            self.halted.__traceback__ = self.halted.__context__ = None
         for part in ("progress", "replay"):
             if part in self.__dict__:
                 delattr(self, part)

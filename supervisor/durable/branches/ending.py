@@ -25,13 +25,14 @@ from supervisor.durable.branches.tree import Branch, upwards
 from supervisor.durable.journal.call import CANCELLED, Call, Timer
 from supervisor.durable.journal.origin import FORGOTTEN
 from supervisor.errors import InvalidStep
-from supervisor.model.outcome import Outcome, decisive
+from supervisor.model.outcome import Cancel, Outcome, decisive
 from supervisor.model.steps import ROUND_HEADER, Afresh, is_wait, round_of
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.causes import with_causes
 from supervisor.runtime.log import get_logger
 
 if TYPE_CHECKING:
+    from supervisor.durable.calls.mistakes import Mistakes
     from supervisor.durable.calls.steps import WorkerSteps
 
 _LOOK_S: Final = 0.002
@@ -56,7 +57,7 @@ def is_over(steps: WorkerSteps) -> bool:
     return steps.restarts_with is None and steps.unawaited.error(at_the_end=True) is None
 
 
-async def end(steps: WorkerSteps, error: BaseException | None) -> BaseException | None:
+async def end(steps: WorkerSteps, error: BaseException | None, mistakes: Mistakes | None) -> BaseException | None:
     """Finish the run after its handler returned or raised *error*. Return the exception to raise, or None."""
     conductor, run = steps.conductor, steps.run
     tree = conductor.tree
@@ -84,6 +85,9 @@ async def end(steps: WorkerSteps, error: BaseException | None) -> BaseException 
         run.diverged = _has_diverged(conductor, ends)
         await _mark(steps, ends, by_handler=ends is error)
         ends = steps.explained(ends, by_handler=ends is error)
+    is_decided = ends is None or (isinstance(decisive(ends), Cancel) and not _has_worked(conductor))
+    if mistakes is not None and is_decided and conductor.loaded and (skipped := conductor.journal.skipped()):
+        await mistakes.skipped(skipped)
     steps.unawaited.close()
     if ends is None:  # middleware may have steps of its own
         conductor.halted, conductor.closing = None, False
@@ -99,9 +103,14 @@ def _has_diverged(conductor: Conductor, error: BaseException) -> bool:
     """
     if isinstance(decided := decisive(error), InvalidStep) and decided._diverged:
         return True
-    if not conductor.loaded or conductor.journal.count > conductor.journal.read_upto:  # new work has begun
+    if _has_worked(conductor) or not conductor.journal.skipped():
         return False
-    return bool(conductor.journal.skipped()) and not any(follows_from(error, call.error) for call in conductor.failed)
+    return not any(follows_from(error, call.error) for call in conductor.failed)
+
+
+def _has_worked(conductor: Conductor) -> bool:
+    """Return whether the run may have done more than to replay recorded outcomes."""
+    return not conductor.loaded or conductor.journal.count > conductor.journal.read_upto
 
 
 async def _until_still(conductor: Conductor) -> None:

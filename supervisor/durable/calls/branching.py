@@ -65,6 +65,11 @@ class Branching(StepCaller):
             )
         return super()._stranger(name, key)
 
+    def forget_values(self) -> None:
+        super().forget_values()
+        if self._spawns is not None:
+            self._spawns.forget_values()
+
     def unread_error(self) -> BaseException | None:
         """Return the error of a spawned branch that nothing has awaited."""
         return None if self._spawns is None else self._spawns.unread_error()

@@ -37,6 +37,7 @@ from supervisor.model.steps import (
     Waiting,
     inside_step,
 )
+from supervisor.runtime.causes import drop_tracebacks
 from supervisor.runtime.log import get_logger
 
 if TYPE_CHECKING:
@@ -171,6 +172,15 @@ class StepCaller:
             refuse = partial(self.refuse, call.label, diverged=True)
             call.error = stored_errors.decode(call.stored.value or refuse(stored_errors.ONLY_TEXT), refuse)
         return call.error
+
+    def forget_values(self) -> None:
+        """Drop the application's objects, which reference cycles would keep alive after the run."""
+        conductor = self.conductor
+        for call in (*conductor.failed, *conductor.unseen, *conductor.cancelled):
+            if call.error is not None:
+                drop_tracebacks(call.error)
+        if conductor.halted is not None:
+            drop_tracebacks(conductor.halted)
 
     def made_anew(self, retried: list[Call]) -> list[Call]:
         """Return the calls whose records are discarded when the next attempt retries the calls in *retried*."""

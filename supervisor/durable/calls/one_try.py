@@ -21,6 +21,7 @@ from supervisor.adapters.psycopg import none_for_cursor
 from supervisor.db.connections.cancelling import cancelled_when
 from supervisor.durable.calls.transaction import StepBlock, Writes, awaiting, blocking
 from supervisor.errors import InvalidStep
+from supervisor.model.conversions import fetched
 from supervisor.model.return_values import Unstorable
 from supervisor.model.steps import Found
 
@@ -46,6 +47,8 @@ class Try(Writes):
         self.place = (threading.get_ident(), False)
         try:
             value = function(*args) if self.call.kind == "step" else self._with_connection(function, args)
+            if value is not None:
+                value = fetched(value)
             if self.waits and (streams := self._steps.conductor.notes.streams) is not None:
                 self._steps.conductor.finish(streams.flush_before_commit(self.call))
         except BaseException as error:
@@ -59,6 +62,8 @@ class Try(Writes):
         self.place = (threading.get_ident(), True)
         try:
             value = await work
+            if value is not None and type(value) is not int:
+                value = _fetched_on_loop(value)
             if self.waits and (streams := self._steps.conductor.notes.streams) is not None:
                 await streams.flush_before_commit(self.call)
         except GeneratorExit:
@@ -118,3 +123,13 @@ class Try(Writes):
                 raise
         if self.call.is_overdue():
             raise asyncio.CancelledError
+
+
+def _fetched_on_loop(value: object) -> object:
+    """Django runs no query on the event loop. The step has had its effect, so it is not retried, but refused."""
+    try:
+        return fetched(value)
+    except Exception as error:
+        if type(error).__name__ != "SynchronousOnlyOperation":
+            raise
+        return value

@@ -27,6 +27,7 @@ from supervisor.durable.branches.tree import Branch, follow, running
 from supervisor.durable.calls.caller import StepCaller
 from supervisor.durable.journal.call import BRANCH_END, Call, Hold, OrderedEvent, Procedure
 from supervisor.errors import BranchCancelled
+from supervisor.runtime.causes import drop_tracebacks
 
 _ENDS, _IS_CANCELLED, _LINES_UP = 1, 2, 3
 
@@ -298,6 +299,14 @@ class Spawns:
         for one in self.all[since:]:
             if one.branch.parent is parent:
                 one.ask_to_stop()
+
+    def forget_values(self) -> None:
+        """Drop the arguments, results and tracebacks of the branches that have ended."""
+        for one in self.all:
+            if one.branch.ended or not one._started:
+                one.value, one._work = None, lambda: None
+                if one.branch.error is not None:
+                    drop_tracebacks(one.branch.error)
 
     def unread_error(self) -> BaseException | None:
         """Return the error of a branch whose parent returned without awaiting or cancelling it."""

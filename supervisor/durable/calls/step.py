@@ -210,7 +210,10 @@ class StepFunction:
                 call.step = call.stored._replace(again=None)
             await self._at_conductor(conductor.end(call))
             return value
-        await self._failed(raised, one)
+        try:
+            await self._failed(raised, one)
+        finally:
+            del raised  # its traceback refers to this frame
         return None
 
     def _is_bare(self) -> bool:
@@ -262,6 +265,15 @@ class StepFunction:
         """Return the JSON text of *value*, and the value decoded from that text. Raises Unstorable."""
         if (text := self.form.as_it_is(value)) is not None:
             return text, value
+        try:
+            return self._exactly(value)
+        except Unstorable:
+            with suppress(Unstorable):
+                return self._exactly(self.form.converted(value))
+            raise
+
+    def _exactly(self, value: object) -> tuple[str, Any]:
+        """Do what `_encoded` does, for a value that needs no conversion to its declared type."""
         call, lossy = self.call, None
         for by_name in (False, True):  # a model may serialize under different field names than it parses
             try:

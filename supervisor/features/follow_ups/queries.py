@@ -7,9 +7,9 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final
 
-from supervisor.db.sending import array, ask, send
+from supervisor.db.sending import array, send
 from supervisor.db.statements import render
 
 if TYPE_CHECKING:
@@ -18,33 +18,6 @@ if TYPE_CHECKING:
 _UNDECLARED: Final = """
 select array(select unnest(%s::text::text[])
              except select kind from {schema}.follow_up where job -> 'job' is not null)::text"""
-
-
-MOST_HELD: Final = 10_000
-"""The most held compensations that are counted."""
-
-
-class Held(NamedTuple):
-    """The dead workflows of one kind whose compensation waits for a decision. *first* is the lowest id."""
-
-    kind: str
-    jobs: int
-    first: int
-
-    @property
-    def words(self) -> str:
-        """What has happened, as a sentence without its full stop."""
-        which = (
-            f"Workflow {self.first} ({self.kind}) is"
-            if self.jobs == 1
-            else f"{self.jobs:,} workflows ({self.kind}) are"
-        )
-        return f"{which} dead because the code does not match the recorded steps, and nothing has been compensated yet"
-
-
-def held(schema: str) -> Operation[list[Held]]:
-    """Count the held compensations by kind."""
-    return [Held(*row) for row in (yield from ask(schema, "held_compensations", limit=MOST_HELD))]
 
 
 def step_undone(schema: str, job_id: int, follow_up: int, name: str, number: int) -> tuple[str, list[object]]:

@@ -15,9 +15,9 @@ from supervisor.db.queries.database_health import HolderKind, SnapshotHolder, Ta
 from supervisor.db.queries.depths import Depths
 from supervisor.db.queries.failures import Failure
 from supervisor.db.queries.gates import Gates
+from supervisor.db.queries.held import HeldCompensations
 from supervisor.db.queries.set_aside import ItemAside
 from supervisor.db.queries.stuck import StuckJob
-from supervisor.features.follow_ups.queries import Held
 from supervisor.metrics import OTHER, bounded_label, known_labels, learned_label
 from supervisor.metrics.gauges import Values
 
@@ -84,7 +84,7 @@ def of_set_aside(items: Sequence[ItemAside]) -> Values:
     return {"set_aside_seconds": {(one.name,): one.pause_s for one in reversed(items[:_MOST_SET_ASIDE])}}
 
 
-def of_held(held: Iterable[Held]) -> Values:
+def of_held(held: Iterable[HeldCompensations]) -> Values:
     """Return the gauge of held compensations."""
     jobs: dict[tuple[str, ...], float] = {(OTHER,): 0.0}
     for one in held:

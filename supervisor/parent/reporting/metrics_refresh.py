@@ -30,7 +30,7 @@ from supervisor.db.queries import set_aside as set_aside_sql
 from supervisor.db.queries import stuck as stuck_sql
 from supervisor.db.queries.depths import Depths
 from supervisor.db.queries.figures import DEPTHS, FAILURES, GATES, OUTBOX, SharedFigure
-from supervisor.features.follow_ups.queries import MOST_HELD, Held
+from supervisor.db.queries.held import MOST_HELD, HeldCompensations
 from supervisor.metrics import Gauges
 from supervisor.metrics.gauges import Values
 from supervisor.outbox.outbox_metrics import of_outbox
@@ -165,7 +165,7 @@ class MetricsRefresh:
         now = datetime.fromtimestamp(found.server_now, UTC)
         values = {**of_tables(found), **of_gates(waiting), **of_failures(failures, now), **of_stuck(stuck)}
         values |= of_set_aside(await self._link.call(lambda conn: set_aside_sql.items(conn, self._schema)))
-        values |= of_held(Held(*row) for row in held)
+        values |= of_held(HeldCompensations(*row) for row in held)
         self._put("tables", values, self._every * _TABLES_EVERY, age_s)
         self._tables_due = self._now() + self._every * (_TABLES_EVERY - 0.5)
         oldest = found.oldest

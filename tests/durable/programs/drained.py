@@ -1,7 +1,8 @@
 """Runs a program through supervisor.testing, in a transaction that is rolled back, and cuts it at chosen points.
 
 Each wait and each failure ends a run by itself. `Cuts` adds deaths of the process, drains of the worker, and cancels
-that are followed by a retry. Time passes whenever nothing is due, but never a time of LONG.
+that are followed by a retry. A saga also meets a deploy that does not fit its steps, which is rolled back. Time passes
+whenever nothing is due, but never a time of LONG.
 """
 
 import asyncio
@@ -37,7 +38,19 @@ _FIND_AFTER_S = 20.0
 _AHEAD_S = 86_400.0
 _MOST_RUNS = 200
 _VACUUM_EVERY = 200
+_FINISHED_STEPS = "select from supervisor.step where job_id = %s and kind = 'step' and state = 'done'"
 _WRITTEN = "select string_agg(relid::regclass::text, ', ') from pg_stat_user_tables where pg_relation_size(relid) > 0"
+
+
+def _with_a_new_step(job, **_):
+    job.step("added", int)
+
+
+async def _with_a_new_step_async(job, **_):
+    await job.step("added", int)
+
+
+_INCOMPATIBLE = (_with_a_new_step, _with_a_new_step_async)
 
 
 class Cuts(NamedTuple):
@@ -47,7 +60,7 @@ class Cuts(NamedTuple):
         deaths: For each death, at which point since the last one it comes.
         cancels: After which runs the job is cancelled and retried.
         drains: After which calls of the provider the worker drains.
-        signals: After how many runs each late signal is sent at the latest.
+        signals: After how many runs each late signal is sent at the latest. With the second, a saga gets the deploy.
         awaited: Whether the connection is async. Then the branches of a handler go on while a step is stored.
     """
 
@@ -213,7 +226,12 @@ class _Trial:
         if new_job.kind.endswith("undone") or self._is_saga:
             self._carry_out(_declare_follow_up(new_job.kind))
         self._plan_a_death()
-        job.status = self._to_the_end(runs, ledger)
+        self._handler = registry()[new_job.kind]
+        self._right_code = self._handler.fn
+        try:
+            job.status = self._to_the_end(runs, ledger)
+        finally:
+            self._handler.fn = self._right_code
         [end] = self._carry_out(_ended(job_id))
         if self._is_saga:
             job.compensation = self._compensated(runs)
@@ -264,6 +282,10 @@ class _Trial:
                     self.killed.add([one.run for one in ledger.events() if one.what == "run"][-1])
                     self.done_to_it.append(f"death {self._plan.death}")
                     self._plan_a_death()
+                if ran.status == "dead" and self._handler.fn in _INCOMPATIBLE:
+                    if not self._roll_back(runs):
+                        return "compensated after a deploy"
+                    continue
                 if ran.status != "queued":
                     return ran.status
                 while runs.drains():
@@ -275,7 +297,19 @@ class _Trial:
                 self._between_runs(ran.id)
         return "runs for ever"
 
+    def _roll_back(self, runs):
+        """Run what is due, then retry the job with the right code. False if its compensation has run."""
+        while (ran := self._carry_out(runs.next())) is not None:
+            if ran.kind.endswith(".compensate"):
+                return False
+        self._handler.fn = self._right_code
+        self.done_to_it.append("incompatible deploy, rollback and retry")
+        self.do(retry_jobs(self.conn, [runs.job_id]))
+        return True
+
     def _between_runs(self, job_id):
+        if self._is_saga and self.runs == self._cuts.signals[1] and self._rows(_FINISHED_STEPS, job_id):
+            self._handler.fn = _INCOMPATIBLE[inspect.iscoroutinefunction(self._right_code)]
         if self.runs in self._cuts.cancels:
             self.done_to_it.append(f"cancel and retry after run {self.runs}")
             self.do(cancel_jobs(self.conn, [job_id]))
@@ -297,8 +331,9 @@ class _Trial:
 
 def _declare_follow_up(kind):
     from supervisor.features.follow_ups import queries as follow_ups  # release 0.2.0 has none
+    from supervisor.features.follow_ups.model import declaration
 
-    yield follow_ups.declare(_SCHEMA, {kind: registry()[kind].follow_up})
+    yield follow_ups.declare(_SCHEMA, {kind: declaration(registry()[kind])})
 
 
 def _ended(job_id):

@@ -34,7 +34,7 @@ class Figures:
             self.compensated += len(job.of("reverse"))
             self.dead += verdict.word == "right" and job.status == "dead"
             self.faults["killed runs"] += len(job.killed)
-            counted = ("cancel", "drain", "answer")
+            counted = ("cancel", "drain", "answer", "incompatible")
             self.faults.update(cut.partition(" after ")[0] for cut in job.cuts if cut.startswith(counted))
             if verdict.word != "right":
                 getattr(self, verdict.word).setdefault(number, verdict)

@@ -10,7 +10,7 @@ wrapped     a neighbour wraps its threads and tasks
 versioned   the version of its handler rises between its runs, and `job.version` chooses steps
 keyed       `send_or_start` adds its job, and sends its messages
 workflow    `@workflow` declares it; about half of the strict programs
-compensated it is a workflow with `compensate`. It mostly gives up at its end, and is never retried
+compensated it is a workflow with `compensate`. It mostly gives up or rejects at its end, and is then not retried
 """
 
 import random

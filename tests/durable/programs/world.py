@@ -202,7 +202,9 @@ class World:
 
     def may_give_up(self, x):
         if x % 8:
-            raise Cancel(f"gives up with {x}")
+            from supervisor import Reject  # release 0.2.0 has none
+
+            raise (Reject if x % 2 else Cancel)(f"gives up with {x}")
 
     def _note_step(self, label):
         if "compensated" in ways_of(self.arguments.get("source", "")):

@@ -33,7 +33,8 @@ begin
 end
 $fn$;
 
--- bury_finished: mark a job dead after its handler's transaction finished it, because a later step was rejected.
+-- bury_finished: mark a job dead after its handler's transaction finished it, because a later step was rejected, or
+-- because the transaction only cleaned up after an interruption.
 --
 -- Moves    done -> dead, with the reason 'committed'. The job gets no when_dead job and cannot be retried, because
 --          either would compensate or repeat the committed transaction. The call is idempotent.

@@ -37,7 +37,7 @@ create or replace function {schema}.must_hold(p_id bigint) returns boolean
 language plpgsql stable {pinned_joins} as $fn$
 begin
     return exists (select from {schema}.dead_letter d join {schema}.follow_up f on f.kind = d.kind
-                    where d.id = p_id and d.status || '' = 'dead' and f.job ? 'compensates')
+                    where d.id = p_id and d.status = 'dead' and f.job ? 'compensates')
            and {schema}.has_diverged(p_id);
 end
 $fn$;

@@ -1,0 +1,82 @@
+"""Converts the values of everyday code to plain ones, where nothing is lost.
+
+    fetched   the lazy results of Django and SQLAlchemy become lists, dicts and strings
+    is_equal  whether a value has only changed its class, as from a tuple to a list, or from 0 to Decimal(0)
+
+Always true: neither library is imported here.
+
+Elsewhere: converting to a declared type (return_values.py); results that are refused (durable/values/losses.py).
+"""
+
+import dataclasses
+from collections import deque
+from collections.abc import Collection, Mapping, Set, ValuesView
+from functools import lru_cache
+from typing import Any, Final, get_origin
+
+from pydantic import BaseModel
+
+from supervisor.model.payload import MAX_DEPTH
+
+_SCALARS: Final = frozenset({str, int, float, bool, type(None)})
+#: What the instances of a class become, by its library and its name.
+_PLAIN_FORMS: Final = {
+    ("django", "QuerySet"): "rows",
+    ("django", "Promise"): "lazy",
+    ("django", "TaskResult"): "id",
+    ("django_tasks", "TaskResult"): "id",
+    ("sqlalchemy", "Result"): "rows",
+    ("sqlalchemy", "ScalarResult"): "rows",
+    ("sqlalchemy", "MappingResult"): "rows",
+    ("sqlalchemy", "Row"): "rows",
+    ("sqlalchemy", "RowMapping"): "dict",
+}
+
+
+@lru_cache(1024)
+def _plain_form(kind: type) -> str | None:
+    forms = (_PLAIN_FORMS.get((base.__module__.partition(".")[0], base.__name__)) for base in kind.__mro__)
+    return next(filter(None, forms), None)
+
+
+def fetched_type(annotation: Any) -> Any:
+    """Return the annotation for what `fetched` makes of a value. Only the result of a Django task changes its type."""
+    kind = get_origin(annotation) or annotation
+    return str if isinstance(kind, type) and _plain_form(kind) == "id" else annotation
+
+
+def fetched(value: Any, depth: int = 0) -> Any:
+    """Return *value* without the lazy objects of ORMs. This may run a query, so call it where the value was made."""
+    kind: Any = type(value)
+    if kind in _SCALARS or depth > MAX_DEPTH:
+        return value
+    if kind in (list, tuple):
+        return value if _SCALARS.issuperset(map(type, value)) else kind(fetched(one, depth + 1) for one in value)
+    if kind is dict:
+        is_flat = _SCALARS.issuperset(map(type, value.values()))
+        return value if is_flat else {key: fetched(one, depth + 1) for key, one in value.items()}
+    match _plain_form(kind):
+        case "rows":
+            return fetched([list(row) if isinstance(row, tuple) else row for row in value], depth + 1)
+        case "dict":
+            return fetched(dict(value), depth + 1)
+        case "lazy" if value == str(value):  # a translation; other lazy objects are not text
+            return str(value)
+        case "id":
+            return value.id
+    return value
+
+
+def is_equal(value: Any, other: Any) -> bool:
+    """Return whether *other* has all the data of *value*, although perhaps in other classes."""
+    if isinstance(value, BaseModel) or dataclasses.is_dataclass(value):
+        names = type(value).model_fields if isinstance(value, BaseModel) else value.__dataclass_fields__
+        return type(other) is type(value) and all(is_equal(getattr(value, one), getattr(other, one)) for one in names)
+    if isinstance(value, Mapping):
+        same_keys = isinstance(other, Mapping) and value.keys() == other.keys()
+        return same_keys and all(is_equal(one, other[key]) for key, one in value.items())
+    if isinstance(value, list | tuple | deque | Set | ValuesView | range):
+        if isinstance(other, str | bytes | Mapping) or not isinstance(other, Collection) or len(value) != len(other):
+            return False
+        return all(one in other for one in value) if isinstance(other, Set) else all(map(is_equal, value, other))
+    return bool(value == other) and isinstance(value, bool) == isinstance(other, bool)

@@ -1,0 +1,140 @@
+"""Everyday Django code works in the steps of a workflow, and gets a warning outside of them."""
+
+from decimal import Decimal
+
+import pytest
+from asgiref.sync import sync_to_async
+from django.contrib.auth.models import Group
+from django.db import models, transaction
+from django.template import Context, Engine
+from django.utils import timezone
+from django.utils.functional import lazystr
+
+import supervisor.django.handlers  # noqa: F401  # as a worker does
+from supervisor import AsyncJob, SyncJob, workflow
+from supervisor.django import job_atomic, task
+from supervisor.errors import WorkflowWarning
+from supervisor.model.handler import _registry
+from supervisor.testing import drain
+
+pytestmark = pytest.mark.filterwarnings("error::supervisor.errors.WorkflowWarning")
+
+
+class Size(models.TextChoices):
+    SMALL = "s"
+
+
+@task
+def double(number: int) -> int:
+    return 2 * number
+
+
+def add_group(job: SyncJob, name: str) -> int:
+    with job_atomic(job):
+        return Group.objects.create(name=name).pk
+
+
+def count_groups() -> int:
+    return Group.objects.count()
+
+
+@pytest.fixture
+def play(site):
+    """A function that runs a workflow to its end, and returns the last run."""
+    before = set(_registry)
+
+    def play(function):
+        workflow(f"workflows.{function.__name__}")(function).enqueue(site)
+        return drain(site, ahead=3600)[-1]
+
+    yield play
+    for kind in set(_registry) - before:
+        del _registry[kind]
+
+
+def test_results_of_everyday_code_are_converted(play):
+    def page() -> str:
+        return Engine().from_string("<{{ name }}>").render(Context({"name": "a"}))
+
+    def texts() -> list[str]:
+        return [Size.SMALL, lazystr("lazy")]
+
+    def names() -> list[str]:
+        return Group.objects.values_list("name", flat=True)
+
+    def pairs() -> list[tuple[str, str]]:
+        return Group.objects.values_list("name", "name")
+
+    def total() -> Decimal:
+        return Group.objects.filter(name="none").aggregate(total=models.Sum("pk"))["total"] or 0
+
+    got = []
+
+    def flow(job: SyncJob) -> None:
+        job.step("add", add_group, job, "staff")
+        got.append([job.step(one.__name__, one) for one in (page, texts, names, pairs, total)])
+        job.sleep("replay", 60)
+
+    with transaction.atomic():
+        assert play(flow).status == "done"
+    assert repr(got) == repr([["<a>", ["s", "lazy"], ["staff"], [("staff", "staff")], Decimal(0)]] * 2)
+    assert type(got[0][0]) is str
+
+
+def test_a_task_is_enqueued_by_a_step_or_run_as_a_child_job(play):
+    got = []
+
+    def flow(job: SyncJob) -> None:
+        got.append(job.step("start", double.enqueue, 1))
+        got.append(job.gather("wait", [double.new_job(2), double.new_job(number=3)]))
+
+    with transaction.atomic():
+        assert play(flow).status == "done"
+        assert got == [got[0], got[0], [4, 6]]
+        assert double.get_result(got[0]).return_value == 2
+
+
+def test_the_orm_is_reported_only_outside_a_step(play):
+    def wrong(job: SyncJob) -> None:
+        Group.objects.exists()
+
+    async def right(job: AsyncJob) -> None:
+        await job.step("add", sync_to_async(add_group), job, "staff")
+        await job.sleep("replay", 60)
+        assert await job.step("count", sync_to_async(count_groups)) == 1
+
+    with transaction.atomic():
+        assert play(right).status == "done"
+        with pytest.warns(WorkflowWarning, match="uses the database outside a step") as caught:
+            assert play(wrong).status == "done"
+    assert [(one.filename, one.lineno) for one in caught] == [(__file__, wrong.__code__.co_firstlineno + 1)]
+
+
+def test_the_clock_gets_a_warning(play):
+    def wrong(job: SyncJob) -> None:
+        timezone.localdate()
+
+    def right(job: SyncJob) -> None:
+        timezone.localtime(job.now())
+
+    with transaction.atomic():
+        assert play(right).status == "done"
+        with pytest.warns(WorkflowWarning, match=r"timezone.localdate\(\) differs in each replay: use job.now"):
+            assert play(wrong).status == "done"
+
+
+def test_parallel_steps_do_not_escape_from_the_transaction_of_a_test(play):
+    def add(name: str) -> None:
+        Group.objects.create(name=name)
+
+    def flow(job: SyncJob) -> None:
+        job.wait_all([job.spawn("add", job.step, name, add, name, item=name) for name in "ab"])
+
+    def same_flow(job: SyncJob) -> None:
+        flow(job)
+
+    with pytest.raises(RuntimeError, match="Use TransactionTestCase"), transaction.atomic():
+        play(flow)
+    assert count_groups() == 0
+    assert play(same_flow).status == "done"
+    assert count_groups() == 2

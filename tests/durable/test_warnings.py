@@ -1,0 +1,162 @@
+"""Effects outside steps and replays that end early get a warning with their line, and right workflows get none."""
+
+import inspect
+
+import pytest
+from sqlalchemy import text
+from sqlalchemy.ext.asyncio import create_async_engine
+from sqlalchemy.orm import Session
+
+from supervisor import AsyncJob, Job, Reject, SyncJob, enqueue, handler, signal, workflow
+from supervisor.errors import WorkflowWarning
+from supervisor.testing import drain
+from tests.durable.stage import stage  # noqa: F401
+from tests.support.libraries import url
+from tests.support.library_fixtures import engine, shop  # noqa: F401
+
+# ruff: noqa: F811 - the fixtures
+
+pytestmark = pytest.mark.filterwarnings("error::supervisor.errors.WorkflowWarning")
+
+
+def marked_line(function) -> tuple[str, int]:
+    """The place of the line in *function* that ends with the comment "here"."""
+    lines, first = inspect.getsourcelines(function)
+    return __file__, first + next(at for at, line in enumerate(lines) if line.endswith("# here\n"))
+
+
+def places(caught: pytest.WarningsRecorder) -> set[tuple[str, int]]:
+    return {(one.filename, one.lineno) for one in caught if one.category is WorkflowWarning}
+
+
+@pytest.mark.parametrize("in_branch", [False, True])
+def test_a_query_outside_a_step_is_reported_and_still_runs(stage, engine, in_branch):
+    def ask() -> int:
+        with engine.connect() as conn:
+            return conn.scalar(text("select 7"))  # here
+
+    def flow(job: SyncJob) -> int:
+        job.step("right", ask)
+        return job.spawn("ask", ask_in_branch, job).result() if in_branch else ask()
+
+    def ask_in_branch(job: SyncJob) -> int:
+        job.step("right too", ask)
+        return ask()
+
+    with pytest.warns(WorkflowWarning, match="uses the database outside a step.*job.step") as caught:
+        assert stage.play(flow, declare=workflow).result == 7
+    assert places(caught) == {marked_line(ask)}
+
+
+def test_an_async_query_outside_a_step_is_reported(stage, shop):
+    async def ask() -> int:
+        engine = create_async_engine(url(shop, "psycopg"))
+        async with engine.connect() as conn:
+            found = await conn.scalar(text("select 7"))
+        await engine.dispose()
+        return found
+
+    async def in_helper(job: AsyncJob) -> int:
+        return await ask()
+
+    async def flow(job: AsyncJob) -> int:
+        first = await job.step("right", ask)
+        return first + await in_helper(job)  # here
+
+    with pytest.warns(WorkflowWarning, match="uses the database outside a step") as caught:
+        assert stage.play(flow, declare=workflow).result == 14
+    assert places(caught) == {marked_line(flow)}
+
+
+def test_queries_in_steps_and_in_plain_handlers_are_not_reported(stage, engine):
+    def rows() -> list[tuple[int, str]]:
+        with engine.connect() as conn:
+            return conn.execute(text("select 1, 'a'")).all()
+
+    def flow(job: SyncJob) -> None:
+        assert job.wait_all([job.spawn("one", job.step, "rows", rows)]) == [[(1, "a")]]
+        job.sleep("replay", 60)
+
+    def plain(job: Job) -> None:
+        rows()
+
+    stage.play(flow, declare=workflow).done()
+    stage.play(plain).done()
+
+
+def test_the_statements_of_the_engine_on_a_session_are_not_reported(stage, engine):
+    @handler("warnings.child")
+    def child() -> None: ...
+
+    @workflow("warnings.parent")
+    def flow(job: SyncJob) -> None:
+        job.step("one", int)
+        job.gather("children", [child.new_job()])
+        job.sleep("replay", 60)
+
+    with Session(engine) as session:
+        flow.enqueue(session)
+        assert drain(session, ahead=120)[-1].status == "done"
+
+
+@pytest.mark.parametrize("call", [enqueue, signal])
+def test_a_call_of_the_queue_is_reported_only_outside_a_step(stage, shop, call):
+    conn = shop.connect(autocommit=False)
+
+    def right(job: SyncJob) -> None:
+        job.step("tell", call, conn, "warnings.other")
+        job.sleep("replay", 60)
+
+    def wrong(job: SyncJob) -> None:
+        call(conn, "warnings.other")  # here
+
+    stage.play(right, declare=workflow).done()
+    assert conn.execute("select count(*) from supervisor.jobs").fetchone() == (int(call is enqueue),)
+    with pytest.warns(WorkflowWarning, match="enqueues a job, sends a signal") as caught:
+        stage.play(wrong, declare=workflow).done()
+    assert places(caught) == {marked_line(wrong)}
+    conn.rollback()
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_replay_that_returns_early_is_reported_and_done(stage, is_async):
+    def flow(job: SyncJob) -> None:
+        if not stage.effects:
+            job.step("charge", stage.do, "charged")
+            job.wait_for("approval")
+
+    async def async_flow(job: AsyncJob) -> None:
+        if not stage.effects:
+            await job.step("charge", stage.do, "charged")
+            await job.wait_for("approval")
+
+    stage.start(async_flow if is_async else flow, declare=workflow)
+    with pytest.warns(WorkflowWarning, match="ended before it reached the recorded step 'charge' and 1 more"):
+        stage.signal("approval")
+    assert stage.done() == ["charged"]
+
+
+def test_a_replay_that_returns_between_its_steps_is_dead(stage):
+    def flow(job: SyncJob) -> None:
+        job.step("load", int)
+        if not stage.effects:
+            job.step("charge", stage.do, "charged")
+            job.wait_for("approval")
+
+    assert "the replay did not reach it" in stage.start(flow, declare=workflow).signal("approval").error("step")
+
+
+def test_branches_that_are_left_behind_on_purpose_are_not_reported(stage):
+    async def flow(job: AsyncJob, reject: bool) -> None:
+        slow, fast = job.spawn("slow", job.wait_for, "never"), job.spawn("fast", job.sleep, "nap", 60)
+        await job.wait_first([slow, fast])
+        slow.cancel()
+        with pytest.raises(TimeoutError):
+            async with job.timeout(60):
+                await job.wait_for("late")
+        await job.sleep("replay", 60)
+        if reject:
+            raise Reject("no")
+
+    stage.play(flow, {"reject": False}, declare=workflow).done()
+    assert stage.play(flow, {"reject": True}, declare=workflow).status == "cancelled"
