@@ -47,7 +47,7 @@ _DEADLINE_S: Final = 600.0
 
 def arguments(parser: argparse.ArgumentParser) -> None:
     """The options of this bench."""
-    parser.add_argument("--jobs", type=int, default=5000, metavar="N", help="tasks per backlog (default: %(default)s)")
+    parser.add_argument("--jobs", type=int, default=2000, metavar="N", help="tasks per backlog (default: %(default)s)")
     parser.add_argument("--rounds", type=int, default=3, metavar="N", help="rounds of each (default: %(default)s)")
     parser.add_argument("--processes", type=int, default=2, metavar="N", help="workers (default: %(default)s)")
     server_options(parser)

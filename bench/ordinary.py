@@ -12,6 +12,7 @@ import itertools
 import json
 import os
 import random
+import shutil
 import signal
 import statistics
 import subprocess
@@ -28,6 +29,7 @@ import psycopg
 
 from bench.drain import against, peers
 from bench.peers.env import ROOT
+from bench.peers.registry import PEERS
 from bench.tools.distance import Distance
 from bench.tools.ground import Ground, in_turns, opened, processes_option, row, server_options
 from bench.tools.redis_server import redis_server
@@ -40,7 +42,7 @@ from bench.tools.workload import EFFECTS
 HELP: Final = "computing, HTTP calls, transactions and a mix, against Celery, Dramatiq, procrastinate and pgqueuer"
 OURS: Final = "pg-supervisor"
 _OTHERS: Final = ("celery", "dramatiq", "procrastinate", "pgqueuer")
-_ON_REDIS: Final = ("celery", "dramatiq")
+_ON_REDIS: Final = {name for name in _OTHERS if PEERS[name].redis}
 _SLOTS: Final = 20
 _MS: Final = {"compute": 200, "http": 100, "transaction": 100}
 _URGENT_EVERY_S: Final = 0.1
@@ -89,6 +91,9 @@ def run(options: argparse.Namespace, say: Say) -> Report:
     if unknown := [name for name in options.loads.split(",") if name not in LOADS]:
         raise SystemExit(f"unknown workloads: {', '.join(unknown)}; there are {', '.join(LOADS)}")
     others = {name: one for name, one in peers(options, say).items() if name in _OTHERS}
+    if shutil.which("redis-server") is None and (on_redis := others.keys() & _ON_REDIS):
+        say(f"left out: {' and '.join(sorted(on_redis))}, because redis-server is missing: apt install redis-server")
+        others = {name: one for name, one in others.items() if name not in on_redis}
     pythons = {OURS: sys.executable} | {name: one.command[0] for name, one in others.items()}
     with opened(options, say) as ground, slow_server() as port:
 
@@ -131,7 +136,8 @@ class _Queue:
         jobs = [(kind, _MS[kind]) for kind, count in load.jobs.items() for _ in range(max(1, round(count * factor)))]
         random.Random(1).shuffle(jobs)
         began = time.monotonic()
-        numbers, sent = self._add(jobs), {}
+        numbers = self._add(jobs)
+        sent: dict[int, float] = {}
         while load.has_urgent and not (sent and numbers <= self._ends().keys()):
             if time.monotonic() > began + _DEADLINE_S:
                 break
