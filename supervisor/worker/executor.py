@@ -192,7 +192,8 @@ class Executor(Holdings):
         self._threads = Threads(self._loop, give_back_connections, IDLE_S)
         self._threads.after_ends = self._finish_ended
         self._repeats = LogThrottle(5.0)
-        pools = shared.transactions.pools
+        self._paces = paces
+        pools = shared.transactions.pools if paces else None
         self.pacer = Pacer(
             handlers,
             self.running,
@@ -238,6 +239,8 @@ class Executor(Holdings):
         return Bottleneck.SLOTS
 
     def _pace_changed(self) -> None:
+        if not self._paces:
+            return
         self.fill()
         self._release_surplus()
         if self._backlog and self._capacity.stream_has_stopped() and self._only_wait():
@@ -302,7 +305,7 @@ class Executor(Holdings):
         if count:
             self._late.in_stream = count > 1 and self._turns_back and self._capacity.jobs_are_short
         self.fill()
-        if self._backlog:
+        if self._backlog and self._paces:
             self._release_surplus()
             self.pacer.watch()
 

@@ -58,6 +58,9 @@ class Returned:
     def room_made(self) -> None:
         self.made_room += 1
 
+    def pace_changed(self) -> None:
+        raise AssertionError("this executor does not pace")
+
     def events(self) -> list[tuple[int, str]]:
         return [(run.job.id, run.outcome.event if run.outcome else "") for run in self.runs]
 
