@@ -10,15 +10,27 @@ CORRECTED = {
     "4 process/test_guest.py::test_a_program_in_a_session_of_its_own_outlives_the_worker"
     "[pg18-0.3": "as release 0.3, a subprocess outlived its worker, which it did not under 0.3.0",
     "4 dashboard/test_journal.py::test_the_page_of_a_job_that_waits": "'Run now' was offered where it has no effect",
+    **dict.fromkeys(
+        (
+            "5 follow_ups/test_compensation.py::test_a_step_that_was_renamed_is_not_skipped",
+            "5 follow_ups/test_compensation.py::test_a_workflow_resumes_without_a_refund_if_its_dead_compensation",
+        ),
+        "a replay that did not match its recorded steps was compensated without a decision",
+    ),
 }
 """These expect a wrong result."""
 
 ADDED = {
     "4 celery/test_sending.py::test_what_cannot_work_is_refused": "`inspect` and `purge` now work",
     "45 doctor/test_command.py::test_the_page_names_every_check": "there are more checks",
+    "45 e2e/test_cli.py::test_version_completion_and_typing_errors": "there is a further command, `jobs compensate`",
     "4 durable/test_deadlines.py::test_a_bad_timeout_is_refused_before_the_function_is_called[pg18-0": "it times out",
     "4 durable/test_deadlines.py::test_a_bad_timeout_is_refused_before_the_function_is_called[pg18--1": "it times out",
     "4 upgrade/test_compatibility.py::test_a_handler_may_catch_a_refusal_of_a_step[pg18-time": "it ends at once",
+    "5 durable/test_workflow.py::test_a_result_that_would_change_its_type_stops_only_a_workflow"
+    "[pg18-value6": "a StrEnum is converted to str",
+    "5 durable/test_workflow.py::test_a_result_that_would_change_its_type_stops_only_a_workflow"
+    "[pg18-value7": "a defaultdict is converted to a dict",
 }
 """These expect that something is missing or refused."""
 
@@ -26,6 +38,13 @@ WORDING = {
     "4 process/test_steps.py::test_a_dead_job_begins_again_where_it_is_told_to": "the suggested retry has --dry-run",
     "4 durable/test_agents.py::test_wrong_answers_end_the_job_at_once": "the suggested retry has --dry-run",
     "4 durable/test_repair.py::test_an_answer_can_be_corrected": "the suggested retry has --dry-run",
+    **dict.fromkeys(
+        (
+            "45 dashboard/test_timeline.py::test_ten_jobs_tell_their_stories",
+            "45 e2e/test_tutorial.py::test_a_newcomer_builds_the_shop",
+        ),
+        "a job's page shows its steps above the timeline, and no longer in it",
+    ),
 }
 """These expect the words of a text for people."""
 
