@@ -86,6 +86,8 @@ NOT_RUN = {
 """Folders, files and tests that are not run: the reason, and a text in their source that confirms it."""
 
 EDITS = {
+    # The package is a link here. Without this edit, each command that starts another would import everything again.
+    "45 support/warm/forks.py": ("__path__[0]).resolve().parent", "__path__[0]).parent.resolve()"),
     # Type checkers print the name of a subclass of Handler.
     "4 e2e/test_namesake.py": (r"Handler\[.*to: int", r"HandlerWithResult\[.*to: int"),
     # It compares an upgraded database with a new one, including the record of which release ran each migration.
