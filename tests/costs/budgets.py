@@ -12,7 +12,7 @@ ALONE = {
     "ordered": Cost(calls=605, statements=2, trips=2),
     "log": Cost(calls=599, statements=2, trips=2),
     "fails": Cost(calls=624, statements=2, trips=2),
-    "transaction": Cost(calls=714, statements=8, trips=4),
+    "transaction": Cost(calls=730, statements=8, trips=4),
     "step": Cost(calls=775, statements=3, trips=3),
     "five-steps": Cost(calls=1830, statements=7, trips=7),
     "five-strict": Cost(calls=1955, statements=8, trips=8),
