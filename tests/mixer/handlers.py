@@ -43,7 +43,8 @@ DECLARED: Final[dict[str, dict[str, Any]]] = {
     "mix.batch": {"batch": 5, "batch_by": (), "tags": ("mixed", "batch"), "when_dead": follow_up},
     "mix.steps": {"tags": ("steps", "of:{account}"), "when_dead": follow_up, "finish_within": 3600},
     "mix.strict": {"replay": "strict", "version": 2, "when_dead": follow_up},
-    "mix.every": {"every": 2, "jitter": 1, "progress_timeout": 20, "payload": {"account": 98}},
+    "mix.every": {"every": 2, "jitter": 1, "progress_timeout": 20, "payload": {"account": 98},
+                  "isolated": True, "max_memory_mb": 500},
     "mix.cron": {"cron": "*/3 * * * * *", "tz": "Asia/Tokyo", "missed": 2, "payload": {"account": 99},
                  "ordering_key": "cron:{account}", "unique_key": "cron:{account}"},
 }  # fmt: skip
