@@ -267,7 +267,7 @@ def test_a_further_session_of_flask_in_the_block_may_only_read(db: Database) -> 
     app.config["SQLALCHEMY_DATABASE_URI"] = url(db, "psycopg")
     orm = SQLAlchemy(app)
 
-    @handler("session.further")
+    @handler("session.further", max_attempts=1)
     def write(job: Job, nested: bool, then: str) -> None:
         with app.app_context(), job_session(job, orm.session):
             if not nested:

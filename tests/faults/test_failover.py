@@ -88,8 +88,8 @@ def test_a_job_that_runs_during_a_failover_runs_once_and_the_next_one_follows(tm
             replicas.promote()
             _wait_empty(replicas)
         with replicas.connect(1) as conn:
-            ends = conn.execute("select status::text, claims, crashes from supervisor.jobs").fetchall()
-    assert ends == [("done", 1, 0)] * 2
+            ends = conn.execute("select claims, crashes from supervisor.history").fetchall()
+    assert ends == [(1, 0)] * 2
 
 
 @pytest.mark.timeout(240)

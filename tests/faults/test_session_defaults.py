@@ -46,6 +46,7 @@ def test_the_service_needs_no_default_of_its_role(db: Database, service: Start) 
     """For example, idle_session_timeout must not end LISTEN, and schedules must fire under any DateStyle."""
     limits = {**LIMITS, "transaction_timeout": "'1s'"} if db.server.version == "18" else LIMITS
     direct = make_conninfo(db.conninfo, options="-cstatement_timeout=0 -clock_timeout=0 -cidle_session_timeout=0")
+    db.grant_roles(db.schema)  # this may take longer than the limits allow
     default_to(db, {**FORMS, **limits})
     one = service(
         handlers="tests.support.handlers,tests.support.cron_handlers", processes=1, poll_every_s=60,

@@ -77,10 +77,10 @@ async def test_a_broker_delivers_an_event_again_unless_it_was_acknowledged(
         finally:
             await subscriber.close()
 
-    first = str(publish(db.connect(), place.topic).event_id)
+    first = str(publish(db.connect(), place.topic, key="k").event_id)
     assert await first_received(acknowledge=False) == first
     assert await first_received(acknowledge=True) == first
-    second = str(publish(db.connect(), place.topic).event_id)
+    second = str(publish(db.connect(), place.topic, key="k").event_id)
     assert await first_received(acknowledge=True) == second
 
 

@@ -14,6 +14,7 @@ from supervisor.errors import DatabaseUnavailable
 from supervisor.outbox import reader
 from supervisor.outbox.event import EventRefused
 from supervisor.outbox.event_buffer import EventBuffer
+from supervisor.outbox.leadership import Leadership
 from supervisor.outbox.queries import relay as relay_sql
 from supervisor.outbox.relay import Relay
 from supervisor.settings import Settings
@@ -93,6 +94,20 @@ async def test_a_refused_event_is_tried_before_the_next_of_its_key_and_holds_it_
         db.execute("select supervisor.replay_events(%s)", [[first]])
         await until(lambda: not pending(db))
     assert broker.sent[5:] == [first, second]
+
+
+async def test_a_relay_whose_lease_has_ended_sends_nothing_although_it_has_not_dropped_its_parts_yet(db, monkeypatch):
+    broker = SlowBroker()
+    async with relaying(db, broker, **LONG):
+        first = await passes(db)
+        await until(lambda: db.value("select waiting from supervisor.relay"))
+        asked = []
+        monkeypatch.setattr(Leadership, "holds", property(lambda _: asked.append(1)))
+        await until(lambda: asked)  # a read that was under way has ended
+        events(db, "k")
+        asked.clear()
+        await until(lambda: len(asked) > 1)
+        assert broker.sent == [first]
 
 
 # ---- reading

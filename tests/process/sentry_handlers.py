@@ -92,7 +92,7 @@ async def producer(job: Job) -> None:
         await enqueue(conn, "y.plain", {"how": "snooze"})
 
 
-@handler("y.late", timeout=0.1, backoff=lambda attempt: 600)
+@handler("y.late", timeout=2, backoff=lambda attempt: 600)
 async def late() -> None:
     await asyncio.sleep(60)
 

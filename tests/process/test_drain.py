@@ -12,6 +12,7 @@ import pytest
 from supervisor.runtime import exit_codes
 from tests.support import proc
 from tests.support.database import Database
+from tests.support.fault_handlers import MODULES
 from tests.support.jobs import enqueue, enqueue_all, job, keep_sweeps_out, wait_done
 from tests.support.service import Service
 from tests.support.sizes import FULL, within
@@ -100,10 +101,13 @@ def test_what_ends_during_the_drain_is_recorded(db: Database, service: Start, tm
             for _ in range(20)
         ],
     )
-    one = service(processes=2, concurrency=10, health_port="auto")
+    one = service(processes=2, concurrency=10, renew_every_s=0.5, drain_timeout_s=60)
     db.wait_for("select count(*)::int from effects where note = 'start'", 20)
     one.send(signal.SIGTERM)
     one.wait_event("worker.draining", count=2)
+    for _ in range(2):  # leases are still renewed; the first renewal may have been under way
+        expires = db.value("select max(expires_at) from supervisor.session")
+        db.wait_for("select min(expires_at) > %s from supervisor.session", True, params=[expires])
     end.touch()
     assert one.wait_exit() == exit_codes.OK
     assert db.statuses() == {"done": 20}
@@ -168,15 +172,16 @@ def test_at_the_deadline_a_worker_that_does_not_even_hear_is_killed(kind: str, d
 
 def test_a_handler_that_stops_when_cancelled_is_queued_again_uncharged(db: Database, service: Start) -> None:
     """The ordinary case: an async handler is cancelled at the deadline and its job keeps its place."""
-    [job_id] = enqueue(db, "t.sleep", {"seconds": 60})
+    [job_id] = enqueue(db, "f.slow", {"seconds": 60})
     before = job(db, job_id)["run_at"]
     keep_sweeps_out(db)
-    one = service(processes=1, drain_timeout_s=0.5)
+    one = service(handlers=MODULES, processes=1, drain_timeout_s=0.5)
     db.wait_for("select count(*)::int from effects where note = 'start'", 1)
     assert one.stop() == exit_codes.CUT
     after = job(db, job_id)
     assert (after["status"], after["attempts"], after["crashes"], after["run_at"]) == ("queued", 0, 0, before)
     assert one.events("worker.drained", interrupted=1)
+    assert db.effects("stopped") == {job_id: 1}
 
 
 def test_a_second_sigterm_moves_the_deadline_to_now(db: Database, service: Start) -> None:
@@ -239,9 +244,10 @@ def test_workers_of_a_killed_parent_finish_or_release_and_leave(db: Database, se
     end = tmp_path / "end"
     long = enqueue(db, "t.sleep", {"seconds": 600}, count=1, priority=-2)
     short = enqueue(db, "t.wait", {"file": str(end)}, count=3, priority=-1)
-    waiting = enqueue(db, "t.effect", count=6)
     one = service(processes=1, concurrency=4, prefetch=10, drain_timeout_s=6, lease_s=5)
     db.wait_for("select count(*)::int from effects where note = 'start'", 4)
+    waiting = enqueue(db, "t.effect", count=6)
+    db.wait_for("select sum(claims) > 0 from supervisor.job where kind = 't.effect'", True)
     one.kill()
     one.wait_event("worker.draining", reason="parent_lost")
     db.wait_for("select count(*)::int from supervisor.job where lease is null", len(waiting))
@@ -274,8 +280,11 @@ def test_a_stopped_worker_of_a_killed_parent_loses_its_lease(db: Database, servi
     os.kill(pid, signal.SIGSTOP)
     one.kill()
     end.touch()
+    db.execute("update supervisor.session set expires_at = clock_timestamp() + interval '3 s'")
+    expires = db.value("select expires_at from supervisor.session")
     service(processes=1, retry_base_s=0.01)
     wait_done(db, 1)
+    assert db.value("select max(at) from effects where note = 'start'") > expires, "the worker might have been alive"
     os.kill(pid, signal.SIGCONT)
     wait_until(lambda: not one.processes(), 15, "the stopped worker has left")
     assert db.rows("select id, attempts, crashes from supervisor.history") == [(job_id, 1, 1)]

@@ -84,9 +84,9 @@ def test_random_kills_lose_nothing_and_charge_only_the_culprit(
         killed[pid] = (slot, time.time())
         os.kill(pid, signal.SIGKILL)
         one.wait_event("worker.ready", 20, slot=slot, count=readies + 1)
-    # What is left then are suspects, which run alone: the last successor may have to wait for its first job.
-    last = "select count(*) > 0 from effects where pid = %s"
-    db.wait_for(last, True, 60, [one.workers()[slot]])
+    # The kills may have quarantined both kinds. Then jobs run in extra workers, and the last successor gets none.
+    went_on = "select count(*) >= %s from effects where at > to_timestamp(%s)"
+    db.wait_for(went_on, True, 60, [QUEUE_DEPTH, time.time()])
     feeder.stop()
     db.wait_for("select count(*)::int from supervisor.job", 0, 120)
     assert one.stop() == 0
@@ -99,7 +99,11 @@ def test_random_kills_lose_nothing_and_charge_only_the_culprit(
 
     # Charges.
     recovered = {int(event["pid"]): event for event in one.events("worker.recovered")}
-    assert set(recovered) <= set(killed)
+    for pid in (
+        recovered.keys() - killed.keys()
+    ):  # on a slow machine, an extra worker may leave an outcome to the parent
+        assert "role" in one.wait_event("worker.exited", pid=pid), "only an extra worker exits by itself"
+        assert not recovered[pid].keys() & {"crashed", "suspect", "interrupted"}, recovered[pid]
     charges = Counter(int(event["charged_job"]) for event in recovered.values() if event["charged_job"] is not None)
     crashes: dict[int, int] = dict(db.rows("select id, crashes from supervisor.history where crashes > 0"))
     assert crashes == dict(charges), "each charge is one crash of that job, and there are no others"
@@ -137,7 +141,8 @@ def test_random_kills_lose_nothing_and_charge_only_the_culprit(
     report(
         f"concurrency {concurrency}: {ROUNDS} kills, {feeder.count} jobs, {sum(crashes.values())} crashes charged, "
         f"{sum(len(ran) for ran in unfinished.values())} runs cut; first job of the replacement after: "
-        f"median {statistics.median(gaps):.3f} s, max {max(gaps):.3f} s, {len(late)} of {len(gaps)} above 1 s"
+        f"median {statistics.median(gaps or [0]):.3f} s, max {max(gaps, default=0):.3f} s, "
+        f"{len(late)} of {len(gaps)} above 1 s"
     )
     if FULL:
         assert len(gaps) >= 0.7 * ROUNDS

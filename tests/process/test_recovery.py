@@ -6,7 +6,7 @@ The leases are long here, so no job is recovered because its lease has expired.
 import pytest
 
 from tests.support.jobs import enqueue, enqueue_all, job, wait_done
-from tests.support.proxy import Proxy
+from tests.support.proxy import Proxy, function_called
 
 STARTED = "select count(*) from effects where note = 'start'"
 SETTINGS = {"processes": 1, "lease_s": 600, "retry_base_s": 0.01}
@@ -38,6 +38,19 @@ def test_each_job_of_a_dead_worker_gets_what_the_scoreboard_says_although_the_da
     assert db.rows(ENDS) == [("done", 1, 0), ("done", 1, 1)]
     assert db.effects("start") == {returned: 1, running: 2}
     assert db.rows("select closed_as from supervisor.session order by opened_at")[0] == ("ended",)
+
+
+def test_the_jobs_of_a_worker_that_dies_while_it_moves_to_a_new_session_are_recovered(db, service, proxy, tmp_path):
+    """The replies to a claim and to each move are lost, so only the database knows that the job has moved."""
+    enqueue(db, "t.wait_and_crash", {"file": str(tmp_path / "crash")})
+    service(**SETTINGS, database_url=proxy.conninfo)
+    db.wait_for(STARTED, 1)
+    old = db.value("select lease from supervisor.job")
+    proxy.lose(lambda sql: "lost" if function_called(sql) in ("work", "claim_one", "move_session") else None)
+    enqueue(db, "t.noop")
+    db.wait_for("select lease <> %s from supervisor.job where kind <> 't.noop'", True, params=[old])
+    (tmp_path / "crash").touch()
+    db.wait_for("select crashes from supervisor.jobs where kind <> 't.noop'", 1)
 
 
 def test_a_job_that_always_crashes_is_dead_after_three_crashes_and_the_jobs_behind_it_are_not_charged(db, service):

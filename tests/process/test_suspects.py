@@ -17,11 +17,14 @@ Start = Callable[..., Service]
 
 
 @pytest.mark.parametrize("extra_workers", [None, 0])
-def test_the_culprit_among_neighbours_is_found_by_running_each_alone(db, service, extra_workers):
+def test_the_culprit_among_neighbours_is_found_by_running_each_alone(db, service, extra_workers, tmp_path: Path):
     """No job is charged for the shared death. Then the culprit dies alone and is charged, and the others finish."""
-    neighbours = enqueue(db, "t.sleep", {"seconds": 1.0}, count=5)
-    [bad] = enqueue(db, "t.segv_read_sync", max_crashes=2, priority=1)
+    neighbours = enqueue(db, "t.wait", {"file": str(tmp_path / "end"), "then_s": 1.0}, count=5)
     one = service(processes=1, concurrency=6, retry_base_s=0.02, extra_workers=extra_workers)
+    wait_started(db, neighbours)
+    [bad] = enqueue(db, "t.segv_read_sync", max_crashes=2, priority=1)
+    one.wait_event("worker.recovered")
+    (tmp_path / "end").touch()
     db.wait_for("select status from supervisor.jobs where id = %s", "dead", DEADLINE_S, [bad])
     wait_done(db, 5, DEADLINE_S)
     assert job(db, bad)["crashes"] == 2

@@ -164,8 +164,14 @@ class Proxy:
 
     async def _end(self) -> None:
         assert self._server is not None
-        self._server.close()
         self.refuse = lambda _: True
+        # A connection that has just been accepted takes some turns to reach `_client`. If the server closes before
+        # that, Python 3.13 raises an error in a destructor, during whichever test runs then.
+        for listening in self._server.sockets:
+            self._loop.remove_reader(listening.fileno())
+        for _ in range(5):
+            await asyncio.sleep(0)
+        self._server.close()
         self._open.set()
         while self._links:
             for link in list(self._links):

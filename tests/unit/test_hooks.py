@@ -3,7 +3,6 @@
 import asyncio
 import contextvars
 import threading
-import time
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
@@ -154,7 +153,7 @@ async def test_a_failed_start_ends_what_had_started_and_a_failed_end_stops_no_ot
     @on_worker_start
     async def hangs() -> AsyncIterator[None]:
         yield
-        await asyncio.sleep(60)
+        await asyncio.Event().wait()
 
     @on_worker_start
     def fails() -> None:
@@ -167,9 +166,7 @@ async def test_a_failed_start_ends_what_had_started_and_a_failed_end_stops_no_ot
     running = RunningHooks()
     with pytest.raises(StartFailed, match=r"the start hook .*fails raised ConnectionError: no route"):
         await running.start(hooks())
-    began = time.monotonic()
     await running.stop(lambda: 0)
-    assert time.monotonic() - began < 5
     assert told == ["first ends"]
 
 

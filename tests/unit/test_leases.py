@@ -3,6 +3,7 @@
 import asyncio
 import time
 from dataclasses import dataclass, field
+from types import SimpleNamespace
 
 import psycopg
 import pytest
@@ -10,7 +11,7 @@ import pytest
 from supervisor.db.queries import sessions as sessions_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.parent.workers import leases
-from supervisor.runtime.clock import to_ns
+from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.orphan import keep_alive
@@ -258,10 +259,12 @@ async def test_the_lease_of_a_new_session_is_counted_from_the_request(database, 
 
 
 @in_virtual_time
-async def test_a_worker_holds_its_lease_for_as_long_as_the_scoreboard_says(session, board):
+async def test_the_parent_reads_the_sessions_from_the_scoreboard_and_the_worker_its_lease(session, board):
     await session.open()
-    until = time.monotonic() + 2 * LEASE_S
-    board.set_lease_until(to_ns(until))
+    board.set_header(next_session=7)
+    process, until = SimpleNamespace(board=board), time.monotonic() + 2 * LEASE_S
+    assert WorkerProcess.sessions(process) == [session.id, 7]
+    WorkerProcess.renewed(process, until)
     assert session.lease_until() == pytest.approx(until, abs=0.001)
 
 

@@ -20,6 +20,10 @@ from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 from tests.unit.test_executor import claimed
 
+needs_seals = pytest.mark.skipif(
+    not hasattr(os, "memfd_create"), reason="this Python was built without memfd_create, as conda-forge's is"
+)
+
 
 @pytest.fixture
 def board() -> Iterator[Scoreboard]:
@@ -166,6 +170,7 @@ def test_it_travels_to_a_process_of_the_fork_server_and_nowhere_else() -> None:
     board.close()
 
 
+@needs_seals
 def test_a_worker_cannot_take_the_memory_away(board: Scoreboard) -> None:
     """A truncated file under a mapping is a SIGBUS for its reader: the parent."""
     for size in (0, HEADER, 10 * (HEADER + 16 * ENTRY)):
@@ -189,6 +194,7 @@ def test_scribbled_memory_reads_as_nonsense_and_not_as_an_error(board: Scoreboar
                 assert entry.event in EVENTS
 
 
+@needs_seals
 def test_last_words_are_found_and_cannot_grow_the_page(board: Scoreboard) -> None:
     """If a fatal error's traceback went to the log's pipe, a full pipe would keep the worker from dying."""
     assert board.fault() == ""
