@@ -35,7 +35,7 @@ from tests.support.servers import VERSIONS, Server, Servers, place
 from tests.support.service import Service
 from tests.support.sizes import FULL
 
-pytest_plugins = ["tests.support.skips"]
+pytest_plugins = ["tests.support.second_try", "tests.support.skips"]
 
 VERSION = os.environ.get("TEST_PG", "18")
 SERVICES = pytest.StashKey[list[Service]]()

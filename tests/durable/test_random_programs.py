@@ -38,7 +38,10 @@ def test_random_programs_do_what_they_do_in_memory(where, count):
 
 
 @pytest.mark.timeout(20_000 if FULL else 600)
-@pytest.mark.parametrize(("where", "count"), [([], 20_000 if FULL else 200), (["--service"], 1000 if FULL else 50)])
+@pytest.mark.parametrize(
+    ("where", "count"),
+    [([], 20_000 if FULL else 200), pytest.param(["--service"], 1000 if FULL else 50, marks=pytest.mark.release)],
+)
 def test_so_do_those_that_are_strict_name_their_items_or_are_undone(where, count):
     code, figures, said = run(*where, *f"--programs {count} --seed 2 --everywhere 199 --shrink-s 0".split())
     assert (code, figures.get("programs")) == (0, count), said

@@ -14,6 +14,10 @@ TOGETHER: Final = ("tests/outbox/", "tests/dashboard/")
 """In the whole suite, one process runs each of these, so that the brokers and the browser start only once."""
 LONG: Final = (
     *TOGETHER,
+    "tests/chaos/test_chaos.py",
+    "tests/process/test_drain.py",
+    "tests/process/test_leases.py",
+    "tests/faults/test_dead_node.py",
     "tests/deploy/test_compose.py",
     "tests/bench/",
     "tests/e2e/test_readme.py",

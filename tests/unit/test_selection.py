@@ -15,12 +15,13 @@ def functions_of(file):
     return [f"{file.relative_to(ROOT).as_posix()}::{name}" for name in names]
 
 
-def test_each_line_of_the_release_list_names_tests_that_exist():
+def test_each_line_of_the_lists_names_tests_that_exist():
     files = list(TESTS.rglob("test_*.py"))
     known = {file.relative_to(ROOT).as_posix() for file in files} | {
         one for file in files for one in functions_of(file)
     }
     assert {line.removeprefix("!") for line in SLOW} - known == set()
+    assert {line for line in QUICK - known if not (ROOT / line).is_dir()} == set()
     assert {line[1:].partition("::")[0] for line in SLOW if line.startswith("!")} - SLOW == set()
 
 
