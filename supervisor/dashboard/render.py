@@ -177,7 +177,8 @@ def ident(name: str) -> str:
 def pretty(value: object) -> str:
     """*value* as indented JSON."""
     try:
-        return json.dumps(value, ensure_ascii=False, indent=2, default=_plain)
+        # Unlike `dumps` from Python 3.14 on, this stops at the recursion limit, before it has indented gigabytes.
+        return "".join(json.JSONEncoder(ensure_ascii=False, indent=2, default=_plain).iterencode(value))
     except RecursionError:
         return "(nested too deeply to show)"
 
