@@ -85,11 +85,11 @@ class LogWriter:
 
     def _start(self) -> None:
         thread = threading.Thread(target=self._run, name="log-writer", daemon=True)
+        self._thread = thread  # before the start, during which a signal handler may log and would start another
         try:
             thread.start()
         except (RuntimeError, MemoryError):
-            return  # the system allows no more threads: this line waits, and the next `put` tries again
-        self._thread = thread
+            self._thread = None  # the system allows no more threads: this line waits, and the next `put` tries again
 
     def flush(self, timeout: float = 1.0) -> bool:
         """Wait until all lines that were put before are written; False if *timeout* seconds were not enough."""

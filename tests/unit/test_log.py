@@ -266,6 +266,25 @@ def test_a_signal_handler_may_log_in_the_middle_of_logging(pipe: Pipe) -> None:
     assert count > 0
 
 
+def test_a_line_that_is_logged_while_the_writer_starts_does_not_start_a_second_writer(
+    pipe: Pipe, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A signal handler can do that. Two writers would mix up the order of lines."""
+    start, started = threading.Thread.start, []
+
+    def interrupted(thread: threading.Thread) -> None:
+        started.append(thread.name)
+        if len(started) == 1:
+            log.get_logger("x").info("second")
+        start(thread)
+
+    monkeypatch.setattr(threading.Thread, "start", interrupted)
+    log.configure("json", stream=pipe.stream)
+    log.get_logger("x").info("first")
+    assert started == ["log-writer"]
+    assert [line["event"] for line in pipe.records()] == ["first", "second"]
+
+
 def test_a_forked_child_writes_its_own_lines_once(pipe: Pipe) -> None:
     log.configure("json", stream=pipe.stream)
     logger = log.get_logger("x")
