@@ -63,6 +63,19 @@ async def gated(job: Job, then: str = "return") -> None:
         raise RuntimeError("as it was told")
 
 
+@handler("g.gated_result", result_for=60)
+async def gated_result(job: Job) -> int:
+    await gated.fn(job)
+    return 7
+
+
+def enqueue_one(db, then, **options):
+    """Each of the three ways to end is stored by another statement."""
+    if then == "result":
+        return enqueue(db, "g.gated_result", **options)[0]
+    return enqueue(db, "g.gated", {"then": then}, **options)[0]
+
+
 def phases(inside):
     return {entry.job_id: entry.phase for entry in inside.board.read().entries}
 
@@ -128,9 +141,20 @@ async def test_a_worker_whose_session_was_reaped_stops_its_runs_drops_its_backlo
     assert db.rows("select id, lease from supervisor.job order by id") == [(first, reaped), (second, reaped)]
 
 
-@pytest.mark.parametrize("then", ["return", "raise"])
+@pytest.mark.parametrize("then", ["return", "result"])
+async def test_an_outcome_that_waits_to_be_stored_is_dropped_when_its_session_is_reaped(db, runs, then):
+    job, lost = enqueue_one(db, then), leases_lost()
+    async with worker(db.conninfo) as inside:
+        await until(lambda: runs.started and not inside.board.read_header().owed_ns)
+        db.execute(REAP, [inside.session.id])
+        runs.end(job)
+        await until(lambda: not phases(inside) and not inside.board.read_header().owed_ns)
+    assert (db.statuses(), leases_lost()) == ({"running": 1}, lost + 1)
+
+
+@pytest.mark.parametrize("then", ["return", "result", "raise"])
 async def test_the_outcome_of_a_run_is_dropped_if_another_worker_has_its_job(db, runs, then):
-    [job], lost = enqueue(db, "g.gated", {"then": then}), leases_lost()
+    job, lost = enqueue_one(db, then), leases_lost()
     async with worker(db.conninfo) as inside:
         await until(lambda: runs.started)
         db.execute("update supervisor.job set lease = null")
@@ -183,11 +207,14 @@ async def test_a_run_is_stopped_if_its_job_did_not_move_to_the_new_session(db, r
         assert await until(lambda: runs.stopped) == [taken]
 
 
-@pytest.mark.parametrize(("then", "statement", "status"), [("return", "work", "done"), ("raise", "settle", "dead")])
+@pytest.mark.parametrize(
+    ("then", "statement", "status"),
+    [("return", "work", "done"), ("result", "finish_with_results", "done"), ("raise", "settle", "dead")],
+)
 async def test_an_outcome_whose_reply_was_lost_is_stored_once_and_is_no_lost_lease(
     db, runs, proxy, then, statement, status
 ):
-    [job], lost = enqueue(db, "g.gated", {"then": then}, max_attempts=1), leases_lost()
+    job, lost = enqueue_one(db, then, max_attempts=1), leases_lost()
     async with worker(proxy.conninfo) as inside:
         await until(lambda: runs.started and not inside.board.read_header().owed_ns)
         proxy.lose_next(statement)
@@ -198,9 +225,9 @@ async def test_an_outcome_whose_reply_was_lost_is_stored_once_and_is_no_lost_lea
     assert (runs.started, leases_lost()) == ([job], lost)
 
 
-@pytest.mark.parametrize(("then", "table"), [("return", "history"), ("raise", "dead_letter")])
+@pytest.mark.parametrize(("then", "table"), [("return", "history"), ("result", "history"), ("raise", "dead_letter")])
 async def test_an_outcome_stays_on_the_scoreboard_and_is_sent_again_until_it_is_stored(db, runs, then, table):
-    [job] = enqueue(db, "g.gated", {"then": then}, max_attempts=1)
+    job = enqueue_one(db, then, max_attempts=1)
     async with worker(db.conninfo) as inside:
         await until(lambda: runs.started)
         with db.connect(autocommit=False) as blocker:
