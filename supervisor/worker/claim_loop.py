@@ -117,6 +117,7 @@ class ClaimLoop:
         self._event = asyncio.Event()
         self._should_claim = True
         self._claiming = True
+        self._search_timer: asyncio.TimerHandle | None = None
         self._closing = False
         self._check_session = False
         self._suspect_request: asyncio.Future[bool] | None = None
@@ -348,6 +349,8 @@ class ClaimLoop:
             await self._floods.put_back()
             self._should_claim = True
         done = await self._results.gather() if self._results.has_any else []
+        if self._limited and done and self._detour() is not None:
+            self._note_freed_permits(done)
         suspect = self._suspect_request is not None
         limit = 1 if suspect else 0 if self._only_acknowledges(done) else self._limit()
         check, self._check_session = self._check_session, False
@@ -391,14 +394,28 @@ class ClaimLoop:
             if self._detour() is not None:
                 self._on_paced(False)
             return False
-        limit = min(way.limit, wanted[1])
+        limit, was_counting = min(way.limit, wanted[1]), bool(self._limited)
         answer, sent = await self._work(done, [way.lane], [way.mark], limit, 0.0, detour=way)
-        self._take(answer, sent)
+        # The reply speaks only of this lane's queue.
+        self._take(answer._replace(limited=frozenset(self._limited - {way.lane.queue}) | answer.limited), sent)
         if answer.jobs:
             self._on_full()
-        else:
+        elif was_counting or not answer.blocked:  # otherwise the next claim reports what is held, and may succeed
             self._skipping.found_nothing(way.lane)
+            if answer.next_s is not None and way.lane.queue in answer.limited:  # its rate limit allows more then
+                self._search_again_in(answer.next_s)
         return True
+
+    def _search_again_in(self, seconds: float) -> None:
+        if self._search_timer is not None:
+            self._search_timer.cancel()
+        self._search_timer = asyncio.get_running_loop().call_later(max(0.0, seconds), self.wake)
+
+    def _note_freed_permits(self, runs: list[Run]) -> None:
+        """Claim again if one of *runs*, whose outcomes are being stored, holds a permit of its queue."""
+        if any(run.job.queue in self._limited for run in runs):
+            self._should_claim = True
+            self._skipping.again()
 
     async def _work(
         self,
@@ -469,8 +486,8 @@ class ClaimLoop:
             await self._results.settle()
         if self._results.has_with_result:
             kept = await self._results.store_with_results()
-            if self._limited and any(run.job.queue in self._limited for run in kept):
-                self._should_claim = True  # their permits are free now
+            if self._limited:
+                self._note_freed_permits(kept)
 
     def _only_acknowledges(self, done: list[Run]) -> bool:
         """Whether *done* is just the job that was claimed by id, and nothing else asks for a claim.
@@ -576,7 +593,9 @@ class ClaimLoop:
         # The database sends no notification for a retry or a freed permit, so claim again. The reply to a short claim
         # says when the next job is due.
         retries = any(item.due_in_s is not None and item.due_in_s > 0 for item in settled)
-        self._should_claim = self._should_claim or retries or any(run.job.queue in self._limited for run in batch)
+        self._should_claim = self._should_claim or retries
+        if self._limited:
+            self._note_freed_permits(batch)
         for run in batch:
             if run.outcome is not None and run.outcome.reason == "paced":  # it keeps its position, behind the mark
                 self._marks.set_back(Lane(run.job.queue, run.job.priority), mark_at(int(run.job.run_at * 1e6) - 1))

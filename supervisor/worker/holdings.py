@@ -74,8 +74,13 @@ class Holdings:
         if self._is_paused():
             return 0
         running = len(self.running)
-        room = self._capacity.room(running - self._sharing_slots + self._lent, len(self._backlog), running)
+        on_board = self._on_board() if self._lent else running
+        room = self._capacity.room(running - self._sharing_slots + self._lent, len(self._backlog), on_board)
         return room if self._guard is None and self._worker_limits is None else self._restricted(room)
+
+    def _on_board(self) -> int:
+        """How many jobs have left the backlog, but still have entries on the scoreboard."""
+        return len(self.running) + sum(1 for _ in self.hand_overs.pending())
 
     def refill_at(self) -> int:
         """The backlog size above which there is no `room`."""

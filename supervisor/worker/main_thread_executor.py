@@ -43,7 +43,8 @@ class MainThreadExecutor(Executor):
     def _room_for_any(self) -> int:
         if self._is_paused():
             return 0
-        room = self._capacity.room(self.slots_used, len(self._backlog), len(self.running))
+        on_board = self._on_board() if self._lent else len(self.running)
+        room = self._capacity.room(self.slots_used, len(self._backlog), on_board)
         return self._restricted(room)
 
     def _startable(self) -> int:

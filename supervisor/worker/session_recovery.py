@@ -55,7 +55,8 @@ class SessionRecovery:
                 log.warning("lease.reclaimed", job_id=job_id, reason="its lease expired, but its task kept running")
                 moved.add((job_id, token))
         self.must_move = False
-        gone = [run for run in held if run.key not in moved]
+        still_held = set(self.held())  # an extra worker may have confirmed a hand-over meanwhile
+        gone = [run for run in held if run.key not in moved and run in still_held]
         log.info("session.moved", held=len(held), gone=len(gone))
         self._drop(gone)
 

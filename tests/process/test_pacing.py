@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from supervisor.model.claims import Lane, mark_at
+from supervisor.queues import set_queue
 from supervisor.worker import pacing
 from tests.support import inside, pacing_handlers
 from tests.support.jobs import enqueue, enqueue_all
@@ -89,6 +90,25 @@ async def test_a_busy_worker_leaves_computing_jobs_but_takes_waiting_and_urgent_
         finally:
             (tmp_path / "go").touch()
         await wait_until_async(lambda: db.statuses() == {"done": 26}, 30)
+
+
+@pytest.mark.parametrize("limit", [{"max_running": 1}, {"max_per_worker": 1}, {"rate_limit": 200}])
+async def test_a_busy_worker_serves_a_limited_queue_without_waiting_for_ticks(db, tmp_path, monkeypatch, limit):
+    monkeypatch.setattr(pacing, "STALL_S", math.inf)
+    set_queue(db.connect(), "limited", **limit)
+    db.execute("update supervisor.queue set counted = true")
+    enqueue(db, "p.spin", {"until": str(tmp_path / "go")}, count=20)
+    async with inside.worker(db.conninfo, paces=True, concurrency=10, prefetch=None) as one:
+        try:
+            await wait_until_async(lambda: one.executor.detour() is not None, 30)
+            for queue in ("limited", "other"):
+                enqueue(db, "p.empty", count=20, queue=queue)
+                one.marks.set_back(Lane(queue, 0), mark_at(0))
+            one.claim_loop.wake()
+            await wait_until_async(lambda: db.statuses().get("done") == 40, 60)
+        finally:
+            (tmp_path / "go").touch()
+        await wait_until_async(lambda: db.statuses() == {"done": 60}, 30)
 
 
 def test_jobs_that_would_wait_for_a_connection_leave_their_slots_to_other_kinds(db, service, open_dir):

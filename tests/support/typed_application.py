@@ -34,6 +34,7 @@ from supervisor import (
     NewJob,
     PartKept,
     Published,
+    Reject,
     Results,
     Retry,
     Snooze,
@@ -42,6 +43,7 @@ from supervisor import (
     Unavailable,
     answer_step,
     cancel_jobs,
+    compensate_jobs,
     correct_job,
     delete_jobs,
     enqueue,
@@ -211,6 +213,9 @@ async def operate(sync: Connection[Any], aio: AsyncConnection[Any]) -> None:
         assert_type(new, bool)
     cancel_jobs(sync, kind="send", force=True)
     retry_jobs(sync, [7], from_step="charge")
+    assert_type(compensate_jobs(sync, [7], dry_run=True), int)
+    assert_type(await compensate_jobs(aio, kind="send"), int)
+    assert_type(Reject("declined"), Reject)
     await release_order(aio, [7])
     assert_type(delete_jobs(sync, key="customer:7").running, int)
     assert_type((await reschedule_jobs(aio, queue="bulk", in_=60)).rescheduled, int)

@@ -3,11 +3,13 @@
 import asyncio
 import functools
 import gc
+import itertools
 import json
 import threading
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -29,6 +31,7 @@ from supervisor.worker.executor import Executor
 from supervisor.worker.hand_overs import HandOvers
 from supervisor.worker.run import Run
 from supervisor.worker.run_metrics import RunMetrics
+from supervisor.worker.session_recovery import SessionRecovery
 from supervisor.worker.shared_services import SharedServices
 from tests.support.waiting import wait_until_async
 
@@ -187,6 +190,42 @@ async def test_a_suspect_gets_the_next_free_slot_and_is_handed_over(board: Score
     assert list(slots.running) == [(2, 1)], "the slot is lent until the call has ended"
     slots.loan_ended((4, 1))
     assert list(slots.running) == [(2, 1), (3, 1)]
+
+
+@dataclass
+class Numbered:
+    n: int = 0
+
+
+@handler("x.batch", batch=1000, isolated=True)
+def large_batches(items: Batch[Numbered]) -> None: ...
+
+
+async def test_batches_that_wait_for_an_extra_worker_do_not_overflow_the_scoreboard() -> None:
+    board = Scoreboard.create(10 + 400 + 1000)
+    slots = executor(board, Returned(), slots=10, prefetch=None, hand_overs=HandOvers(lambda _: None))
+    ids = itertools.count(1)
+
+    while room := slots.room():
+        slots.take([claimed(next(ids), "x.batch") for _ in range(room)])
+
+    assert len(slots.held()) == board.entries
+    board.close()
+
+
+async def test_a_hand_over_that_is_confirmed_during_a_change_of_session_is_not_dropped_too(board: Scoreboard) -> None:
+    slots = executor(board, Returned(), hand_overs=HandOvers(lambda _: None))
+    slots.hand_overs.learn(Apart(quarantined=("x.wait",)))
+    slots.take([claimed(1)])
+
+    async def move(_: object) -> set[object]:
+        slots.handed_over((1, 1), [1])
+        return set()
+
+    results: Any = SimpleNamespace(all=list, drop=lambda _: set())
+    await SessionRecovery(cast(Any, SimpleNamespace(move=move)), results, lambda: slots).move()
+
+    assert board.room == board.entries
 
 
 @pytest.mark.parametrize("why", ["not taken", "drain", "pause"])

@@ -53,7 +53,7 @@ class Dispatch:
         self.on_listening_again: Callbacks[[]] = Callbacks()
         """Called when notifications begin to arrive. Earlier ones may have been missed."""
         self.waker = Waker(workers=self._claimants, clock=common.clock)
-        self.lanes = KnownLanes(workers=workers.fleet.living, kinds=common.kinds)
+        self.lanes = KnownLanes(workers=workers.fleet.ready, kinds=common.kinds)
         self._own_marks = OwnMarks(links, common.schema, kinds=common.kinds)
         self.poller = Poller(
             links,

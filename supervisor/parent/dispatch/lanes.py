@@ -22,7 +22,7 @@ class Recipient(Protocol):
 
 
 class KnownLanes:
-    """The lanes and their marks. *workers* returns the workers whose processes exist."""
+    """The lanes and their marks. *workers* returns the workers that may claim, and know what they must not."""
 
     def __init__(self, *, workers: Callable[[], Iterable[Recipient]], kinds: Kinds) -> None:
         self._workers = workers

@@ -404,6 +404,8 @@ class Fleet(FleetEvents):
         is_routine = death.caused not in (None, "fault") and code == exit_codes.OK
         level = routine_level(worker) if is_routine else 30 if death.caused in (None, "fault") else 20
         log_exit(level, worker, code, death, death.trace, role=worker.role)
+        if worker.role is not Role.RETIRED and death.caused not in ("done", "drain"):  # `_retire` has counted
+            metrics().restarts.labels(death.caused or "crash").inc()
 
     def _restart(self, worker: WorkerProcess, code: int | None, death: Death, orderly: bool) -> None:
         what = restart(code, death.caused, orderly=orderly)
