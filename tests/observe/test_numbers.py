@@ -57,9 +57,11 @@ def test_each_outcome_is_counted_once_under_its_name(db: Database, service: Star
 
     # And the database's own view of it.
     wait_slowly(lambda: one.metric("supervisor_queue_jobs", status="dead") == 2 + 1 + 1 + 1, 10, "the dead are shown")
-    wait_until(
-        lambda: db.value("select coalesce(sum(n), 0)::int from supervisor.tally") == total, 10, "the tally has them all"
-    )
+    tallied = "select coalesce(sum(n), 0)::int from supervisor.tally where (event = 'released') = %s"
+    wait_until(lambda: db.value(tallied, [False]) == total, 10, "the tally has them all")
+    # Pacing may release jobs of a new kind before they start.
+    paced = "supervisor_released_total"
+    wait_until(lambda: db.value(tallied, [True]) == one.metric(paced, reason="paced"), 10, "and no other release")
     assert one.stop() == 0
 
 
