@@ -23,6 +23,10 @@ _EFFECTS: Final = {
     "compensated": "step {step!r} is reversed by its compensation",
     "maybe_compensated": "step {step!r} has not finished, and may be reversed by its compensation",
     "handler": "the failure handler runs, and may compensate finished steps",
+    "parent_compensated": "the workflow loses a child job. Unless it handles that, it fails, and step {step!r} is "
+    "reversed by its compensation",
+    "parent_handler": "the workflow loses a child job. Unless it handles that, it fails, and its failure handler may "
+    "compensate finished steps",
     "new_key": "step {step!r} runs again with a new idempotency key, so its effect is repeated",
     "compensated_and_repeated": "step {step!r} is first reversed by the unfinished compensation, and then runs again "
     "with a new idempotency key, so its effect is repeated",

@@ -187,7 +187,7 @@ class DeleteJobs(JobCommand):
     final = ends_jobs = spares_running = affects_steps = True
 
     def consequences(self, schema: str, batch: list[int]) -> Operation[Rows]:
-        return commands.reversed_effects(schema, batch, ["queued"])  # a queued job is cancelled first
+        return commands.reversed_effects(schema, batch, ["queued", "done"])  # a queued job is cancelled first
 
     def check(self, schema: str, wanted: Selection) -> Operation[None]:
         if "payload_contains" not in wanted.conditions:

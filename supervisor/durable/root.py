@@ -77,7 +77,7 @@ class Root:
         """Warn if a workflow that has returned before its first call has recorded steps. The job is done anyway."""
         conductor = self.steps.conductor
         await conductor.load()
-        if self.mistakes is not None and (skipped := conductor.journal.skipped()):
+        if self.mistakes is not None and conductor.loaded and (skipped := conductor.journal.skipped()):
             await self.mistakes.skipped(skipped)
 
     def _reading(self) -> Awaitable[None] | None:

@@ -45,21 +45,32 @@ def fetched_type(annotation: Any) -> Any:
     return str if isinstance(kind, type) and _plain_form(kind) == "id" else annotation
 
 
-def fetched(value: Any, depth: int = 0) -> Any:
-    """Return *value* without the lazy objects of ORMs. This may run a query, so call it where the value was made."""
+def fetched(value: Any) -> Any:
+    """Return *value* without the lazy objects of ORMs. This may run a query, so call it where the value was made.
+
+    A value that cannot be fetched is returned as it is, and is then refused as a result that cannot be stored. Raising
+    would retry a function that has already had its effect.
+    """
+    try:
+        return _fetched(value, 0)
+    except Exception:
+        return value
+
+
+def _fetched(value: Any, depth: int) -> Any:
     kind: Any = type(value)
     if kind in _SCALARS or depth > MAX_DEPTH:
         return value
     if kind in (list, tuple):
-        return value if _SCALARS.issuperset(map(type, value)) else kind(fetched(one, depth + 1) for one in value)
+        return value if _SCALARS.issuperset(map(type, value)) else kind(_fetched(one, depth + 1) for one in value)
     if kind is dict:
         is_flat = _SCALARS.issuperset(map(type, value.values()))
-        return value if is_flat else {key: fetched(one, depth + 1) for key, one in value.items()}
+        return value if is_flat else {key: _fetched(one, depth + 1) for key, one in value.items()}
     match _plain_form(kind):
         case "rows":
-            return fetched([list(row) if isinstance(row, tuple) else row for row in value], depth + 1)
+            return _fetched([list(row) if isinstance(row, tuple) else row for row in value], depth + 1)
         case "dict":
-            return fetched(dict(value), depth + 1)
+            return _fetched(dict(value), depth + 1)
         case "lazy" if value == str(value):  # a translation; other lazy objects are not text
             return str(value)
         case "id":

@@ -84,6 +84,23 @@ def test_queries_in_steps_and_in_plain_handlers_are_not_reported(stage, engine):
     stage.play(plain).done()
 
 
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_step_whose_result_cannot_be_fetched_is_not_called_again(stage, engine, is_async):
+    def write():
+        stage.do("written")
+        with engine.begin() as conn:
+            return conn.execute(text("set local work_mem = '1MB'"))  # like an UPDATE, it has no rows
+
+    async def async_write():
+        return write()
+
+    async def flow(job: AsyncJob) -> None:
+        await job.step("write", async_write if is_async else write)
+
+    assert "cannot be stored" in stage.play(flow, declare=workflow).error("step")
+    assert stage.effects == ["written"]
+
+
 def test_the_statements_of_the_engine_on_a_session_are_not_reported(stage, engine):
     @handler("warnings.child")
     def child() -> None: ...

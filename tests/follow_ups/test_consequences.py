@@ -13,7 +13,7 @@ from supervisor.runtime import exit_codes
 from supervisor.testing import drain
 from tests.dashboard.conftest import dashboard  # noqa: F401
 from tests.e2e.test_cli import cli  # noqa: F401
-from tests.follow_ups.sagas import charge, sagas, status  # noqa: F401
+from tests.follow_ups.sagas import charge, refund, sagas, status  # noqa: F401
 from tests.support.jobs import dead, enqueue
 from tests.support.waiting import wait_until
 
@@ -69,6 +69,34 @@ def test_the_preview_includes_child_jobs_and_failure_handlers(db, sagas):
     cancel_jobs(conn, job_id)
     children = [one for (one,) in db.rows("select id from supervisor.jobs where kind = 'child'")]
     assert effects(db, RetryJobs(), children) == {(None, "handler_pending"): 2}
+
+
+def test_the_preview_includes_the_workflows_that_wait_for_a_job(db, sagas):
+    @handler("plain")
+    def plain() -> None: ...
+
+    @workflow("middle")
+    def middle(job: SyncJob) -> None:
+        job.gather("all", [plain.new_job(), plain.at(in_=3600).new_job()])
+
+    @workflow("parent", compensate={"charge": refund})
+    def parent(job: SyncJob) -> None:
+        job.step("charge", charge)
+        job.gather("all", [middle.new_job()])
+
+    job_id = parent.enqueue(conn := db.connect()).id
+    drain(conn)
+    done, queued = (one for (one,) in db.rows("select id from supervisor.jobs where kind = 'plain' order by status"))
+    for command, child in ((CancelJobs(), queued), (DeleteJobs(), queued), (DeleteJobs(), done)):
+        assert effects(db, command, [child]) == {("charge", "parent_compensated"): 1}
+    assert effects(db, CancelJobs(), [done]) == {}
+    assert effects(db, CancelJobs(), [job_id, queued]) == {("charge", "compensated"): 1}
+
+
+def test_the_retry_of_a_compensation_job_says_what_it_reverses(db, sagas):
+    job_id = db.value("select max(id) from supervisor.jobs where kind = 'order.compensate'")
+    cancel_jobs(db.connect(), job_id)
+    assert effects(db, RetryJobs(), [job_id]) == {("charge", "compensated"): 1}
 
 
 def test_the_command_line_says_it_before_it_asks_and_needs_no_new_flag(db, sagas, cli):

@@ -5,6 +5,7 @@ import pytest
 from supervisor import (
     Cancel,
     Ended,
+    Reject,
     SyncJob,
     cancel_jobs,
     compensate_jobs,
@@ -15,7 +16,10 @@ from supervisor import (
     signal,
     workflow,
 )
-from supervisor.errors import WorkflowWarning
+from supervisor.adapters.psycopg import PsycopgAdapter
+from supervisor.control import consequences
+from supervisor.control.job_commands import CompensateJobs
+from supervisor.errors import JobsFailed, WorkflowWarning
 from supervisor.model.handler import _registry
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, key, shared_dbs, stage  # noqa: F401
@@ -95,7 +99,19 @@ def with_error_before_steps(shop, job, order):
     raise KeyError("new setting")
 
 
+def with_error_after_uuid(shop, job, order):
+    raise KeyError(job.uuid())
+
+
+def with_refused_first_step(shop, job, order):
+    def connect() -> Shop: ...
+
+    job.step("connect", connect)
+
+
 CHANGES = {
+    with_error_after_uuid: "attempts",
+    with_refused_first_step: "step",
     with_new_step: "step",
     with_other_arguments: "step",
     with_other_type: "step",
@@ -222,6 +238,7 @@ def test_deleting_the_workflow_refunds_nothing_and_frees_its_key(stage, shop):
     shop.deploy(shop.original)
     delete_jobs(stage.conn, first)
     assert stage.go(DAY).effects == ["charge 1", "charge 2"]
+    assert retry_jobs(stage.conn, queue="default").retried == 0
 
 
 def test_an_edit_that_is_taken_back_resumes_the_workflow(stage, shop):
@@ -297,3 +314,79 @@ def test_when_dead_and_on_failure_are_called_at_once(stage):
     stage.go()
     signal(stage.conn, "late")
     assert stage.go().effects[2:] == ["when_dead step"]
+
+
+def test_an_error_before_a_step_that_waits_for_its_next_attempt_is_held(stage, shop):
+    def failing(job, order):
+        job.step("charge", shop.charge, order)
+        job.step("ship", int, "not now")
+
+    shop.deploy(failing)
+    shop.start()
+    shop.break_it(with_error_between_steps)
+    assert (stage.effects, shop.held()) == (["charge 1"], 1)
+
+
+@pytest.mark.parametrize("is_rolled_back", [False, True])
+def test_a_deadline_is_held_only_if_the_last_run_has_diverged(stage, is_rolled_back):
+    def original(job, order):
+        shop.original(job, order)
+        job.wait_for("never")
+
+    shop = Shop(stage, max_attempts=5, finish_within=DAY)
+    shop.start()
+    shop.deploy(lambda job, order: with_error_between_steps(shop, job, order))
+    stage.signal("approval:1")
+    if is_rolled_back:
+        shop.deploy(original)
+        stage.go(3600)
+    stage.conn.execute("update supervisor.job set finish_by = now() where id = %s", [stage.id])
+    stage.conn.execute("select supervisor.end_overdue(array[%s::bigint])", [stage.id])
+    stage.go().error("deadline")
+    assert (stage.effects[1:], shop.held()) == ((["ship 1", "refund 1"], 0) if is_rolled_back else ([], 1))
+
+
+@pytest.mark.parametrize(("decision", "then"), [(retry_jobs, "ship 1"), (compensate_jobs, "refund 1")])
+def test_the_next_job_of_a_unique_key_still_waits_after_premature_retries(stage, shop, decision, then):
+    first = shop.start(unique_key="customer")
+    shop.break_it()
+    shop.start(2, unique_key="customer")
+    for _ in range(2):
+        retry_jobs(stage.conn, first)
+        assert stage.go(DAY).effects == ["charge 1"]
+    shop.deploy(shop.original)
+    decision(stage.conn, first)
+    assert stage.go(DAY).effects == ["charge 1", then, "charge 2"]
+
+
+@pytest.mark.parametrize("error", [Reject, Cancel, ValueError])
+def test_a_parent_that_turns_a_diverged_child_into_another_error_is_held(stage, shop, error):
+    def catching(job, order):
+        job.step("charge", shop.charge, 9)
+        try:
+            job.gather("all", [shop.workflow.new_job(1)])
+        except JobsFailed as failed:
+            raise error("no stock") from failed
+
+    parent = Shop(stage, "parent")
+    parent.deploy(catching)
+    parent.start()
+    shop.break_it()
+    assert (stage.effects, shop.held()) == (["charge 9", "charge 1"], 2)
+    shop.deploy(shop.original)
+    retry_jobs(stage.conn, compensation="held")
+    assert stage.go().done() == ["charge 9", "charge 1", "ship 1"]
+
+
+def test_compensating_a_workflow_includes_its_held_descendants(stage, shop):
+    middle, parent = Shop(stage, "middle", compensate=None), Shop(stage, "parent")
+    middle.deploy(lambda job, order: job.gather("all", [shop.workflow.new_job(1)]))
+    parent.deploy(
+        lambda job, order: (job.step("charge", shop.charge, 9), job.gather("all", [middle.workflow.new_job(1)]))
+    )
+    parent.start()
+    shop.break_it()
+    found = PsycopgAdapter(stage.conn).run(consequences.preview("supervisor", CompensateJobs(), [stage.id])).found
+    assert {(one.kind, one.effect) for one in found} == {("parent", "compensated"), ("order", "compensated")}
+    assert compensate_jobs(stage.conn, stage.id) == 1
+    assert (sorted(stage.go().effects[2:]), shop.held()) == (["refund 1", "refund 9"], 0)

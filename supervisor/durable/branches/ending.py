@@ -72,6 +72,8 @@ async def end(steps: WorkerSteps, error: BaseException | None, mistakes: Mistake
         conductor.halt(error)
     await _until_still(conductor)
     ends = conductor.halted
+    if mistakes is not None and not (conductor.loaded or conductor.cut or run.stop_reason or run.finished):
+        await conductor.load()  # it has ended before its first step, but earlier runs may have recorded some
     if isinstance(ends, Closed) and (unread := steps.unread_error()) is not None and not is_wait(unread):
         ends = error = conductor.halted = unread
     if run.stop_reason is not None and not isinstance(ends, Closed):
@@ -103,7 +105,7 @@ def _has_diverged(conductor: Conductor, error: BaseException) -> bool:
     """
     if isinstance(decided := decisive(error), InvalidStep) and decided._diverged:
         return True
-    if _has_worked(conductor) or not conductor.journal.skipped():
+    if _has_worked(conductor) or not conductor.journal.skipped(with_retries=True):
         return False
     return not any(follows_from(error, call.error) for call in conductor.failed)
 

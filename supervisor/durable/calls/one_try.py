@@ -63,7 +63,7 @@ class Try(Writes):
         try:
             value = await work
             if value is not None and type(value) is not int:
-                value = _fetched_on_loop(value)
+                value = fetched(value)
             if self.waits and (streams := self._steps.conductor.notes.streams) is not None:
                 await streams.flush_before_commit(self.call)
         except GeneratorExit:
@@ -123,13 +123,3 @@ class Try(Writes):
                 raise
         if self.call.is_overdue():
             raise asyncio.CancelledError
-
-
-def _fetched_on_loop(value: object) -> object:
-    """Django runs no query on the event loop. The step has had its effect, so it is not retried, but refused."""
-    try:
-        return fetched(value)
-    except Exception as error:
-        if type(error).__name__ != "SynchronousOnlyOperation":
-            raise
-        return value

@@ -385,10 +385,15 @@ class Journal:
         left = (one for one in self.to_come() if one.had_effect)
         return next((one.step for one in left if one.step.seen != CANCELLED), None)
 
-    def skipped(self) -> list[StoredStep]:
-        """Return the recorded steps and waits that the same code would have called by now, but this run has not."""
+    def skipped(self, *, with_retries: bool = False) -> list[StoredStep]:
+        """Return the recorded steps and waits that the same code would have called by now, but this run has not.
+
+        Args:
+            with_retries: Include the steps that have failed and wait for their next attempt.
+        """
+        ignored = () if with_retries else ("next", "retry")
         left = (one for one in self.to_come() if one.had_effect and not one.is_out_of_turn)
-        return [one.step for one in left if one.step.seen != CANCELLED and one.step.again not in ("next", "retry")]
+        return [one.step for one in left if one.step.seen != CANCELLED and one.step.again not in ignored]
 
     def lacks_steps_of(self, item: int | str) -> bool:
         """Return whether a recorded step for *item* has not been called yet in this run."""

@@ -239,6 +239,9 @@ begin
         id := r.id;
         {seam.run_ended(r)}
         if r.over is not null then
+            if r.over = 'rejected' then  -- a bad deploy is no reason to reject an order
+                r.over := case when {seam.has_diverged_child(r.id)} then 'jobs' else r.over end;
+            end if;
             status := case when r.over in ('operator', 'expired', 'rejected') then 'cancelled' else 'dead' end;
             v_over := v_over || id;
             v_statuses := v_statuses || status;

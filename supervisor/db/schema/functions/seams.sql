@@ -260,7 +260,8 @@ begin
     v_followed := exists (select from {schema}.follow_up f where f.kind = any (v_ended) and f.job ? 'job');
     if v_gated is not null then
         perform {schema}.cancel_gathered(b.id) from unnest(v_gated, v_statuses) as b (id, status)
-          where b.status = 'cancelled' or p_reasons[array_position(p_ids, b.id)] = 'deadline'
+          where b.status = 'cancelled'
+             or p_reasons[array_position(p_ids, b.id)] = 'deadline' and not (v_followed and {schema}.must_hold(b.id))
              or v_followed and exists (select from {schema}.follow_up f where f.kind = v_ended[array_position(v_buried, b.id)]
                                           and f.job ? 'job' and not {schema}.keeps_follow_ups(f.kind))
                            and not {schema}.must_hold(b.id);
@@ -285,6 +286,11 @@ begin
         perform {schema}.tell_awaited(v_buried);
     end if;
 end;
+
+
+-- has_diverged_child(id): whether a child job of this workflow is dead because the deployed code cannot continue it.
+exists (select from {schema}.job_after l
+         where l.child = $id and l.failed = 'gather' and {schema}.has_diverged(l.parent) offset 0)
 
 
 -- postponed(id, at): a gated job of an unknown kind is now due later, without having been claimed.
@@ -412,6 +418,7 @@ union {durable.ids_with_data($ids)}
 
 -- before_delete(ids, not_done): these jobs are about to be deleted. not_done: those that have not succeeded.
 {celery.erase($ids)}
+perform {schema}.delete_held($ids);
 perform {schema}.bequeath_tags($ids);
 perform {schema}.release_waiting($ids, $not_done);
 

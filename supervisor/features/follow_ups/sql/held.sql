@@ -10,24 +10,31 @@
 
 -- has_diverged: whether a job is dead because the deployed code cannot continue it. Internal.
 --
--- That is so if its replay diverged, if no worker accepted it after it had recorded steps, or if it failed because one
--- of its child jobs has diverged.
+-- That is so if its replay diverged, if no worker accepted it after it had recorded steps, or if its handler failed
+-- while one of its child jobs had diverged. A handler may turn JobsFailed into any other error.
+-- Deadline  If it passed while the job was waiting for another attempt, the last run decides. A claim that only
+--           noticed the deadline is not a run.
 create or replace function {schema}.has_diverged(p_id bigint) returns boolean
 language plpgsql stable {pinned_joins} as $fn$
 begin
     return exists (
-        with recursive dead (id, reason, entry) as (
-            select d.id, d.reason, d.errors -> -1 from {schema}.dead_letter d where d.id = p_id
+        with recursive dead (id, reason, entry, previous) as (
+            select d.id, d.reason, d.errors -> -1, d.errors -> -2 from {schema}.dead_letter d where d.id = p_id
              union
-            select d.id, d.reason, d.errors -> -1
+            select d.id, d.reason, d.errors -> -1, d.errors -> -2
               from dead w
              cross join lateral (select l.parent from {schema}.job_after l
                                   where l.child = w.id and l.failed = 'gather' offset 0) l
              cross join lateral (select x.* from {schema}.dead_letter x where x.id = l.parent offset 0) d
-             where w.reason = 'jobs')
+             where w.reason in ('jobs', 'cancel', 'step', 'attempts', 'no_retry'))
         select from dead d
-         where d.reason in ('step', 'attempts', 'no_retry') and d.entry ? 'diverged'
-            or d.reason in ('payload', 'unknown_kind', 'no_key')
+         cross join lateral (
+               select case when d.reason = 'deadline' and d.entry ->> 'event' = 'expired'
+                                and (d.entry ->> 'claims')::bigint - num_nonnulls(d.entry ->> 'began')
+                                    = (d.previous ->> 'claims')::bigint then d.previous end) e (last_run)
+         where d.reason in ('step', 'attempts', 'no_retry', 'deadline') and d.entry ? 'diverged'
+            or e.last_run ? 'diverged'
+            or (d.reason in ('payload', 'unknown_kind', 'no_key') or e.last_run ->> 'event' = 'unknown')
                and exists (select from {schema}.step s where s.job_id = d.id offset 0));
 end
 $fn$;
@@ -65,13 +72,15 @@ $fn$;
 -- retry_job.
 --
 -- Keys     The workflow takes its ordering_key back, because it is the key's oldest job. If a newer job has taken its
---          unique_key and waits for the compensation, that job waits for the workflow instead, and keeps the key.
+--          unique_key and waits for the compensation, that job waits for the workflow instead, and keeps the key. A row
+--          of key_hold remembers the key, so that reserve_keys can pass it on if the workflow fails again.
 -- Locks    the dead_letter rows of the workflows in id order, then the compensation jobs and the jobs behind them.
 create or replace function {schema}.withdraw_held(p_ids bigint[]) returns void
 language plpgsql {pinned_joins} as $fn$
 declare
     v_ended bigint[];
     v_held  bigint[];
+    v_keys  {schema}.key_hold[];
 begin
     select array_agg(d.id), array_agg({schema}.pending_follow_up(d.headers)) into v_ended, v_held
       from (select x.id, x.headers from {schema}.dead_letter x
@@ -94,16 +103,56 @@ begin
                 cross join lateral (select j.unique_key from {schema}.job j where j.id = l.child offset 0) j
                 where l.parent = d.id and j.unique_key = d.unique_key) then d.unique_key end
      where d.id = any (v_ended);
+    v_keys := array(select h from {schema}.key_hold h where h.job_id = any (v_held) and not h.ordering);
     delete from {schema}.job j where j.id = any (v_held);
     delete from {schema}.dead_letter d where d.id = any (v_held);  -- an operator has cancelled it
     perform {schema}.prune_gates(array_remove(v_held, null), 0);
+    insert into {schema}.key_hold (key, ordering, job_id, ended)
+    select k.key, false, k.ended, k.ended from unnest(v_keys) k
+     where exists (select from {schema}.dead_letter d where d.id = k.ended and d.unique_key is null offset 0)
+        on conflict do nothing;
+end
+$fn$;
+
+-- delete_held: delete the held compensation jobs of workflows that are about to be deleted. Internal; called by
+-- delete_job.
+create or replace function {schema}.delete_held(p_ids bigint[]) returns void
+language plpgsql {pinned_joins} as $fn$
+declare
+    v_held constant bigint[] := array(
+        select {schema}.pending_follow_up(d.headers) from {schema}.dead_letter d
+         where d.id = any (p_ids) and d.headers -> {follow_up_header} @> '{"held": true}'
+        except select unnest(p_ids || null::bigint));
+begin
+    if v_held <> '{}' then
+        perform {schema}.delete_job(v_held);
+    end if;
+end
+$fn$;
+
+-- held_families: those of these workflows whose compensation is held, and their own child jobs, recursively. Internal.
+create or replace function {schema}.held_families(p_ids bigint[]) returns bigint[]
+language plpgsql stable {pinned_joins} as $fn$
+begin
+    return array(
+        with recursive own (id) as (
+            select i.id from unnest(p_ids) as i (id) where {schema}.held_compensation(i.id) is not null
+             union
+            select l.parent from own o
+             cross join lateral (select x.parent from {schema}.job_after x
+                                  where x.child = o.id and x.failed = 'gather' offset 0) l
+             cross join lateral (select j.headers from {schema}.job j where j.id = l.parent
+                                  union all
+                                 select d.headers from {schema}.dead_letter d where d.id = l.parent offset 0) m
+             where m.headers ->> {parent_header} = o.id::text)
+        select o.id from own o);
 end
 $fn$;
 
 -- compensate_job: run the compensations of dead workflows that wait for a decision.
 --
 -- The compensations of a workflow are held if it is dead because the code does not match its recorded steps. Its child
--- jobs are cancelled first. To resume the workflow instead, call `retry_job`.
+-- jobs are cancelled first, and their held compensations run too. To resume the workflow instead, call `retry_job`.
 -- Returns  the ids of the workflows. A missing job has no held compensation.
 -- Rights   as retry_job.
 create or replace function {schema}.compensate_job(p_ids bigint[]) returns setof bigint
@@ -112,16 +161,22 @@ declare
     v_id   bigint;
     v_held bigint;
 begin
-    foreach v_id in array array(select d.id from {schema}.dead_letter d where d.id = any (p_ids) order by d.id for update)
+    perform from {schema}.dead_letter d
+     where d.id = any (array(select unnest(p_ids || {schema}.held_families(p_ids)))) order by d.id for update;
+    foreach v_id in array array(select d.id from {schema}.dead_letter d
+                                 where d.id = any (array(select unnest({schema}.held_families(p_ids))))
+                                 order by d.id for update)
     loop
+        perform {schema}.cancel_gathered(v_id);
         v_held := {schema}.held_compensation(v_id);
         perform from {schema}.job j where j.id = v_held for update;
         continue when not found;
         update {schema}.dead_letter d set headers = d.headers #- array[{follow_up_header}, 'held'] where d.id = v_id;
         delete from {schema}.job_after l where l.parent = v_id and l.child = v_held;
-        perform {schema}.cancel_gathered(v_id);
         perform {schema}.announce_timer({schema}.add_gate_timers(array[v_held]));
-        return next v_id;
+        if v_id = any (p_ids) then
+            return next v_id;
+        end if;
     end loop;
 end
 $fn$;

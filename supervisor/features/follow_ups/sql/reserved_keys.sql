@@ -54,6 +54,8 @@ $fn$;
 --
 -- A job that never ran has nothing to clean up. A dead job's child jobs continue independently, unless it has a
 -- follow-up or missed its deadline. Kinds under the rules of release 0.3.0 hold no keys.
+-- A retried workflow may have left its unique_key to a job that waits for it (withdraw_held). That job now waits for
+-- the cleanup jobs.
 -- Rights   those of its owner: a worker may not add links.
 create or replace function {schema}.reserve_keys(p_ids bigint[]) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
@@ -62,7 +64,9 @@ begin
         select d.id, k.key, k.ordering, {schema}.pending_follow_up(d.headers) as follow_up
           from {schema}.dead_letter d
          cross join lateral (values ((select g.ordering_key from {schema}.gated g where g.job_id = d.id), true),
-                                    ({schema}.key_of(d.id, d.unique_key), false)) as k (key, ordering)
+                                    (coalesce({schema}.key_of(d.id, d.unique_key),
+                                              (select min(h.key) from {schema}.key_hold h
+                                                where h.job_id = d.id and h.ended = d.id)), false)) as k (key, ordering)
          where d.id = any (p_ids) and d.claims > 0 and k.key is not null
            and (d.status = 'cancelled' or d.reason = 'deadline' or d.headers ? {follow_up_header})
            and not {schema}.keeps_follow_ups(d.kind)),
@@ -73,6 +77,18 @@ begin
     select e.key, e.ordering, w.id, e.id
       from ended e
      cross join lateral unnest(case when e.follow_up is null then {schema}.unstopped(e.id) else array[e.follow_up] end) as w (id)
+        on conflict do nothing;
+    insert into {schema}.job_after (parent, child, failed)
+    select w.job_id, l.child, 'run'
+      from {schema}.key_hold h
+     cross join lateral (select x.job_id from {schema}.key_hold x
+                          where x.key = h.key and not x.ordering and x.ended = h.ended
+                            and x.job_id <> h.job_id offset 0) w
+     cross join lateral (select x.child from {schema}.job_after x
+                          where x.parent = h.job_id and x.failed = 'run' offset 0) l
+     where h.job_id = any (p_ids) and h.ended = h.job_id
+       and exists (select from {schema}.job j
+                    where j.id = l.child and {schema}.key_of(j.id, j.unique_key) = h.key offset 0)
         on conflict do nothing;
 end
 $fn$;
