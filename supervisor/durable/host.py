@@ -185,10 +185,6 @@ class Host(Protocol):
         """Make ORMs report their statements to the workflow that sends them, from this thread too."""
         ...
 
-    def stack_trace(self, coroutine: object | None) -> list[tuple[str, int]]:
-        """Return the files and lines of *coroutine*, or else of this thread, the innermost last. Only for messages."""
-        ...
-
     def bypasses_test(self, connection: Any) -> bool:
         """Return whether a test has opened a transaction on another thread's version of this Django connection."""
         ...

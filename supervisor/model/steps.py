@@ -80,7 +80,7 @@ class WorkflowCode(Protocol):
         """The caller is about to send one of this package's statements on a connection of the application."""
         ...
 
-    def uses_database(self, django_connection: Any = None) -> None:
+    def uses_database(self, statement: str, django_connection: Any = None) -> None:
         """The caller is about to send a statement through an ORM."""
         ...
 

@@ -3,8 +3,7 @@
 Changes: Nothing is modified. It reads frames, and private attributes of tasks, futures and pools. If C code is holding
 the GIL, `faulthandler` dumps the stacks on real-time signal 59, unless your application handles that signal.
 
-For: Jobs that are inspected, time out or are cancelled, and the line in a warning about a workflow.
-`supervisor try` also looks for a debugger's frames.
+For: Jobs that are inspected, time out or are cancelled. `supervisor try` also looks for a debugger's frames.
 
 Why: Python does not report which job a task or thread is working for, or what a coroutine is awaiting.
 
@@ -118,15 +117,6 @@ def of_task(task: asyncio.Task[Any], driven: object) -> list[tuple[str, int, str
                 return [_position(*one) for one in walked[start:]]
     frames += [one for one in coroutine_frames(driven) if one not in frames]  # by hand, so nothing names it as awaited
     return [_position(frame, frame.f_lineno) for frame in frames]
-
-
-def of_caller(coroutine: Any) -> list[tuple[str, int, str]]:
-    """The stack trace of *coroutine* as far as it is suspended, or else of this thread. Empty if this patch is off."""
-    if not patch.on:
-        return []
-    if coroutine is None:
-        return [_position(*one) for one in stack_of(sys._getframe())]
-    return [_position(frame, frame.f_lineno) for frame in coroutine_frames(coroutine)]
 
 
 def work_awaited_by(task: asyncio.Task[Any]) -> Iterator[int]:

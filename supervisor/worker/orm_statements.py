@@ -44,12 +44,12 @@ def _wrap(connection: Any, **_: object) -> None:
         connection.execute_wrappers.insert(0, _of_django)  # an open `execute_wrapper` block removes the last one
 
 
-def _of_sqlalchemy(*_: object) -> None:
+def _of_sqlalchemy(_connection: object, _cursor: object, statement: str, *_: object) -> None:
     if (workflow := inside_workflow.get()) is not None:
-        workflow.uses_database()
+        workflow.uses_database(statement)
 
 
 def _of_django(execute: Callable[..., Any], sql: str, params: Any, many: bool, context: dict[str, Any]) -> Any:
     if (workflow := inside_workflow.get()) is not None:
-        workflow.uses_database(context["connection"])
+        workflow.uses_database(sql, context["connection"])
     return execute(sql, params, many, context)

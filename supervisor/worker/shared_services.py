@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from supervisor.model.handler import Handler
 from supervisor.model.run_services import Lend
-from supervisor.patches import stacks, sync_to_async
+from supervisor.patches import sync_to_async
 from supervisor.worker import orm_statements
 from supervisor.worker.frameworks import atomic_blocks, give_back_connections
 from supervisor.worker.hooks import RunningHooks
@@ -92,10 +92,6 @@ class SharedServices:
     def watch_statements(self) -> None:
         """Make ORMs report their statements to workflows."""
         orm_statements.watch()
-
-    def stack_trace(self, coroutine: object | None) -> list[tuple[str, int]]:
-        """The files and lines of *coroutine*, or else of this thread."""
-        return [(file, line) for file, line, _ in stacks.of_caller(coroutine)]
 
     def bypasses_test(self, connection: Any) -> bool:
         """Whether a test has a transaction on this database, but on another thread's Django connection."""

@@ -59,11 +59,11 @@ def test_an_async_query_outside_a_step_is_reported(stage, shop):
     async def in_helper(job: AsyncJob) -> int:
         return await ask()
 
-    async def flow(job: AsyncJob) -> int:
+    async def flow(job: AsyncJob) -> int:  # here
         first = await job.step("right", ask)
-        return first + await in_helper(job)  # here
+        return first + await in_helper(job)
 
-    with pytest.warns(WorkflowWarning, match="uses the database outside a step") as caught:
+    with pytest.warns(WorkflowWarning, match="uses the database outside a step.*'select 7'") as caught:
         assert stage.play(flow, declare=workflow).result == 14
     assert places(caught) == {marked_line(flow)}
 

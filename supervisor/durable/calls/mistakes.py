@@ -11,11 +11,12 @@ Elsewhere: the hooks of the ORMs (worker/orm_statements.py); mistakes that the s
 
 from __future__ import annotations
 
+import asyncio
 import inspect
+import traceback
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from supervisor.durable.branches.tree import here, running
 from supervisor.durable.journal.call import label_of
 from supervisor.durable.queries.steps import StepNote
 from supervisor.errors import SupervisorError
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from supervisor.durable.queries.steps import StoredStep
 
 _IN_A_STEP: Final = 'Move that code into a function, and call it with job.step("name", function, ...)'
+_QUOTED: Final = 80
 _OTHER_THREAD: Final = (
     "workflow {kind!r} uses Django's connection {alias!r} in another thread than the test, so it would not see the "
     "test's rows, and its writes would outlive the test. {remedy}Use TransactionTestCase instead of TestCase, or "
@@ -65,19 +67,22 @@ class Mistakes:
         """Report a call such as `enqueue` or `signal`, if it is outside a step."""
         self._outside("enqueues a job, sends a signal or reads the queue outside a step, so each replay does so again")
 
-    def uses_database(self, django_connection: Any = None) -> None:
+    def uses_database(self, statement: str, django_connection: Any = None) -> None:
         """Report a statement of an ORM, if it is outside a step. Raises RuntimeError if it would escape from a test."""
         if django_connection is not None and self._host.bypasses_test(django_connection):
             remedy = "Pass a synchronous step as sync_to_async(function). Otherwise: " * (self._tree.loop is not None)
             text = _OTHER_THREAD.format(kind=self._run.job.kind, alias=django_connection.alias, remedy=remedy)
             self.refusal = RuntimeError(text)
             raise RuntimeError(text)
-        self._outside("uses the database outside a step, so each replay repeats the write or may read something else")
+        what = "uses the database outside a step, so each replay repeats the write or may read something else"
+        self._outside(what, statement)
 
-    def _outside(self, what: str) -> None:
+    def _outside(self, what: str, statement: str = "") -> None:
         if inside_step.get() is not None or self._tree.over:
             return
-        file, line = self._place()
+        if (place := self._calling_line()) is None and statement:
+            what += f" (the statement begins with {str(statement)[:_QUOTED]!r})"
+        file, line = place or self._definition()
         kind = self._run.job.kind
         if self._host.steps.in_test:
             self.found.setdefault((file, line), Mistake(file, line, f"workflow {kind!r} {what}. {_IN_A_STEP}"))
@@ -104,17 +109,19 @@ class Mistakes:
         code = getattr(inspect.unwrap(self._run.handler.written), "__code__", None)
         return (self._run.job.kind, 0) if code is None else (code.co_filename, code.co_firstlineno)
 
-    def _place(self) -> tuple[str, int]:
-        """The application's line that led to this call.
+    def _calling_line(self) -> tuple[str, int] | None:
+        """The application's line that led to this call, if the stack trace shows it.
 
         An async ORM sends its statements in another thread or greenlet, whose stack does not show the workflow.
         """
-        places: list[tuple[str, int]] = []
-        if self._tree.loop is None:
-            places = self._host.stack_trace(None)
-        else:
-            branch = running.get(here())
-            known = [self._tree.root, *(one for one in list(self._tree.others) if one.call is None)]
-            for one in [branch] if branch is not None and branch.tree is self._tree else known:
-                places += self._host.stack_trace(one.coroutine) if one.coroutine is not None else []
-        return next((one for one in reversed(places) if is_application_file(one[0])), self._definition())
+        if self._tree.loop is not None and not _runs_on(self._tree.loop):
+            return None
+        calls = reversed(traceback.extract_stack())
+        return next(((call.filename, call.lineno or 0) for call in calls if is_application_file(call.filename)), None)
+
+
+def _runs_on(loop: asyncio.AbstractEventLoop) -> bool:
+    try:
+        return asyncio.get_running_loop() is loop
+    except RuntimeError:
+        return False
