@@ -48,6 +48,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     proc.adopt_orphans()
     once.directory()
+    # From Python 3.13 on, this destructor can fail after its asyncio server has closed, during some unrelated test.
+    in_destructor = r"Exception ignored.*_SelectorTransport\.__del__"
+    config.addinivalue_line("filterwarnings", f"default:{in_destructor}:pytest.PytestUnraisableExceptionWarning")
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:

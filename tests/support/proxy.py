@@ -21,6 +21,7 @@ import itertools
 import re
 import socket
 import struct
+import sys
 import threading
 from collections import Counter
 from collections.abc import Callable
@@ -177,6 +178,9 @@ class Proxy:
             for link in list(self._links):
                 link.reset()
             await asyncio.sleep(0.005)
+        if sys.version_info >= (3, 13):  # the same error follows for any connection that is left open
+            self._server.abort_clients()
+            await self._server.wait_closed()
 
     async def _client(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         if self.refuse(next(self._numbers)):
