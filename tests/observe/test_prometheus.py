@@ -40,7 +40,7 @@ VARIABLES = {"$job": "supervisor", "$database": "", "$instance": ".*", "$queue":
 def left_of_the_comparison(expression: str) -> str:
     """What an alert compares."""
     bare = re.sub(r"^absent\((\w+)\).*", r"\1", expression.strip()).partition(" unless ")[0]
-    return re.sub(r"\s*(==|>|<)\s*[0-9.e]+(?=$|\s+and\b)", "", bare)
+    return re.sub(r"\s*(==|>=?|<)\s*[0-9.e]+(?=$|\s+and\b)", "", bare)
 
 
 def filled_in(expression: str) -> str:
@@ -63,6 +63,7 @@ class Trouble(threading.Thread):
         try:
             with psycopg.connect(self._db.conninfo, autocommit=True) as conn:
                 conn.execute("select supervisor.close_need('bank', '1 hour')")
+                conn.execute("insert into supervisor.set_aside values ('gates', '2 a', '15 min', now() + '15 min')")
                 for turn in itertools.count():
                     self._turn(conn, turn)
                     if self._over.wait(1.0):

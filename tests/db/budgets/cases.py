@@ -148,6 +148,7 @@ CASES = [
     case("overtaken", ids="{$done,$running}", claims="{1,1}", gone="{t,t}"),
     case("read_streams", ids="{$running,$done}", streams="{s,s}", afters="{0,0}"),
     case("store_stack", claims=1),
+    case("take_over", origin="$session"),
 
     # Runs and their ends.
     case("work", queues="{limited}"),
