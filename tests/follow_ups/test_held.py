@@ -238,7 +238,7 @@ def test_deleting_the_workflow_refunds_nothing_and_frees_its_key(stage, shop):
     shop.deploy(shop.original)
     delete_jobs(stage.conn, first)
     assert stage.go(DAY).effects == ["charge 1", "charge 2"]
-    assert retry_jobs(stage.conn, queue="default").retried == 0
+    assert stage.conn.execute("select kind from supervisor.jobs").fetchall() == [("order",)]
 
 
 def test_an_edit_that_is_taken_back_resumes_the_workflow(stage, shop):
