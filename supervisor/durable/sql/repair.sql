@@ -172,7 +172,7 @@ $fn$;
 create or replace function {schema}.repeated_steps(p_id bigint, p_step text, p_from_start boolean, p_new_keys boolean)
 returns table (
     name text, number integer, place integer, kind text, item text, new_key boolean, finished boolean, pending boolean
-) language plpgsql stable {pinned_scans} as $fn$
+) language plpgsql stable security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
 #variable_conflict use_column
 declare
     v_from    integer;

@@ -19,7 +19,7 @@ $fn$;
 
 -- pending_follow_up: the follow-up named in these headers, unless it has succeeded or is gone. Internal.
 create or replace function {schema}.pending_follow_up(p_headers jsonb) returns bigint
-language sql stable as $fn$
+language sql stable security definer set search_path = pg_catalog, pg_temp as $fn$
     select f.id
       from (select case when p_headers -> {follow_up_header} ->> 'id' ~ '^[0-9]{1,18}$'
                         then (p_headers -> {follow_up_header} ->> 'id')::bigint end as id offset 0) f
