@@ -1,6 +1,7 @@
 """The service's transactions release their locks in time, whatever happens to their process."""
 
 import asyncio
+import time
 from functools import partial
 
 import pytest
@@ -69,6 +70,23 @@ async def test_callers_share_as_many_connections_as_are_in_use_and_one_when_it_i
     await wait_until_async(lambda: connections(db, "few") == 1, 10, "one is left")
     await few.close()
     await wait_until_async(lambda: connections(db, "few") == 0, 10, "none is left")
+
+
+async def test_on_a_slow_event_loop_the_wait_for_a_free_connection_is_still_a_moment(db: Database) -> None:
+    """The renewal of leases begins with this wait."""
+    few = shared(db, "slow")
+    await few.call(lambda conn: sleep(conn, 0))
+    busy = asyncio.ensure_future(few.call(lambda _: asyncio.Event().wait()))
+    await wait_until_async(lambda: few.free() is None, 10)
+    waiting, turns = asyncio.ensure_future(few.soon_free()), 0
+    while not waiting.done():
+        time.sleep(0.1)
+        turns += 1
+        await asyncio.sleep(0)
+    assert turns <= 6
+    busy.cancel()
+    await asyncio.gather(busy, return_exceptions=True)
+    await few.close()
 
 
 async def test_where_no_further_connection_is_to_be_had_callers_take_turns(db: Database) -> None:

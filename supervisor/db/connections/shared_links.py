@@ -21,7 +21,7 @@ from supervisor.errors import DatabaseUnavailable
 T = TypeVar("T")
 
 _KEPT_S: Final = 3.0
-_LOOKS: Final = 20
+_SOON_S: Final = 0.1
 _LOOK_S: Final = 0.005
 
 
@@ -62,7 +62,8 @@ class SharedLinks:
         Short statements often overlap briefly. Waiting avoids opening an extra connection each time, which would then
         stay open for a while.
         """
-        for _ in range(_LOOKS):
+        until = time.monotonic() + _SOON_S  # not a number of looks: on a busy event loop, each one takes much longer
+        while time.monotonic() < until:
             if (link := self.free()) is not None or not any(one.open for one in self._links):
                 return link
             await asyncio.sleep(_LOOK_S)
