@@ -40,6 +40,11 @@ _OF_WORKERS: Final = {
     Bottleneck.CONNECTIONS: Cause("connections", "database connections", "set SUPERVISOR_POOL_SIZE=auto"),
     Bottleneck.SERVER_CONNECTIONS: Cause("connections", "database connections", "raise the server's max_connections"),
     Bottleneck.MAIN_THREAD: Cause("slots", "one job at a time in each worker", "raise SUPERVISOR_PROCESSES"),
+    Bottleneck.EXTRA_WORKERS: Cause(
+        "extra_workers",
+        "processes for isolated or quarantined jobs",
+        "raise SUPERVISOR_ISOLATED_WORKERS, or for a quarantined kind SUPERVISOR_EXTRA_WORKERS",
+    ),
 }
 _BY_NAME: Final = {bottleneck.name.lower(): cause for bottleneck, cause in _OF_WORKERS.items()}
 

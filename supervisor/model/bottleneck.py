@@ -16,3 +16,5 @@ class Bottleneck(IntEnum):
     SERVER_CONNECTIONS = 4
     """The pool's size is automatic, but the server has no connections to spare."""
     MAIN_THREAD = 5
+    EXTRA_WORKERS = 6
+    """Isolated or quarantined kinds are left in the queue, because no further process may start for them."""

@@ -231,7 +231,8 @@ class Executor(Holdings):
             self._sink.room_made()
         self._capacity.tick()
         self._calls.tick(len(self.running))
-        self.pacer.tick(Bottleneck.NONE if self.slots_used < self.slots else self._when_full())
+        with_free_slot = Bottleneck.EXTRA_WORKERS if self.hand_overs.is_full else Bottleneck.NONE
+        self.pacer.tick(with_free_slot if self.slots_used < self.slots else self._when_full())
         if self.running:
             self._pace_changed()
 

@@ -45,11 +45,14 @@ class HandOvers:
         self._isolates = True
         self._pending: dict[CallKey, list[Run]] = {}
         self.quarantined: frozenset[str] = frozenset()
+        self.is_full = False
+        """Whether some kinds have no room in extra workers."""
         self.loans: dict[CallKey, LentSlot] = {}
 
     def learn(self, apart: Apart) -> None:
         """Use what the parent has said about extra workers."""
         self.quarantined, self._isolates = frozenset(apart.quarantined), apart.isolates
+        self.is_full = bool(apart.full)
 
     def role_for(self, run: Run, handler: Handler[...], *, alone: bool) -> Role | None:
         """Which extra worker *run* needs, or None if it runs here. *alone* means that no job would run next to it."""

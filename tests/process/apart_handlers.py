@@ -3,6 +3,8 @@
 import asyncio
 import ctypes
 import logging
+import mmap
+import multiprocessing
 import os
 import socket
 import subprocess
@@ -111,6 +113,16 @@ def grow(job: Job, mib: int, file: str, in_child: bool = False) -> None:
     kept = b"x" * (mib * 2**20)
     until(job, file)
     del kept
+
+
+@handler("a.share", isolated=True, max_memory_mb=60, max_attempts=1)
+def share(file: str) -> None:
+    """Has 40 MiB of its own, which three children share, and maps 100 MiB of *file*."""
+    kept = b"x" * (40 * 2**20)
+    with Path(file).open("rb") as source, mmap.mmap(source.fileno(), 0, prot=mmap.PROT_READ) as mapped:
+        assert mapped.find(kept[:1]) == -1
+        with multiprocessing.get_context("fork").Pool(3) as pool:
+            pool.map(time.sleep, [1.5] * 3)
 
 
 @dataclass

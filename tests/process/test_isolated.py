@@ -92,12 +92,20 @@ def test_a_run_that_exceeds_its_memory_limit_fails_with_an_error_that_says_so(db
     assert "more than its max_memory_mb=60" in row["last_error"]
 
 
+def test_memory_that_is_shared_with_children_counts_once_and_a_mapped_file_does_not_count(db, service, tmp_path):
+    start(service)
+    (tmp_path / "large").write_bytes(bytes(100 * 2**20))
+
+    wait_status(db, enqueue(db, "a.share", {"file": str(tmp_path / "large")}), "done")
+
+
 def test_jobs_beyond_the_limit_of_processes_leave_their_slots_to_other_kinds(db, service, tmp_path):
     jobs = enqueue(db, "a.alone", {"how": "wait", "file": str(tmp_path / "end")}, count=8)
     start(service, concurrency=4, isolated_workers=2)
     wait_started(db, jobs, 2)
 
     wait_status(db, enqueue(db, "a.healthy", {"file": "/"}, count=5), "done")
+    db.wait_for("select detail -> 'bottlenecks' ? 'extra_workers' from supervisor.parent", True, DEADLINE_S)
     (tmp_path / "end").touch()
     wait_status(db, jobs, "done")
 

@@ -34,13 +34,16 @@ def test_a_kind_that_has_cost_one_worker_costs_healthy_jobs_nothing_more(db, ser
     assert one.stop() == exit_codes.OK
 
 
-def test_a_kind_whose_jobs_never_run_again_after_a_crash_is_quarantined_too(db, service, tmp_path):
+def test_a_kind_whose_jobs_never_run_again_after_a_crash_is_quarantined_but_not_its_bystanders(db, service, tmp_path):
     one = start(service)
-    wait_started(db, enqueue(db, "a.healthy", {"file": str(tmp_path / "end")}))
+    for bystander in ("a.healthy", "a.flaky"):
+        wait_started(db, enqueue(db, bystander, {"file": str(tmp_path / "end")}, max_crashes=0, timeout=600))
+        assert not one.events("kind.quarantined")
+        wait_status(db, enqueue(db, "a.fragile", {"how": "crash"}, max_crashes=0), "dead")
 
-    wait_status(db, enqueue(db, "a.fragile", {"how": "crash"}, max_crashes=0), "dead")
-
-    assert one.wait_event("kind.quarantined", DEADLINE_S)["kind"] == "a.fragile"
+    one.wait_event("kind.quarantined", DEADLINE_S)
+    assert one.stop() == exit_codes.OK
+    assert [event["kind"] for event in one.events("kind.quarantined")] == ["a.fragile"]
 
 
 def test_quarantined_jobs_share_processes_and_use_the_slots_of_the_regular_worker(db, service, tmp_path):

@@ -51,7 +51,8 @@ class CrashRecovery:
     Args:
         on_due: Called with the seconds until a recovered job is due again.
         on_suspects: Called with the seconds until a suspect is due again.
-        on_culprit: Called with the worker, the kind and "crash" for each job that a crash has made dead.
+        on_culprit: Called with the worker, the kind and "crash", if a crash has made jobs dead and no other kind ran.
+        on_unproven: Called instead if several kinds ran, with the worker and the kinds of the dead jobs.
         on_recovered: Called when a dead worker's session is closed. A claim that was in flight when it died has
             leased jobs that are on no scoreboard, and only a sweep finds them.
     """
@@ -65,6 +66,7 @@ class CrashRecovery:
         on_due: Callable[[float], None],
         on_suspects: Callable[[float], None],
         on_culprit: Callable[[WorkerProcess, str, str], None],
+        on_unproven: Callable[[WorkerProcess, frozenset[str]], None],
         on_recovered: Callable[[], None],
     ) -> None:
         self._link = link
@@ -73,6 +75,7 @@ class CrashRecovery:
         self._on_due = on_due
         self._on_suspects = on_suspects
         self._on_culprit = on_culprit
+        self._on_unproven = on_unproven
         self._on_recovered = on_recovered
         self._under_way = 0
         self._done = asyncio.Event()
@@ -119,8 +122,13 @@ class CrashRecovery:
             self._announce(board, settlements, moved)
             # With max_crashes=0 the crash counts at once, and the job never runs alone to show if it was the cause.
             dead = {item.id for item in moved if item.status == "dead"} if death.caused is None else ()
-            for kind in {one.kind for one in board.entries if one.job_id in dead and one.phase is Phase.STARTED}:
-                self._on_culprit(worker, kind, "crash")
+            ran = [one for one in board.entries if one.phase is Phase.STARTED]
+            if (kinds := frozenset(one.kind for one in ran if one.job_id in dead)) and len(
+                {one.kind for one in ran}
+            ) > 1:
+                self._on_unproven(worker, kinds)
+            elif kinds:
+                self._on_culprit(worker, ran[0].kind, "crash")
             if settlements:
                 log.warning(
                     "worker.recovered",

@@ -31,6 +31,7 @@ from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.runtime.platform.processes import anonymous_bytes
 from supervisor.settings import Settings
 from supervisor.wire.hand_over_messages import (
     Apart,
@@ -100,6 +101,7 @@ class ExtraWorkers:
         fleet.on_extra_ready.add(self._ready)
         fleet.on_gone.add(self._gone)
         fleet.on_culprit.add(self._blame)
+        fleet.on_unproven.add(self._narrow_down)
 
     def count(self, role: Role) -> int:
         """How many workers with *role* exist or are being started."""
@@ -311,10 +313,16 @@ class ExtraWorkers:
             self.quarantine.killed(kind, cause, time.monotonic())
             self._tell_apart()
 
+    def _narrow_down(self, worker: WorkerProcess, kinds: frozenset[str]) -> None:
+        if (kind := self.quarantine.narrow_down(kinds, time.monotonic())) is not None:
+            self._blame(worker, kind, "crash")
+
     def _extra_of(self, worker: WorkerProcess) -> _Extra | None:
         return next((extra for extra in self._extras if extra.worker is worker), None)
 
 
 def _tell_to_take(worker: WorkerProcess, asked: HandOver) -> None:
     worker.max_memory_mb = asked.max_memory_mb if worker.role is Role.ISOLATED else None
+    if worker.max_memory_mb:
+        worker.memory_before_run = anonymous_bytes(worker.pid)
     worker.tell(TakeOver(asked.call, asked.session))

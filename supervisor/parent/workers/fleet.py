@@ -120,6 +120,7 @@ class Fleet(FleetEvents):
             on_due=self.on_due,
             on_suspects=self.on_suspects,
             on_culprit=self.on_culprit,
+            on_unproven=self.on_unproven,
             on_recovered=self.on_recovered,
         )
         self._limits_seen = False

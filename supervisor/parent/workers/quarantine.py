@@ -41,6 +41,8 @@ class Quarantine:
         self._terms: dict[str, _Term] = {}
         self._earlier: dict[str, _Term] = {}
         self._declared: tuple[str, ...] = ()
+        self._unproven: frozenset[str] = frozenset()
+        self._unproven_until = 0.0
         self.on_change: Callbacks[[]] = Callbacks()
         """Called when a kind is quarantined or released."""
 
@@ -55,6 +57,8 @@ class Quarantine:
 
     def killed(self, on_board: str, cause: str, now: float) -> None:
         """Begin or extend the quarantine of the kind that a scoreboard shows as *on_board*."""
+        if cause == "crash":
+            self._unproven = frozenset()  # this kind explains the earlier crashes
         for kind in [one for one in self._declared if kind_on_board(one) == on_board] or [on_board]:
             if (term := self._terms.get(kind)) is None:
                 earlier = self._earlier.pop(kind, None)
@@ -74,6 +78,18 @@ class Quarantine:
             self._terms[kind] = _Term(cause, period_s, now + period_s)
             if term is None:
                 self.on_change()
+
+    def narrow_down(self, kinds: frozenset[str], now: float) -> str | None:
+        """Note a crash in which *kinds* died next to others. Return the only kind that died in the crashes before too.
+
+        Jobs that must not be repeated cannot be run alone to find the cause, and most of them are innocent.
+        """
+        common = kinds & self._unproven if now < self._unproven_until else frozenset()
+        if len(common) == 1:
+            self._unproven = frozenset()
+            return next(iter(common))
+        self._unproven, self._unproven_until = common or kinds, now + _LONGEST_S
+        return None
 
     def ran(self, kind: str) -> None:
         """Note that a run of *kind* has ended, and its worker has survived."""

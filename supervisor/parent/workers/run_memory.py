@@ -1,6 +1,7 @@
 """Stops isolated runs that exceed their `max_memory_mb`.
 
-The limit applies to the growth of the run's process since it became ready, plus the memory of its subprocesses.
+The limit applies to the growth of the run's process since it got its job, plus the memory of its subprocesses. Mapped
+files do not count, and neither does what a forked subprocess still shares with the run's process.
 
 Always true: nothing is read while no run has a limit. The closer a run is to its limit, the more often it is checked.
 
@@ -17,7 +18,7 @@ from supervisor.parent.workers.memory_pressure import descendants, next_look_s
 from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.log import get_logger
-from supervisor.runtime.platform.processes import children_by_parent, resident_bytes
+from supervisor.runtime.platform.processes import anonymous_bytes, children_by_parent, private_bytes
 
 _MIB: Final = 2**20
 _SUBPROCESSES_EVERY_S: Final = 0.25  # finding them reads every process of the container
@@ -47,8 +48,11 @@ class RunMemoryWatch:
 
     def _check(self, worker: WorkerProcess) -> int:
         """Kill *worker* if it is over its limit. Return how many more bytes it may use."""
-        grown = sum(map(resident_bytes, (worker.pid, *descendants(worker.pid, self._children)))) - worker.birth_rss
-        room = (worker.max_memory_mb or 0) * _MIB - grown
+        limit, beneath = (worker.max_memory_mb or 0) * _MIB, list(descendants(worker.pid, self._children))
+        own = anonymous_bytes(worker.pid) - worker.memory_before_run
+        if (grown := own + sum(map(anonymous_bytes, beneath))) > limit:  # the exact figure takes longer to read
+            grown = own + sum(map(private_bytes, beneath))
+        room = limit - grown
         if room < 0 and worker.state is not ProcessState.KILLED and (started := worker.board.started()):
             worker.over_limit = f"it used {-(-grown // _MIB)} MiB, more than its max_memory_mb={worker.max_memory_mb}"
             worker.caused = OVER_LIMIT  # replaces any earlier reason to exit

@@ -80,6 +80,8 @@ class WorkerProcess:
         self.retiring = False
         """Whether it has said that it starts no more jobs."""
         self.max_memory_mb: int | None = None
+        self.memory_before_run = 0
+        """The bytes that do not count towards `max_memory_mb`."""
         self.over_limit = ""
         """By how much it has exceeded `max_memory_mb`, as a clause, if it was killed for that."""
         self._on_overdue = on_overdue
