@@ -35,6 +35,7 @@ _WORDS: Final = {
     "it has crashed too often": "crashed_out suspect_out reaped_out",
     "no worker has had a handler for too long": "unknown_out",
     "you cancel it": "cancel",
+    "its handler rejects it": "rejected",
     "it expires before it starts": "expired",
     "you retry it": "retry",
 }

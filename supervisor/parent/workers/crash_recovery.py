@@ -123,9 +123,8 @@ class CrashRecovery:
             # With max_crashes=0 the crash counts at once, and the job never runs alone to show if it was the cause.
             dead = {item.id for item in moved if item.status == "dead"} if death.caused is None else ()
             ran = [one for one in board.entries if one.phase is Phase.STARTED]
-            if (kinds := frozenset(one.kind for one in ran if one.job_id in dead)) and len(
-                {one.kind for one in ran}
-            ) > 1:
+            kinds = frozenset(one.kind for one in ran if one.job_id in dead)
+            if kinds and len({one.kind for one in ran}) > 1:
                 self._on_unproven(worker, kinds)
             elif kinds:
                 self._on_culprit(worker, ran[0].kind, "crash")
