@@ -81,8 +81,8 @@ def check(
     means that a strict handler has a parallel branch, a timeout or a transaction that does not use the methods of
     `job`.
 
-    Notes: `skipped` means that the code no longer has a recorded step. `former` means that a failure handler will see a
-    renamed step under its old name.
+    Notes: `skipped` means that a replay does not reach a recorded step. `former` means that a failure handler will see
+    a renamed step under its old name.
 
     The warning `clock` reports Django's `timezone.now()` outside a step. It does not affect the exit code.
 

@@ -118,7 +118,7 @@ class _Source:
             if text.endswith(_CLOCKS) or called in _RANDOM:
                 yield call.lineno, f"{text}() differs in each replay: use job.now(), job.uuid() or job.random()"
             elif call in awaited and is_global and not self._has_job([call]) and not _mentions_job(called):
-                yield call.lineno, f'each replay would call {text} again: write `await job.step("name", {text}, ...)`'
+                yield call.lineno, f"each replay would call {text} again: {_as_step(text, called)}"
 
     def in_loops(self) -> Iterator[tuple[int, str]]:
         """The waits that would get the same signal in each turn of a loop. A timeout or an item may be the reason."""
@@ -154,6 +154,13 @@ class _Source:
             for arg, parameter in zip(args, parameters, strict=False):
                 if getattr(arg, "id", None) in used & own and parameter in _changed_by(function):
                     yield call.lineno, f"a replay would miss how {name} changes {parameter!r}: return the new value"
+
+
+def _as_step(text: str, function: object) -> str:
+    """How to make a call a step. A method or a library's function may return what cannot be stored, such as a row."""
+    if callable(function) and any(sources_of(function)):
+        return f'write `await job.step("name", {text}, ...)`'
+    return 'call it in a function that returns plain data, and write `await job.step("name", function, ...)`'
 
 
 def _is_known(function: object, read: set[str]) -> bool:

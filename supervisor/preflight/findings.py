@@ -89,7 +89,12 @@ RULES: Final = {
     "former": Rule(
         "note", "would pass a step's former name to the failure handler", "make the failure handler accept both names"
     ),
-    "skipped": Rule("note", "would skip a recorded step", "nothing, if the step was removed on purpose"),
+    "skipped": Rule(
+        "note",
+        "would skip a recorded step",
+        "if the workflow depends on something that can change, such as an order's status, read that in a step. If you "
+        "removed the step on purpose, do nothing",
+    ),
 }
 
 

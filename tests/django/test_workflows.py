@@ -9,13 +9,14 @@ from django.db import models, transaction
 from django.template import Context, Engine
 from django.utils import timezone
 from django.utils.functional import lazystr
+from typing_extensions import TypedDict
 
 import supervisor.django.handlers  # noqa: F401  # as a worker does
 from supervisor import AsyncJob, SyncJob, workflow
 from supervisor.django import job_atomic, task
-from supervisor.errors import WorkflowWarning
+from supervisor.errors import InvalidHandler, WorkflowWarning
 from supervisor.model.handler import _registry
-from supervisor.testing import drain
+from supervisor.testing import drain, survives
 
 pytestmark = pytest.mark.filterwarnings("error::supervisor.errors.WorkflowWarning")
 
@@ -92,6 +93,69 @@ def test_a_task_is_enqueued_by_a_step_or_run_as_a_child_job(play):
         assert play(flow).status == "done"
         assert got == [got[0], got[0], [4, 6]]
         assert double.get_result(got[0]).return_value == 2
+
+
+def test_a_task_that_is_enqueued_in_job_atomic_is_enqueued_once_wherever_the_worker_dies(site, play):
+    def start(job: SyncJob) -> None:
+        with job_atomic(job):
+            double.enqueue(1)
+
+    @workflow("workflows.once")  # `play` removes it from the registry
+    def flow(job: SyncJob) -> None:
+        job.step("start", start, job)
+
+    with transaction.atomic():
+        assert survives(site, flow)
+
+
+def test_a_task_as_the_function_of_a_step_gets_advice(site, play):
+    def flow(job: SyncJob) -> None:
+        job.step("start", double, 1)
+
+    with transaction.atomic():
+        assert "calls task.enqueue(...) inside job_atomic(job)" in str(play(flow).error)
+
+
+def test_rows_with_a_decimal_are_restored_as_tuples_or_typed_dicts(play):
+    class Row(TypedDict):
+        name: str
+        total: Decimal
+
+    groups = Group.objects.annotate(total=models.Value(Decimal("1.50")))
+
+    def dicts() -> list[Row]:
+        return groups.values("name", "total")
+
+    def tuples() -> list[tuple[str, Decimal]]:
+        return groups.values_list("name", "total")
+
+    got = []
+
+    def flow(job: SyncJob) -> None:
+        job.step("add", add_group, job, "staff")
+        got.append((job.step("dicts", dicts), job.step("tuples", tuples)))
+        job.sleep("replay", 60)
+
+    with transaction.atomic():
+        assert play(flow).status == "done"
+    assert got == [([{"name": "staff", "total": Decimal("1.50")}], [("staff", Decimal("1.50"))])] * 2
+
+
+def test_the_advice_for_an_awaited_query_works(play):
+    async def wrong(job: AsyncJob) -> None:
+        await Group.objects.aget(name="staff")
+
+    async def find() -> int:
+        return (await Group.objects.aget(name="staff")).pk
+
+    async def right(job: AsyncJob) -> None:
+        await job.step("name", find)
+
+    with transaction.atomic():
+        Group.objects.create(name="staff")
+        assert play(right).status == "done"
+        with pytest.raises(InvalidHandler, match="aget again: call it in a function that returns plain data"):
+            play(wrong)
 
 
 def test_the_orm_is_reported_only_outside_a_step(play):

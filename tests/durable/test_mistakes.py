@@ -155,6 +155,15 @@ def test_the_check_warns_of_djangos_clock_and_still_passes(cli, tmp_path):
     assert "shop.py:4: now() differs in each replay" in found["detail"]
 
 
+def test_the_note_on_a_skipped_step_names_both_causes():
+    findings = Findings()
+    findings.add("jobs", "order", Misfit("skipped", "'pay'"), [1])
+    [found] = findings.groups
+    assert found.level == "note"
+    assert "read that in a step" in found.remedy
+    assert "removed the step on purpose" in found.remedy
+
+
 def test_replays_that_differ_only_in_ids_are_one_finding():
     findings = Findings()
     for job, name in enumerate(["approval:7", "approval:ann@example.org", "approval:a1b2", "packed:7"]):

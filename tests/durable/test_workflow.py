@@ -236,6 +236,8 @@ def test_a_signal_and_a_message_take_what_a_payload_takes(stage, is_message):
         ({"pair": (1, 2)}, dict[str, Any], "of type tuple"),
         (Receipt(id="a", extra=Decimal(1)), Receipt, "the value.extra is of type Decimal"),
         (NOON, str | datetime, "of type datetime, and would come back as str"),
+        ([{"total": Decimal(1)}], list[dict[str, str | Decimal]], "A union with str is not enough"),
+        ([{"id": 1, "total": Decimal(1)}], list[dict], "declare a TypedDict"),
     ],
 )
 def test_a_result_that_would_change_its_type_stops_only_a_workflow(stage, value, annotation, said):

@@ -26,7 +26,7 @@ from supervisor.durable.calls.step import StepFunction
 from supervisor.durable.calls.stream import StreamPart
 from supervisor.durable.journal.call import Call, Procedure, label_of
 from supervisor.durable.journal.origin import digest_of_jobs, hash_of, places_in
-from supervisor.durable.values.forms import ANYTHING, form_of
+from supervisor.durable.values.forms import ANYTHING, advice_for_uncallable, form_of
 from supervisor.durable.values.losses import PLAIN_DATA
 from supervisor.errors import InvalidStep, MessageTimeout, SignalTimeout, StepTimeout
 from supervisor.model.backoff import Backoff, BackoffFunction
@@ -73,8 +73,8 @@ class WorkerSteps(Branching, Chance):
         kind: str = "step",
     ) -> Any:
         """Run *function* once, or return its recorded outcome."""
-        if not callable(function):  # typically a coroutine, from step("charge", charge(order))
-            self.reject(name, "pass the function and its arguments, without calling it: step(name, function, *args)")
+        if not callable(function):
+            self.reject(name, advice_for_uncallable(function, name))
         if type(attempts) is not int or attempts != 1:
             self._checked(name, check_int, "attempts", attempts, 1, MAX_TRIES)
         try:

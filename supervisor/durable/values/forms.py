@@ -50,6 +50,16 @@ def _is_lasting(function: Callable[..., Any]) -> bool:
     return type(function) is FunctionType and "<locals>" not in function.__code__.co_qualname
 
 
+def advice_for_uncallable(given: object, name: str) -> str:
+    """Return what to write instead of passing *given*, which cannot be called, as the function of a step."""
+    if hasattr(type(given), "aenqueue"):  # a Django task, whichever package has declared it
+        return (
+            "a Django task is not a function. To start it, pass a function that calls task.enqueue(...) inside "
+            f"job_atomic(job). To wait for its result in a workflow, write job.gather({name!r}, [task.new_job(...)])"
+        )
+    return "pass the function and its arguments, without calling it: step(name, function, *args)"
+
+
 def misuse_of(function: Callable[..., Any], name: str, kind: str) -> str | None:
     """Return why *function* cannot be a workflow step and what to write instead, or None if it can be."""
     if getattr(function, "__name__", None) == "<lambda>":

@@ -11,7 +11,7 @@ from __future__ import annotations
 import dataclasses
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping, Set
-from itertools import repeat, starmap
+from itertools import repeat
 from typing import Any, Final
 
 from pydantic import BaseModel
@@ -20,6 +20,11 @@ _SCALARS: Final = frozenset({str, int, float, bool, type(None)})
 PLAIN_DATA: Final = (
     "Return plain data, such as an id, a dataclass or a pydantic model. For an ORM object, return its id, and load it "
     "again in the step that needs it"
+)
+_UNIONS: Final = "A union with str is not enough, because JSON stores both types as a string. "
+_ROWS: Final = (
+    "For a dict with values of several types, such as a row, declare a TypedDict (from typing_extensions on Python "
+    "3.11), or return a tuple and declare it like tuple[int, Decimal]. "
 )
 
 
@@ -39,7 +44,7 @@ def first_loss(value: object, read: object) -> str | None:
     return next(_losses(value, read, "the value"), None)
 
 
-def first_type_change(value: Any, read: Any, path: str = "the value") -> str | None:
+def first_type_change(value: Any, read: Any, path: str = "the value", *, in_dict: bool = False) -> str | None:
     """Describe the first type change between *value* and its round trip *read*. An int may become a float."""
     kind, other = type(value), type(read)
     if hasattr(kind, "_sa_class_manager"):  # it may be a dataclass or a pydantic model, but would lose its session
@@ -47,8 +52,9 @@ def first_type_change(value: Any, read: Any, path: str = "the value") -> str | N
     if kind is not other and (kind, other) != (int, float):
         return (
             f"{path} is of type {kind.__name__}, and would come back as {other.__name__} in a replay. Declare its "
-            "type in the function's return annotation, or convert the value. If the function is from a library, wrap "
-            "it in one of your own"
+            "exact type in the function's return annotation, or convert the value. "
+            f"{_UNIONS if other is str else ''}{_ROWS if in_dict else ''}"
+            "If the function is from a library, wrap it in one of your own"
         )
     parts: Iterable[tuple[Any, Any, str]] = ()
     if (fields := _fields(value)) is not None:
@@ -60,7 +66,7 @@ def first_type_change(value: Any, read: Any, path: str = "the value") -> str | N
     elif isinstance(value, list | tuple | deque):
         parts = zip(value, read, repeat(f"{path}[...]"))
     changed = (part for part in parts if type(part[0]) not in _SCALARS or type(part[0]) is not type(part[1]))
-    return next(filter(None, starmap(first_type_change, changed)), None)
+    return next(filter(None, (first_type_change(*part, in_dict=isinstance(value, Mapping)) for part in changed)), None)
 
 
 def _losses(value: Any, read: Any, path: str) -> Iterator[str]:
