@@ -73,6 +73,7 @@ def test_a_database_that_0_4_has_migrated_keeps_its_behaviour_until_the_owner_ch
         points = compatibility.kept_by(expected_release.read(blank_db.connect(), "supervisor"))
         return in_sql, "follow_ups" in points, "transaction_in_step" in points
 
+    assert migrate(blank_db.conninfo).as_release == "0.3", "an upgrade reports it"
     assert migrate(blank_db.conninfo).as_release is None
     assert kept() == (False, False, True)
     migrate(blank_db.conninfo, as_release="0.3")
