@@ -51,6 +51,7 @@ from supervisor.wire.scoreboard_layout import (
     MAGIC,
     MARK,
     NEXT,
+    NO_SLOT,
     OWED,
     PID,
     PROGRESSED,
@@ -407,6 +408,15 @@ class Scoreboard:
     @bottleneck.setter
     def bottleneck(self, found: Bottleneck) -> None:
         self._words[BOTTLENECK] = found
+
+    @property
+    def no_slot_ns(self) -> int:
+        """When the worker last released jobs because all its slots were taken (monotonic); 0 if it never has."""
+        return self._words[NO_SLOT]
+
+    def note_no_slot(self) -> None:
+        """Record that jobs are being released because all slots are taken."""
+        self._words[NO_SLOT] = monotonic_ns()
 
     def fault(self) -> str:
         """The traceback that faulthandler wrote when the interpreter died; empty if it wrote none."""

@@ -4,11 +4,12 @@ Layout, little endian, offsets in bytes:
 
     0     <4sIQQ  magic "BRD1", entries; lease_until (monotonic ns); flags;   written by the parent
                   claims sent before this are void (monotonic ns)
-    64    <QqQQQQqQQQQQ pid, session, tick (monotonic ns), state, owed        written by the worker
+    64    <QqQQQQqQQQQQQ pid, session, tick (monotonic ns), state, owed       written by the worker
                   (since when the database owes an answer, monotonic ns; 0: it
                   owes none), running, next session (0: none), jobs ended, rss
                   (bytes), runs counted, open database connections,
-                  bottleneck (model/bottleneck.py)
+                  bottleneck (model/bottleneck.py), when it last released jobs
+                  for lack of a slot (monotonic ns)
     256   entries of 320 bytes:
        0  <Q  sequence: odd while the entry is being written
        8  B   phase: 0 free, 1 claimed, 2 started, 3 returned
@@ -83,7 +84,7 @@ assert WHOLE.size == WITHDRAWN
 # Header fields, as indexes of 8-byte words.
 LEASE, FLAGS, VOID = 1, 2, 3
 PID, SESSION, TICK, STATE, OWED, RUNNING, NEXT, ENDED, RSS, COUNTED = 8, 9, 10, 11, 12, 13, 14, 15, 16, 17
-CONNECTIONS, BOTTLENECK = 18, 19
+CONNECTIONS, BOTTLENECK, NO_SLOT = 18, 19, 20
 
 
 class Phase(IntEnum):

@@ -246,6 +246,7 @@ class Executor(Holdings):
         self._release_surplus()
         if self._backlog and self._capacity.stream_has_stopped() and self._only_wait():
             self._capacity.expect_long_jobs()
+            self._board.note_no_slot()  # the parent may not have seen these jobs wait
             for run in self.empty_backlog():
                 self._end(run, Outcome(JobEvent.RELEASED, reason="stuck"))
         self._sink.pace_changed()

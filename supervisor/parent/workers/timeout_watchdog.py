@@ -129,8 +129,7 @@ class TimeoutWatchdog:
             worker.starved_ns = 0
         if started < self._slots.count:
             return
-        if claimed:
-            worker.waited_ns = now
+        worker.waited_ns = now if claimed else max(worker.waited_ns, worker.board.no_slot_ns)
         if worker.starved_ns or worker.waited_ns < newest or now - newest < STARVED_AFTER_S * 1e9:
             return
         worker.starved_ns = newest
