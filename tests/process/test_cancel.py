@@ -132,7 +132,9 @@ def test_ten_thousand_by_filter_queued_and_running(cli: Cli, db: Database, servi
     assert back["retried"] == RETRIED
     assert set(db.value("select array_agg(id) from supervisor.jobs where kind = 't.noop'")) == set(others)
     conn = db.connect()
-    assert sum(cancel_jobs(conn, kind="t.sleep", dry_run=True)) == RETRIED
+    with conn.transaction():  # one snapshot, because workers are claiming these jobs
+        conn.execute("set transaction isolation level repeatable read")
+        assert sum(cancel_jobs(conn, kind="t.sleep", dry_run=True)) == RETRIED
     assert sum(cancel_jobs(conn, kind="t.sleep")) == RETRIED
     assert set(queued).isdisjoint(db.effects("done"))
 

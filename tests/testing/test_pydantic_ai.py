@@ -70,7 +70,7 @@ def test_a_long_wait_takes_no_worker(db: Database, delay_s: int, events: list[st
 
     answers = []
 
-    @handler("p.wait")
+    @handler("p.patient")
     async def run(job: Job) -> None:
         with steps_of(job):
             answers.append((await agent.run("Are you there?")).output)
