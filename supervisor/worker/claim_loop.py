@@ -574,6 +574,8 @@ class ClaimLoop:
             self._on_short(answer.next_s, bool(answer.jobs), answer.blocked)
             if answer.left:
                 self._on_full()
+                # The parent now wakes only others. If a slot is still free, the next claim's report changes that.
+                self._should_claim |= bool(answer.jobs) and self.executor is not None and self.executor.free_slots() > 0
         else:
             self._should_claim = True
             if self._detour() is None:

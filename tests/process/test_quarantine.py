@@ -65,8 +65,9 @@ def test_quarantined_jobs_share_processes_and_use_the_slots_of_the_regular_worke
     assert db.rows("select id from supervisor.history where attempts <> 1") == []
 
 
-def test_the_limits_of_a_queue_count_jobs_in_extra_workers(db, service, tmp_path):
-    one = start(service)
+@pytest.mark.parametrize("prefetch", [{}, {"prefetch": 5}], ids=["growing claims", "large claims"])
+def test_the_limits_of_a_queue_count_jobs_in_extra_workers(db, service, tmp_path, prefetch):
+    one = start(service, **prefetch)
     quarantine(db, one)
     set_queue(db.connect(), "video", max_per_worker=2)
     jobs = enqueue(db, "a.fragile", {"how": "wait", "file": str(tmp_path / "end")}, count=6, queue="video")
@@ -77,6 +78,21 @@ def test_the_limits_of_a_queue_count_jobs_in_extra_workers(db, service, tmp_path
     wait_status(db, jobs, "done")
 
     assert most_at_once(db, jobs) == 2
+
+
+def test_a_worker_at_its_limit_for_one_queue_is_still_woken_for_others(db, service, tmp_path):
+    set_queue(db.connect(), "video", max_per_worker=2)
+    start(service, prefetch=5)
+    for queue in ("video", "default") * 3:  # the worker learns of the limit, and the wakes of the start pass
+        wait_status(db, enqueue(db, "a.healthy", {"file": "/"}, queue=queue), "done")
+    jobs = enqueue(db, "a.healthy", {"file": str(tmp_path / "end")}, count=6, queue="video")
+    wait_started(db, jobs, 2)
+
+    for _ in range(3):
+        wait_status(db, enqueue(db, "a.healthy", {"file": "/"}), "done")
+
+    (tmp_path / "end").touch()
+    wait_status(db, jobs, "done")
 
 
 def test_a_job_for_the_main_thread_blocks_its_worker_from_an_extra_worker_too(db, service, tmp_path):
