@@ -11,6 +11,7 @@ from supervisor import handler
 from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.queries import worker as worker_sql
 from supervisor.model.claims import ClaimedJob, Lane, Mark
+from supervisor.queues import set_queue
 from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.inside import worker
@@ -68,6 +69,13 @@ async def test_what_may_not_run_now_is_left(db: Database) -> None:
     assert await claim(db, session, locked) is None, "the settings of queues are for work() alone"
     [elsewhere] = enqueue(db.connect(), queue="other")
     assert await claim(db, session, elsewhere) is not None, "other queues pay nothing for them"
+
+
+@pytest.mark.parametrize("limit", [{"max_running": 1}, {"max_per_worker": 1}, {"rate_limit": 1}])
+async def test_a_job_of_a_limited_queue_is_left(db: Database, limit: dict[str, Any]) -> None:
+    set_queue(db.connect(), "default", **limit)
+    [job] = enqueue(db.connect())
+    assert await claim(db, Holder(db).session, job) is None
 
 
 async def test_a_closed_session_claims_nothing(db: Database) -> None:

@@ -50,6 +50,11 @@ def test_a_death_charges_the_one_job_that_ran() -> None:
     assert "SIGKILL" in (settled[0].outcome.error or "")
 
 
+def test_a_job_whose_result_died_with_its_worker_runs_again() -> None:
+    returned = entry(1, Phase.RETURNED, event="done", reason="result"), entry(2, Phase.RETURNED, event="done")
+    assert events(after(BY_ITSELF, *returned)) == {1: "released", 2: "done"}
+
+
 def test_several_running_jobs_are_suspects_and_nobody_is_charged() -> None:
     settled = after(BY_ITSELF, entry(1, Phase.STARTED), entry(2, Phase.STARTED), entry(3, Phase.CLAIMED))
     assert events(settled) == {1: "suspect", 2: "suspect", 3: "released"}
