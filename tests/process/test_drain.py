@@ -170,6 +170,14 @@ def test_at_the_deadline_a_worker_that_does_not_even_hear_is_killed(kind: str, d
     assert len(one.events("worker.killed")) == 1
 
 
+def test_a_shutdown_requeues_even_a_job_that_is_better_lost_than_repeated(db: Database, service: Start) -> None:
+    enqueue(db, "t.sleep", {"seconds": 600}, max_attempts=1, max_crashes=0)
+    one = service(processes=1, drain_timeout_s=0.2)
+    db.wait_for("select count(*)::int from effects where note = 'start'", 1)
+    one.stop(deadline_s=CUT_S)
+    assert db.rows("select lease, attempts, crashes from supervisor.job") == [(None, 0, 0)]
+
+
 def test_a_handler_that_stops_when_cancelled_is_queued_again_uncharged(db: Database, service: Start) -> None:
     """The ordinary case: an async handler is cancelled at the deadline and its job keeps its place."""
     [job_id] = enqueue(db, "f.slow", {"seconds": 60})

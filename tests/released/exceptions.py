@@ -62,6 +62,12 @@ NOT_RUN = {
     "45 pictures/": ("it tests the pictures of the release's manual", "pictures"),
     "45 chaos/": ("it tests the release's chaos run", "tests.chaos"),
     "45 mixer/": ("it tests the release's mixer", "tests.mixer"),
+    "5 process/test_head_start.py::test_the_imports_before": ("it counts the release's modules", "<= budget"),
+    "45 observe/test_numbers.py::test_each_outcome": ("pacing may release jobs, which the tally counts", "sum(n)"),
+    "45 process/test_drain.py::test_workers_of_a_killed_parent_finish_or": (
+        "pacing may start its waiting jobs before those of a higher priority",
+        "len(waiting), 3)",
+    ),
     "5 costs/": ("it tests the release's cost budgets", "budgets"),
     "4 durable/test_programs.py::test_programs_find_the_faults": ("it runs the code of 0.2.0", "--previous"),
     "5 durable/test_random_programs.py::test_programs_find_the_faults": ("it runs the code of 0.2.0", "--previous"),
