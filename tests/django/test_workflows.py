@@ -171,7 +171,7 @@ def test_the_orm_is_reported_only_outside_a_step(play):
         assert play(right).status == "done"
         with pytest.warns(WorkflowWarning, match="uses the database outside a step") as caught:
             assert play(wrong).status == "done"
-    assert [(one.filename, one.lineno) for one in caught] == [(__file__, wrong.__code__.co_firstlineno + 1)]
+    assert [(one.filename, one.lineno) for one in caught] == [(__file__, wrong.__code__.co_firstlineno)]
 
 
 def test_the_clock_gets_a_warning(play):

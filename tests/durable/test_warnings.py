@@ -1,4 +1,4 @@
-"""Effects outside steps and replays that end early get a warning with their line, and right workflows get none."""
+"""Effects outside steps and replays that end early get a warning, and right workflows get none."""
 
 import inspect
 
@@ -33,9 +33,9 @@ def places(caught: pytest.WarningsRecorder) -> set[tuple[str, int]]:
 def test_a_query_outside_a_step_is_reported_and_still_runs(stage, engine, in_branch):
     def ask() -> int:
         with engine.connect() as conn:
-            return conn.scalar(text("select 7"))  # here
+            return conn.scalar(text("select 7"))
 
-    def flow(job: SyncJob) -> int:
+    def flow(job: SyncJob) -> int:  # here
         job.step("right", ask)
         return job.spawn("ask", ask_in_branch, job).result() if in_branch else ask()
 
@@ -43,9 +43,9 @@ def test_a_query_outside_a_step_is_reported_and_still_runs(stage, engine, in_bra
         job.step("right too", ask)
         return ask()
 
-    with pytest.warns(WorkflowWarning, match="uses the database outside a step.*job.step") as caught:
+    with pytest.warns(WorkflowWarning, match="uses the database outside a step.*'select 7'.*job.step") as caught:
         assert stage.play(flow, declare=workflow).result == 7
-    assert places(caught) == {marked_line(ask)}
+    assert places(caught) == {marked_line(flow)}
 
 
 def test_an_async_query_outside_a_step_is_reported(stage, shop):
@@ -124,8 +124,8 @@ def test_a_call_of_the_queue_is_reported_only_outside_a_step(stage, shop, call):
         job.step("tell", call, conn, "warnings.other")
         job.sleep("replay", 60)
 
-    def wrong(job: SyncJob) -> None:
-        call(conn, "warnings.other")  # here
+    def wrong(job: SyncJob) -> None:  # here
+        call(conn, "warnings.other")
 
     stage.play(right, declare=workflow).done()
     assert conn.execute("select count(*) from supervisor.jobs").fetchone() == (int(call is enqueue),)

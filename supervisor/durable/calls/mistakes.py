@@ -3,17 +3,16 @@
     a statement of an ORM, `enqueue`, `signal` --outside a step--> Mistake --> the worker's log; a warning in tests
     the workflow ends before its recorded steps ---------------------^
 
-Always true: such a program may work, so a mistake never changes what the run does. A worker logs each line of code
-once. The exception is a test whose transaction a thread would bypass, which is stopped before it writes.
+Always true: such a program may work, so a mistake never changes what the run does. A worker logs each sort of
+mistake once for a kind. The exception is a test whose transaction a thread would bypass, which is stopped before it
+writes.
 
 Elsewhere: the hooks of the ORMs (worker/orm_statements.py); mistakes that the source shows (inline/mistakes.py).
 """
 
 from __future__ import annotations
 
-import asyncio
 import inspect
-import traceback
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -22,7 +21,6 @@ from supervisor.durable.queries.steps import StepNote
 from supervisor.errors import SupervisorError
 from supervisor.model.steps import SKIPPED_PREFIX, inside_step
 from supervisor.runtime.log import get_logger
-from supervisor.runtime.tracebacks import is_application_file
 
 if TYPE_CHECKING:
     from supervisor.durable.branches.tree import Tree
@@ -38,11 +36,11 @@ _OTHER_THREAD: Final = (
 )
 
 log = get_logger("worker")
-_logged: Final[set[tuple[str, str, int]]] = set()
+_logged: Final[set[tuple[str, str]]] = set()
 
 
 class Mistake(NamedTuple):
-    """What is wrong at a line of the application, with the remedy."""
+    """What is wrong in the workflow that is defined at this line, with the remedy."""
 
     file: str
     line: int
@@ -61,7 +59,7 @@ class Mistakes:
 
     def __init__(self, run: HostedRun, tree: Tree, host: Host) -> None:
         self._run, self._tree, self._host = run, tree, host
-        self.found: dict[tuple[str, int], Mistake] = {}
+        self.found: dict[str, Mistake] = {}
 
     def uses_queue(self) -> None:
         """Report a call such as `enqueue` or `signal`, if it is outside a step."""
@@ -80,15 +78,13 @@ class Mistakes:
     def _outside(self, what: str, statement: str = "") -> None:
         if inside_step.get() is not None or self._tree.over:
             return
-        if (place := self._calling_line()) is None and statement:
-            what += f" (the statement begins with {str(statement)[:_QUOTED]!r})"
-        file, line = place or self._definition()
-        kind = self._run.job.kind
+        kind, (file, line) = self._run.job.kind, self._definition()
+        told = f"{what} (the statement begins with {str(statement)[:_QUOTED]!r})" if statement else what
         if self._host.steps.in_test:
-            self.found.setdefault((file, line), Mistake(file, line, f"workflow {kind!r} {what}. {_IN_A_STEP}"))
-        elif (kind, file, line) not in _logged:
-            _logged.add((kind, file, line))
-            log.warning("workflow.outside_step", at=f"{file}:{line}", reason=f"it {what}", remedy=_IN_A_STEP)
+            self.found.setdefault(told, Mistake(file, line, f"workflow {kind!r} {told}. {_IN_A_STEP}"))
+        elif (kind, what) not in _logged:
+            _logged.add((kind, what))
+            log.warning("workflow.outside_step", at=f"{file}:{line}", reason=f"it {told}", remedy=_IN_A_STEP)
 
     async def skipped(self, steps: list[StoredStep]) -> None:
         """Report that the workflow has ended before the recorded *steps*, and mark the first for the job's page."""
@@ -97,7 +93,7 @@ class Mistakes:
         reason = f"the replay ended before it reached the recorded step {label_of(first)!r}{more}"
         remedy = "If the workflow decides by something that can change, such as a row's status, read that in a step"
         if self._host.steps.in_test:
-            self.found[file, line] = Mistake(file, line, f"workflow {job.kind!r}: {reason}. {remedy}")
+            self.found[reason] = Mistake(file, line, f"workflow {job.kind!r}: {reason}. {remedy}")
         else:
             log.warning("workflow.ended_early", at=f"{file}:{line}", reason=reason, remedy=remedy)
         marked = first._replace(state="woken") if first.state == "waiting" else first
@@ -108,20 +104,3 @@ class Mistakes:
         assert self._run.handler is not None
         code = getattr(inspect.unwrap(self._run.handler.written), "__code__", None)
         return (self._run.job.kind, 0) if code is None else (code.co_filename, code.co_firstlineno)
-
-    def _calling_line(self) -> tuple[str, int] | None:
-        """The application's line that led to this call, if the stack trace shows it.
-
-        An async ORM sends its statements in another thread or greenlet, whose stack does not show the workflow.
-        """
-        if self._tree.loop is not None and not _runs_on(self._tree.loop):
-            return None
-        calls = reversed(traceback.extract_stack())
-        return next(((call.filename, call.lineno or 0) for call in calls if is_application_file(call.filename)), None)
-
-
-def _runs_on(loop: asyncio.AbstractEventLoop) -> bool:
-    try:
-        return asyncio.get_running_loop() is loop
-    except RuntimeError:
-        return False
