@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 from unittest.mock import patch
 
 from bench.tools.ground import Ground, in_turns, opened, server_options
+from bench.tools.isolated_jobs import starts
 from bench.tools.redis_server import redis_server
 from bench.tools.report import Report, Say, Shown, Table
 from bench.tools.service import ROOT, BenchService
@@ -42,7 +43,6 @@ _BACKLOGS: Final = {
 }
 _NOTE_EVERY: Final = 50
 _PICKUPS: Final = 50
-_DEADLINE_S: Final = 600.0
 
 
 def arguments(parser: argparse.ArgumentParser) -> None:
@@ -96,24 +96,14 @@ def _measure(ground: Ground, name: str, options: argparse.Namespace) -> dict[str
             count = options.processes
             with _prefork(count) if name == "Redis" else BenchService(url, celery=_APP, handlers="", processes=count):
                 for backlog in _BACKLOGS:
-                    starts = _starts(Path(notes, backlog), noted + 1)
-                    found[f"tasks a second, {backlog}"] = noted * _NOTE_EVERY / (max(starts) - min(starts))
+                    times = starts(Path(notes, backlog), noted + 1)
+                    found[f"tasks a second, {backlog}"] = noted * _NOTE_EVERY / (max(times) - min(times))
                 waits = []
                 for number in range(_PICKUPS):
                     began = time.monotonic()
                     app.tasks["empty"].apply_async(["pickup"], ignore_result=True)
-                    waits.append(_starts(Path(notes, "pickup"), number + 1)[-1] - began)
+                    waits.append(starts(Path(notes, "pickup"), number + 1)[-1] - began)
     return {**found, "pickup, ms": 1000 * statistics.median(waits)}
-
-
-def _starts(notes: Path, count: int) -> list[float]:
-    """Wait until *count* tasks have noted their starts."""
-    deadline = time.monotonic() + _DEADLINE_S
-    while time.monotonic() < deadline:
-        time.sleep(0.05)
-        if notes.exists() and len(found := notes.read_text().split()) >= count:
-            return [float(one) for one in found]
-    raise RuntimeError(f"fewer than {count} tasks have noted {notes.name!r} within {_DEADLINE_S:g} s")
 
 
 @contextmanager
