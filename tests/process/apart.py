@@ -7,6 +7,8 @@ from tests.support.service import Service
 
 HANDLERS = "tests.process.apart_handlers"
 DEADLINE_S = 60.0
+ROOM_FOR_TWO = {"pool_size": 4}
+"""Leaves connections for two extra workers with one purpose, even if the parent uses all of its own."""
 
 
 def wait_started(db: Database, jobs: list[int], count: int | None = None) -> None:

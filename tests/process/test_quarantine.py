@@ -6,7 +6,7 @@ from bench.tools.ports import free_port
 from supervisor import cancel_jobs
 from supervisor.queues import set_queue
 from supervisor.runtime import exit_codes
-from tests.process.apart import DEADLINE_S, most_at_once, pids, start, wait_started, wait_status
+from tests.process.apart import DEADLINE_S, ROOM_FOR_TWO, most_at_once, pids, start, wait_started, wait_status
 from tests.support.jobs import enqueue, job
 from tests.support.waiting import wait_until
 
@@ -47,7 +47,7 @@ def test_a_kind_whose_jobs_never_run_again_after_a_crash_is_quarantined_but_not_
 
 
 def test_quarantined_jobs_share_processes_and_use_the_slots_of_the_regular_worker(db, service, tmp_path):
-    one = start(service, concurrency=5)
+    one = start(service, concurrency=5, **ROOM_FOR_TWO)
     quarantine(db, one)
     waits = {"how": "wait", "file": str(tmp_path / "end")}
     apart = enqueue(db, "a.fragile", waits, count=4)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from supervisor.runtime import exit_codes
-from tests.process.apart import DEADLINE_S, most_at_once, pids, wait_started, wait_status
+from tests.process.apart import DEADLINE_S, ROOM_FOR_TWO, most_at_once, pids, wait_started, wait_status
 from tests.support.database import Database
 from tests.support.jobs import enqueue, job, wait_done
 from tests.support.service import Service
@@ -64,7 +64,7 @@ def test_a_suspect_does_not_wait_for_a_long_job_to_end(db, service, tmp_path: Pa
 def test_long_suspects_run_side_by_side_and_leave_a_slot_free(db, service, tmp_path: Path):
     end = tmp_path / "end"
     long = enqueue(db, "t.wait", {"file": str(end)}, count=3)
-    one = service(processes=1, concurrency=3)
+    one = service(processes=1, concurrency=3, **ROOM_FOR_TWO)
     wait_started(db, long)
     db.execute("truncate effects")
 
