@@ -30,7 +30,9 @@ def series(page: str) -> set[str]:
 def test_names_keys_errors_and_restarts_make_no_series(
     db: Database, service: Start, report: Callable[[str], None]
 ) -> None:
-    one = service(handlers=MODULES, processes=2, concurrency=10, retry_base_s=0.01, restart_budget=1000)
+    one = service(
+        handlers=MODULES, processes=2, concurrency=10, retry_base_s=0.01, restart_budget=1000, watch_every_s=0.5
+    )
     conn = db.connect()
 
     def restarts() -> float:
@@ -50,6 +52,8 @@ def test_names_keys_errors_and_restarts_make_no_series(
             )
     wait_slowly(lambda: one.metric("supervisor_queue_jobs", status="dead") >= 1, 20, "depths are shown")
     wait_slowly(lambda: one.metric("supervisor_table_bytes") > 0, 20, "tables are shown")
+    # The first reading of the tables may be older than the workers' list of kinds, and than the first failure.
+    wait_slowly(lambda: one.metric("supervisor_failed_jobs", status="dead") > 0, 60, "failures are shown")
     before = one.get("/metrics")[1]
 
     for start in range(0, JOBS, 1000):
