@@ -117,7 +117,7 @@ class CallEnds:
     def note_end(self, run: Run, outcome: Outcome) -> None:
         """Write the outcome of *run* to the scoreboard. A MemoryError is only logged."""
         try:
-            self._board.return_(run.entry, outcome.event, outcome.error, outcome.delay, outcome.reason)
+            self._board.return_(run.entry, outcome.event, outcome.error, outcome.delay, outcome.sent_reason)
         except MemoryError as error:
             metrics().errors.labels("board").inc()
             self._repeats.tell(

@@ -247,7 +247,9 @@ class ClaimLoop:
 
     def _collect_for(self) -> float:
         """Seconds left to batch outcomes before sending them. Zero if anything else has to be sent."""
-        if self.executor is None or not self.executor.waiting or self._limited or not self._claiming:
+        if self._named is not None or self._limited or not self._claiming:
+            return 0.0
+        if self.executor is None or not self.executor.waiting:
             return 0.0
         rest = self._sent_at + self._results.batch_s - time.monotonic()
         return 0.0 if rest <= 0 or self._wants_jobs() or self._urgent() else rest
@@ -308,7 +310,9 @@ class ClaimLoop:
     def _wants_jobs(self) -> bool:
         if self._named is not None:
             return True
-        return self._should_claim and (self._limit() > 0 or self._may_claim_past())
+        if not self._should_claim:
+            return False
+        return self._limit() > 0 or ((detour := self._detour()) is not None and self._skipping.is_due(detour[0]))
 
     def _urgent(self) -> bool:
         # A claim whose reply was lost may have leased jobs to this worker. Only changing the session frees them.
@@ -321,17 +325,13 @@ class ClaimLoop:
         )
 
     def _limit(self) -> int:
-        if not self._claiming or self.executor is None or self._results.waiting >= self._max_unacked:
-            return 0
-        return self.executor.room()
+        room = self.executor.room() if self._claiming and self.executor is not None else 0
+        return room if room and self._results.waiting < self._max_unacked else 0
 
     def _detour(self) -> tuple[Avoided, int] | None:
         if not self._claiming or self.executor is None or (detour := self.executor.detour()) is None:
             return None
         return detour if self._results.waiting < self._max_unacked else None
-
-    def _may_claim_past(self) -> bool:
-        return (detour := self._detour()) is not None and self._skipping.is_due(detour[0])
 
     async def _round(self) -> None:
         self._results.count_committed()
@@ -343,7 +343,7 @@ class ClaimLoop:
             await self._recovery.move()
         while self.taken is not None and self.taken.asked:
             await self._take_over(self.taken, self.taken.asked.popleft())
-        if self._results.has_any:
+        if self._results.has_special:
             await self._store_apart()
         if self._floods.is_due and self._claiming:
             await self._floods.put_back()
@@ -437,7 +437,7 @@ class ClaimLoop:
         if self._limited and self.executor is not None:
             held = self.executor.held_by_queue()
             running = [held[lane.queue] for lane in lanes]
-        backlog = self._marks.backlog(lanes) if detour is None else None
+        backlog = self._marks.backlog(lanes) if lanes and detour is None else None
         sent = time.monotonic()
         try:
             answer = await self._link.call(

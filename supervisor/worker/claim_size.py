@@ -76,7 +76,7 @@ class Capacity:
         if waiting and (waiting > self._low(prefetch) or 2 * waiting > self._fitting):
             return 0
         room = self.slots + prefetch - used - waiting
-        return min(room, self._fitting) if room > 0 else 0
+        return 0 if room <= 0 else room if room < self._fitting else self._fitting
 
     def refill_at(self) -> int:
         """The backlog size above which `room` is 0, at the current run times."""

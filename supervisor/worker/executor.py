@@ -257,7 +257,8 @@ class Executor(Holdings):
 
     def _release_surplus(self) -> None:
         """Release jobs that could not make progress here soon, because other workers may be idle."""
-        if surplus := dict.fromkeys(self.pacer.surplus(self._backlog, self._capacity.slots, self.slots_used)):
+        if found := self.pacer.surplus(self._backlog, self._capacity.slots, self.slots_used):
+            surplus = dict.fromkeys(found)
             self._backlog = deque(run for run in self._backlog if run not in surplus)
             for run in surplus:
                 self._end(run, Outcome(JobEvent.RELEASED, reason="paced"))

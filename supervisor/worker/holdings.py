@@ -66,12 +66,13 @@ class Holdings:
 
     def detour(self) -> tuple[Avoided, int] | None:
         """What a claim has to skip and how many jobs it may ask for, if there is no `room` only because of pacing."""
-        if (avoided := self.pacer.avoided()) is None or not self.free_slots() or not (room := self._room_for_any()):
+        avoided = self.pacer.avoided() if self.pacer.placed else None
+        if avoided is None or not self.free_slots() or not (room := self._room_for_any()):
             return None
         return avoided, self.pacer.room_for_others(room, self._capacity.slots)
 
     def _room_for_any(self) -> int:
-        if self._is_paused():
+        if self._alone or self._stopped or self._resumes is not None:  # `_is_paused`, inlined for speed
             return 0
         running = len(self.running)
         on_board = self._on_board() if self._lent else running

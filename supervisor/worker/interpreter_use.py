@@ -74,7 +74,7 @@ class InterpreterMeter:
         """
         elapsed_s = now - self.measured_at
         total_s, loop_s = time.process_time() - self._process_s, time.thread_time() - self._loop_s
-        self._is_parallel = total_s - loop_s > _PROBE_ABOVE * elapsed_s and _others_run_in_parallel()
+        self._is_parallel = bool(runs) and total_s - loop_s > _PROBE_ABOVE * elapsed_s and _others_run_in_parallel()
         self.share = (loop_s if self._is_parallel else total_s) / elapsed_s
         used = {run: self.read_thread(run) for run in runs if run.thread}
         rest_s = loop_s if self._is_parallel else total_s - self._of_threads_s

@@ -222,7 +222,8 @@ class Invoker:
             forks.leave(None)
         run.ended = time.monotonic()
         run.outcome = outcome
-        self._board.return_(run.entry, outcome.event, outcome.error, outcome.delay, outcome.sent_reason)
+        reason = outcome.sent_reason if outcome.diverged else outcome.reason  # the test saves a call
+        self._board.return_(run.entry, outcome.event, outcome.error, outcome.delay, reason)
 
 
 async def _lost_program(run: Run, error: BaseException, thread: HandlerThread | None) -> bool:

@@ -12,7 +12,7 @@ Elsewhere: measuring (interpreter_use.py); starting and releasing (executor.py);
 import asyncio
 import contextvars
 import time
-from collections import Counter, defaultdict, deque
+from collections import defaultdict, deque
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final
 
@@ -117,7 +117,7 @@ class Pacer:
 
     def avoided(self) -> Avoided | None:
         """What claims must skip, if ordinary claims are not possible for a while."""
-        return self._pace.avoided(time.monotonic()) if self.placed else None
+        return self._pace.avoided(time.monotonic())
 
     def room_for_others(self, room: int, slots: int) -> int:
         """Like `room`, for a claim that skips what is `avoided`."""
@@ -146,7 +146,7 @@ class Pacer:
         if self._prefetches and slots_used >= slots:
             return []
         pace, now = self._pace, time.monotonic()
-        ahead: Counter[Window] = Counter()
+        ahead: defaultdict[Window, int] = defaultdict(int)
         found = []
         for run in backlog:
             if run.job.kind in self.unpaced or not self._applies(run):
@@ -183,6 +183,8 @@ class Pacer:
     def watch(self) -> None:
         """Make sure that the running jobs are observed soon, because something is waiting for them."""
         now = time.monotonic()
+        if self._timer is not None and not self.placed and self._timer_at <= now + _BACKLOG_PERIOD_S:
+            return
         period_s = _BACKLOG_PERIOD_S if self._waiting() else _LONGEST_PERIOD_S
         for window in self._pace.full_windows() if self.placed else ():
             # Each observation interrupts a computing job, so they become rarer while nothing changes.

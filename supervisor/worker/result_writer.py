@@ -111,6 +111,11 @@ class ResultWriter:
         return bool(self._done or self._committed or self._other or self._with_result or self._spent or self._doubtful)
 
     @property
+    def has_special(self) -> bool:
+        """Whether anything is pending that a claim cannot store on its way."""
+        return bool(self._other or self._with_result or self._spent or self._doubtful)
+
+    @property
     def has_doubtful(self) -> bool:
         """Whether the worker must ask the database if some results were stored."""
         return bool(self._doubtful)

@@ -7,12 +7,12 @@ give the reason in the commit. The budgets for calls are those of Python 3.11; l
 from bench.tools.counting import Cost
 
 ALONE = {
-    "empty": Cost(calls=447, statements=2, trips=2),
-    "def": Cost(calls=466, statements=2, trips=2),
-    "ordered": Cost(calls=605, statements=2, trips=2),
+    "empty": Cost(calls=437, statements=2, trips=2),
+    "def": Cost(calls=456, statements=2, trips=2),
+    "ordered": Cost(calls=585, statements=2, trips=2),
     "log": Cost(calls=599, statements=2, trips=2),
     "fails": Cost(calls=624, statements=2, trips=2),
-    "transaction": Cost(calls=730, statements=8, trips=4),
+    "transaction": Cost(calls=714, statements=8, trips=4),
     "step": Cost(calls=775, statements=3, trips=3),
     "five-steps": Cost(calls=1830, statements=7, trips=7),
     "five-strict": Cost(calls=1955, statements=8, trips=8),
