@@ -20,7 +20,7 @@ _GROUPS: Final = {
     "enqueue": {
         "Time": "--at --in --start-within --finish-within",
         "Attempts and timeouts": "--max-attempts --max-crashes --timeout --progress-timeout",
-        "Unique jobs": "--unique-key --on-conflict --unique-for --unique-state",
+        "Unique jobs": "--unique-key --on-conflict --max-delay --unique-for --unique-state",
         "Order": "--ordering-key --on-dead --after --after-failed --fair-key --fair-weight",
         "Concurrency and rate limits": "--concurrency-key --concurrency-limit --rate-key --rate-limit --rate-period "
         "--rate-cost",

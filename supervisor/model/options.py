@@ -205,6 +205,8 @@ _TABLE: Final = (
     Option("tags", OptionType("text[]", check_tags), "A label for finding the job later; repeatable.", flag="tag"),
     Option("finish_within", _length(MAX_DELAY_S), "The job is dead if it is not done this long after it is due."),
     Option("progress_timeout", _length(MAX_TIMEOUT_S), f"How long a run may go without progress{_OF_HANDLER}"),
+    Option("max_delay", _length(MAX_DELAY_S), "With --on-conflict replace: postpone the job by at most this in total.",
+           key="unique_key"),
 )  # fmt: skip
 
 OPTIONS: Final[Mapping[str, Option]] = {option.name: option for option in _TABLE}
@@ -303,6 +305,7 @@ class DeclaredOptions(TypedDict, total=False):
     fair_weight: int | None
     tags: Collection[str] | None
     finish_within: Seconds | None
+    max_delay: Seconds | None
 
 
 class ScheduledOptions(DeclaredOptions, total=False):
@@ -349,6 +352,11 @@ class JobOptions(ScheduledOptions, total=False):
         priority: From -100 to 100. Within a queue, jobs with lower numbers run first.
         run_at: The earliest time at which the job runs, as a timezone-aware `datetime`. A time in the past means now.
         in_: The delay before the job runs. Use either this or `run_at`.
+        max_delay: The longest total delay of a debounced job. However often `on_conflict="replace"` postpones the job,
+            it is due at most this long after the first of these calls. From then on, a replacement with the same kind,
+            queue, priority and keys, and without `after`, keeps the job's position and deadlines. The period restarts
+            once a worker has claimed the job. Pass it in every call, or declare it on the handler. It requires a
+            `unique_key`, also shortens a longer `in_` or `run_at`, and is stored in the `supervisor-due-by` header.
         max_attempts: The number of failed attempts after which the job is dead. At least 1.
         max_crashes: The number of worker crashes after which the job is dead. With 0, the job is never run again after
             a crash that it may have caused.
@@ -440,3 +448,4 @@ class JobFields:
     tags: Collection[str] | None = None
     finish_within: Seconds | None = None
     progress_timeout: Seconds | None = None
+    max_delay: Seconds | None = None

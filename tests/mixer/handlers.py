@@ -37,7 +37,7 @@ DECLARED: Final[dict[str, dict[str, Any]]] = {
     },
     "mix.unique": {"unique_key": "u:{account}:{tenant}", "queue": "narrow", "timeout": 20, "rehearse": True,
                    "steps": False},
-    "mix.once": {"unique_key": "once:{account}", "unique_for": 2, "start_within": 3,
+    "mix.once": {"unique_key": "once:{account}", "unique_for": 2, "start_within": 3, "max_delay": 3600,
                  "unique_states": ("queued", "running", "done", "dead", "cancelled")},
     "mix.needy": {"needs": "api:{tenant}", "backoff": Backoff(0.05, 0.2), "retry_on": {KeyError: None}},
     "mix.batch": {"batch": 5, "batch_by": (), "tags": ("mixed", "batch"), "when_dead": follow_up},

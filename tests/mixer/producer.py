@@ -43,6 +43,7 @@ GROUPS: Final[list[Callable[[random.Random, list[int]], Options]]] = [
         {"unique_key": "u:{account}:{tenant}", "on_conflict": "replace"},
         {"unique_key": "queued:{account}", "unique_states": ["queued"]},
         {"unique_key": "held:{account}", "unique_for": 1},
+        {"unique_key": "debounced:{account}", "max_delay": 3600},
     ]),
     lambda rng, _: {"ordering_key": "o:{account}", "on_dead": rng.choice(["next", "hold"])},
     lambda rng, _: rng.choice([

@@ -68,6 +68,9 @@ PRUNED: Final = (
 NEED_HEADER: Final = "supervisor-need:"
 """Prefixes a dependency's name to form a header: when the job was admitted although the dependency was unavailable."""
 
+DUE_BY_HEADER: Final = "supervisor-due-by"
+"""A job's `max_delay`, as a pair: its latest due time in epoch seconds, and its number of claims when that was set."""
+
 WANTED_HEADER: Final = "supervisor-result-wanted"
 """Marks an existing job that a workflow has gathered through its unique key."""
 
@@ -187,6 +190,7 @@ PLACEHOLDERS: Final = {
     "pinned_scans": "set plan_cache_mode = force_generic_plan set enable_seqscan = off set enable_bitmapscan = off "
     "set jit = off",
     "pinned_joins": "{pinned_scans} set enable_hashjoin = off set enable_mergejoin = off",
+    "due_by_header": f"'{DUE_BY_HEADER}'",
     "need_header": f"'{NEED_HEADER}'",
     "parent_header": f"'{PARENT_HEADER}'",
     "round_header": f"'{ROUND_HEADER}'",

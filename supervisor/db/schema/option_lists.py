@@ -21,7 +21,7 @@ _GROUPS: Final = {
     "plain": PLAIN,
     "more": MORE,
     "rest": ("unique_key", "on_conflict", *MORE),
-    "apart": ("unique_key", "on_conflict", *(name for name in MORE if name != "progress_timeout")),
+    "apart": ("unique_key", "on_conflict", *(name for name in MORE if name not in ("progress_timeout", "max_delay"))),
     "optional": tuple(name for name in MORE if OPTIONS[name].default == "null"),
     "keys": KEYS,
     "declared": ("unique_key", *DECLARED),

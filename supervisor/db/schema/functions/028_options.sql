@@ -108,6 +108,8 @@ language sql stable as $fn$
         when p_start_within_s <= 0 or p_start_within_s > {max_delay_s} then 'start_within must be above 0 and at most 3660 days'
         when p_finish_within_s <= 0 or p_finish_within_s > {max_delay_s} then 'finish_within must be above 0 and at most 3660 days'
         when p_progress_timeout_s <= 0 or p_progress_timeout_s > {max_timeout_s} then 'progress_timeout must be above 0 and at most 366 days'
+        when p_max_delay_s is not null and p_unique_key is null then 'max_delay is given, and unique_key is not'
+        when p_max_delay_s <= 0 or p_max_delay_s > {max_delay_s} then 'max_delay must be above 0 and at most 3660 days'
         when p_tags is null then null
         when array_ndims(p_tags) > 1 or array_position(p_tags, null) is not null then 'tags must be a list of texts, without null'
         when strpos(array_to_string(p_tags, ''), ',') > 0

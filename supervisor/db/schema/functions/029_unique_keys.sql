@@ -46,6 +46,7 @@ $fn$;
 -- then reads the job that holds the key. If that job finishes in between, the loop starts over.
 -- Params   p_id, p: as in add_job. p_gated: whether the job has gates. If so, p_gate has its keys, without id and gate.
 -- Returns  one row: the id of the new job or of the key's holder, and whether a job was created or replaced.
+--          A job that keeps its position because of its max_delay does not count as replaced.
 create or replace function {schema}.add_keyed(p_id bigint, p record, p_gated boolean, p_gate {schema}.gated)
 returns table (id bigint, created boolean, replaced boolean)
 language plpgsql {pinned_scans} as $fn$
@@ -60,6 +61,7 @@ declare
     v_key       text;  -- the key in the row of the other job
     v_ungate    boolean;
     v_problem   text;
+    v_old       record;
 begin
     created := false;
     replaced := false;
@@ -151,6 +153,39 @@ begin
                     v_held := true;
                 end;
             end if;
+            if v_held then
+                perform {schema}.reserve_unique_key(p.unique_key, v_other, p.created_at, p.unique_for, p.unique_states);
+            else
+                delete from {schema}.unique_hold h where h.unique_key = p.unique_key and h.job_id = v_other;
+            end if;
+            if p.headers ? {due_by_header} then
+                -- max_delay: the earlier limit stays, unless the job has been claimed since that limit was set.
+                select to_timestamp(least(p.headers -> {due_by_header} -> 0,
+                                          case when j.headers -> {due_by_header} -> 1 = to_jsonb(j.claims)
+                                               then j.headers -> {due_by_header} -> 0 end)::float8) as due_by,
+                       j.claims, (j.queue, j.priority) = (p.queue, p.priority) as same_lane,
+                       j.headers -> {due_by_header} -> 1 = to_jsonb(j.claims) and j.kind = p.kind
+                       and {seam.waits_alike(j, p, p_gate)} as alike
+                  into v_old from {schema}.job j where j.id = v_other;
+                p.headers := p.headers || {core.due_by_header(v_old.due_by, v_old.claims)};
+                if v_old.due_by <= p.created_at and v_old.same_lane and v_old.alike then
+                    -- The job keeps its position. Otherwise steady calls would keep it behind a backlog forever.
+                    update {schema}.job j
+                       set payload = p.payload, max_attempts = p.max_attempts, max_crashes = p.max_crashes, timeout = p.timeout,
+                           headers = p.headers, ({kept_names}) = row({p.kept_stored}),
+                           unique_key = case when v_row_holds then p.unique_key end
+                     where j.id = v_other;
+                    return next;
+                    return;
+                elsif p_gated then
+                    p_gate.due_at := least(p_gate.due_at, v_old.due_by);
+                else
+                    v_run_at := least(v_run_at, greatest(v_old.due_by, p.created_at));
+                    if not (v_old.same_lane and v_old.alike) then  -- the caller announces only the time that it asked for
+                        perform {schema}.wake(p.queue, array[p.priority::smallint], v_run_at);
+                    end if;
+                end if;
+            end if;
             {seam.before_replace(v_other, v_ungate)}
             -- The row becomes a new job with the same id, so attempts and crashes are reset. created_at changes too: it
             -- is part of idempotency keys, and a run may have used one without recording a step.
@@ -162,11 +197,6 @@ begin
                    created_at = case when j.claims > 0 then p.created_at else j.created_at end,
                    unique_key = case when v_row_holds then p.unique_key end
              where j.id = v_other;
-            if v_held then
-                perform {schema}.reserve_unique_key(p.unique_key, v_other, p.created_at, p.unique_for, p.unique_states);
-            else
-                delete from {schema}.unique_hold h where h.unique_key = p.unique_key and h.job_id = v_other;
-            end if;
             {seam.inserted(v_other, p, p_gated, p_gate)}
             {seam.replaced(v_other, p.unique_key, v_ungate)}
             id := v_other;

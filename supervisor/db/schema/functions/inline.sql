@@ -1,6 +1,6 @@
 -- Blocks that any function may use (db/schema/inline_blocks.py).
 --
--- They add timers (046_timers.sql), and are the only inserts into gate_note. Each is an `insert ... select`
+-- Most add timers (046_timers.sql), and are the only inserts into gate_note. Each is an `insert ... select`
 -- without its end, so a `from` clause may follow to add many timers. type: one of GATES or OTHER_NOTES (constants.py).
 
 
@@ -18,3 +18,7 @@ insert into {schema}.gate_note (at, gate, key) select $at, $type, $key
 
 -- add_retry_timer(type, key): add a timer to try again shortly, usually because a row or a key was locked.
 {core.add_timer_at(clock_timestamp() + interval '100 ms', $type, $key)}
+
+
+-- due_by_header(at, claims): the header of a job with a max_delay (DUE_BY_HEADER in constants.py), as a JSON object.
+jsonb_build_object({due_by_header}, jsonb_build_array(extract(epoch from $at), $claims))

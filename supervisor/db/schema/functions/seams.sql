@@ -65,6 +65,15 @@ end if;
 case when cardinality($after) > 0 then {schema}.circle_problem($id, $after) end
 
 
+-- waits_alike(job, new, gate): whether a queued job has the same keys as its replacement, and neither has prerequisites.
+$job.fair_key is not distinct from $new.fair_key and coalesce($new.after, '{}') = '{}' and (
+    select (g.ordering_key, g.ordering_hold, g.concurrency_key, g.concurrency_limit, g.rate_key, g.rate_limit, g.rate_period, g.rate_cost)
+           is not distinct from ($gate.ordering_key, $gate.ordering_hold, $gate.concurrency_key, $gate.concurrency_limit,
+                                 $gate.rate_key, $gate.rate_limit, $gate.rate_period, $gate.rate_cost)
+           and g.gate is distinct from {parents_gate}
+      from (select) as one left join {schema}.gated g on g.job_id = $job.id)
+
+
 -- before_replace(id, was_gated): a locked, queued job is about to be overwritten, so its old state is discarded.
 if $was_gated then
     perform {schema}.cancel_gathered($id);
