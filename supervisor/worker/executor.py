@@ -63,7 +63,7 @@ from supervisor.worker.holdings import Holdings
 from supervisor.worker.hooks import HandlerThread, in_thread
 from supervisor.worker.interpreter_use import this_thread
 from supervisor.worker.invoke import Invoker
-from supervisor.worker.late_starts import LATE_S, TURNED_BACK, LateStarts
+from supervisor.worker.late_starts import LATE_ON_LOOP_S, LATE_S, TURNED_BACK, LateStarts
 from supervisor.worker.leftovers import context
 from supervisor.worker.leftovers.directory import Directory
 from supervisor.worker.pacer import Pacer
@@ -605,7 +605,7 @@ class Executor(Holdings):
 
     async def _run_async(self, run: Run, handler: Handler[...]) -> None:
         late = self._late
-        if late.in_stream and time.monotonic() - run.started > LATE_S and late.turn_back(run, on_loop=True):
+        if late.in_stream and time.monotonic() - run.started > LATE_ON_LOOP_S and late.turn_back(run, on_loop=True):
             pass
         elif run.together is None:
             await self._calls.call_async(run, handler)

@@ -21,9 +21,9 @@ from supervisor.worker.run import Run, RunKey
 
 LATE_S: Final = 0.004
 """A computing thread keeps the interpreter for 5 ms at a time."""
+LATE_ON_LOOP_S: Final = 0.03
 TURNED_BACK: Final = Outcome(JobEvent.RELEASED, reason="paced")
 _IN_THREAD_S: Final = 0.003
-_ON_LOOP_S: Final = 0.03
 _EPISODE_S: Final = 0.2
 _EVERY_S: Final = 1.0
 
@@ -49,11 +49,11 @@ class LateStarts:
         """The processor time of the event loop's thread when the executor last started jobs in a stream."""
 
     def turn_back(self, run: Run, *, on_loop: bool) -> bool:
-        """End *run*, which is at least LATE_S late, if another job is computing. Return whether it was ended."""
+        """End *run*, which is late, if another job is computing. Return whether it was ended."""
         now = time.monotonic()
         if run.together is not None or run.key in self._placed or _EPISODE_S < now - self._began_at < _EVERY_S:
             return False
-        if not (time.thread_time() - self.loop_s >= _ON_LOOP_S if on_loop else self._a_thread_computes(run)):
+        if not (time.thread_time() - self.loop_s >= LATE_ON_LOOP_S if on_loop else self._a_thread_computes(run)):
             return False
         if now - self._began_at >= _EVERY_S:
             self._began_at = now

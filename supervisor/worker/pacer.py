@@ -199,15 +199,18 @@ class Pacer:
 
     def _ring(self) -> None:
         self._timer = None
-        now, oldest = time.monotonic(), next(iter(self._running.values()), None)
-        if oldest is None:
-            return
-        if self.placed or now - oldest.started >= pacing.COMPUTING_S:  # otherwise it is a stream of short jobs
+        if self._has_jobs_to_observe(now := time.monotonic()):
             if now - self._meter.measured_at >= _SHORTEST_PERIOD_S:
                 self._observe(now)
             self._on_observed()
         if self._running and self._waiting():
             self.watch()
+
+    def _has_jobs_to_observe(self, now: float) -> bool:
+        """False in a stream of short jobs, none of which has run long enough to count as computing."""
+        for oldest in self._running.values():
+            return bool(self.placed) or now - oldest.started >= pacing.COMPUTING_S
+        return False
 
     def is_idle(self) -> bool:
         """Whether the running jobs are waiting for something other than a processor."""
@@ -266,7 +269,11 @@ class Pacer:
             self._bottlenecks.append(of_slots)
             return
         if now - self._meter.measured_at >= self._period_s():
-            self._observe(now)
+            if self._has_jobs_to_observe(now):
+                self._observe(now)
+            else:
+                self._meter.measure((), 0, now, now, self._suspicion)  # only the total
+                self._held = len(self._running) + self._waiting()
         crowded = self._pace.crowded()
         is_automatic = self._pools is not None and self._pools.is_automatic
         of_pool = Bottleneck.SERVER_CONNECTIONS if is_automatic else Bottleneck.CONNECTIONS
