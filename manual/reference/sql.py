@@ -33,6 +33,7 @@ FUNCTIONS: Final = {
         "add_schedule", "remove_schedule", "pause_schedule", "resume_schedule", "run_schedule", "set_schedule",
         "unset_schedule",
     ),
+    "Paused kinds": ("pause_kind", "resume_kind", "paused_kinds"),
     "Outages": ("needs", "close_need", "open_need"),
     "Keys and upgrades": ("key_usage", "beyond_previous", "beyond_0_3"),
 }  # fmt: skip

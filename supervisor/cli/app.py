@@ -14,6 +14,7 @@ from supervisor.cli import debezium as debezium_commands
 from supervisor.cli import keys as key_commands
 from supervisor.cli import needs as need_commands
 from supervisor.cli import outbox as outbox_commands
+from supervisor.cli import paused_kinds as kind_commands
 from supervisor.cli import root
 from supervisor.cli import schedules as schedule_commands
 from supervisor.cli.addresses import hide_addresses
@@ -93,6 +94,10 @@ _commands = (pause, resume, unset)
 for _command in _commands:
     queues.command()(_command)
 app.add_typer(queues)
+kinds = typer.Typer(name="kinds", no_args_is_help=True, help="Pause and resume all jobs of one kind.")
+for _command in (kind_commands.pause, kind_commands.resume, kind_commands.paused):
+    kinds.command()(_command)
+app.add_typer(kinds)
 needs = typer.Typer(
     name="needs",
     no_args_is_help=True,

@@ -37,6 +37,7 @@ _AFTER_WAIT = {
     "signal": ", but still waits for its signal",
     "message": ", but still waits for a message",
     "jobs": ", but still waits for its child jobs",
+    "resume": ", but its kind is still paused",
     "need": ", but still waits for an unavailable dependency",
 }
 

@@ -254,7 +254,9 @@ def _show(
     grid.add_row("crashes", crashes + (", suspect: runs alone next" if row["suspect"] else ""))
     if gate is not None and gate.words:
         grid.add_row("waits for", output.cell(gate.words + (f"; {gate.whom}" if gate.whom else "")))
-    if row["need"] is not None:
+    if row["waits_for"] == "resume":
+        grid.add_row("waits for", "its kind to be resumed: supervisor kinds paused")
+    elif row["need"] is not None:
         grid.add_row("waits for", output.cell(f"{row['need']}, an unavailable dependency: supervisor needs list"))
     for step in steps:
         if step.waits:

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 
     from supervisor.cli.each_database import EachDatabase
     from supervisor.db.queries.status import DeadJob, EndedCounts, ParentRow, QueueDepth
+    from supervisor.features.paused_kinds.queries import PausedKind
     from supervisor.settings import Settings
 
 _SUMMED: Final = ("due", "scheduled", "waiting", "running", "dead")
@@ -71,12 +72,14 @@ class DatabaseStatus(NamedTuple):
     parents: list[ParentRow]
     lacking: list[Any]
     latest: list[DeadJob]
+    paused: list[PausedKind]
 
 
 def _read(settings: Settings, dead: int, fresh: bool) -> DatabaseStatus:
     from supervisor.cli.common import connection
     from supervisor.db.queries import status as status_sql
     from supervisor.features.needs import queries as needs_sql
+    from supervisor.features.paused_kinds import queries as paused_sql
 
     with connection(settings) as conn:
         return DatabaseStatus(
@@ -86,11 +89,14 @@ def _read(settings: Settings, dead: int, fresh: bool) -> DatabaseStatus:
             status_sql.parents(conn, settings.schema_),
             [one for one in needs_sql.needs(conn, settings.schema_) if one.away],
             status_sql.recent_dead(conn, settings.schema_, limit=dead),
+            paused_sql.paused(conn, settings.schema_),
         )
 
 
 def _document(found: DatabaseStatus) -> dict[str, Any]:
     made = document(found.schema, found.queues, found.ended, found.parents, found.latest)
+    if found.paused:
+        made["paused_kinds"] = [one._asdict() for one in found.paused]
     return {**made, "needs": [one._asdict() for one in found.lacking]}
 
 
@@ -99,7 +105,7 @@ def _show(found: DatabaseStatus) -> None:
 
     out = output.console()
     _show_queues(out, found.queues, found.ended)
-    for one in found.lacking:
+    for one in (*found.paused, *found.lacking):
         out.print(output.clean(one.words), style="yellow", markup=False)
     _show_parents(out, found.parents)
     _show_dead(out, found.latest)

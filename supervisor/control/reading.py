@@ -117,7 +117,7 @@ class JobInfo:
         run_at: When the job is or was due.
         reason: Why the job is dead or cancelled.
         waits_for: What a queued job is waiting for: parents (prerequisite jobs), order, concurrency, rate, need (an
-            unavailable dependency), sleep, signal, message or jobs (child jobs).
+            unavailable dependency), resume (its kind is paused), sleep, signal, message or jobs (child jobs).
         errors: The job's errors, oldest first. At most ten are kept.
         result_until: When the job's result expires or expired.
     """

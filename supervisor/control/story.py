@@ -224,7 +224,7 @@ def _beginning(row: Mapping[str, Any], entries: list[Mapping[str, Any]]) -> Iter
         return  # due at once, or ended before it was due
     again = " again" if row["claims"] > (row["status"] in ("running", "done")) else ""
     alone = ", to run in isolation" if row["suspect"] else ""
-    if row.get("waits_for") not in ("signal", "message", "jobs", "need"):
+    if row.get("waits_for") not in ("signal", "message", "jobs", "need", "resume"):
         yield Step(due, "due", f"due{again}{alone}")
     elif due.year < _NEVER:
         yield Step(due, "due", "due again, unless its wait ends earlier")

@@ -27,6 +27,8 @@ from supervisor.db.queries.failures import check_failure
 from supervisor.errors import InvalidJob, InvalidQueue, InvalidSchedule, MessageRefused
 from supervisor.features.cron.api import pause_schedule, resume_schedule, run_schedule
 from supervisor.features.needs.api import close_need, open_need
+from supervisor.features.paused_kinds.api import pause_kind, resume_kind
+from supervisor.features.paused_kinds.queries import has_handler
 from supervisor.features.queue_limits.api import pause_queue, read_rate, resume_queue, set_queue, unset_queue
 from supervisor.model.payload import parse_json
 from supervisor.outbox.queries import operator as outbox_sql
@@ -49,6 +51,10 @@ SCHEDULE_COMMANDS: Final = {"pause": "pause_schedule", "resume": "resume_schedul
 _NEED_TEXTS: Final = {
     "open_need": "Jobs resumed. If the dependency is still unavailable, they wait again without using an attempt.",
     "close_need": "Jobs that need this dependency will wait for up to an hour. Running jobs continue.",
+}
+_KIND_TEXTS: Final = {
+    "pause_kind": "The kind is paused: running jobs continue.",
+    "resume_kind": "The kind is resumed.",
 }
 _ALL_QUEUES_TEXTS: Final = {"pause_all": "paused: running jobs continue", "resume_all": "resumed"}
 _SCHEDULE_TEXTS: Final = {
@@ -95,7 +101,7 @@ class Done:
     def read(cls, params: QueryParams) -> "Done | None":
         """What `query` has written, or None."""
         of_jobs = (*COMMANDS, *FAILURE_COMMANDS)
-        of_queues = (*QUEUE_COMMANDS, *_ALL_QUEUES_TEXTS)
+        of_queues = (*QUEUE_COMMANDS, *_ALL_QUEUES_TEXTS, *_KIND_TEXTS)
         if params.get("said") not in (*of_jobs, *of_queues, *_SCHEDULE_TEXTS, *_NEED_TEXTS, *EVENT_COMMANDS):
             return None
         return cls(params["said"], *(_small(params.get(name)) for name in _COUNTS))
@@ -127,6 +133,9 @@ class Done:
             )
         if self.command in _ALL_QUEUES_TEXTS:
             return f"{self.done:,} {'queue' if self.done == 1 else 'queues'} {_ALL_QUEUES_TEXTS[self.command]}."
+        if self.command in _KIND_TEXTS:
+            unknown = " No running supervisor has a handler for this kind: check the spelling." * bool(self.missing)
+            return _KIND_TEXTS[self.command] + unknown
         if self.command in _NEED_TEXTS:
             return _NEED_TEXTS[self.command]
         if self.command in EVENT_COMMANDS:
@@ -330,6 +339,25 @@ def _for_queue(command: str, queue: str, fields: Mapping[str, str], who: str) ->
             return lambda conn, schema: set_queue(conn, queue, max_running=int(most), schema=schema)
         case _:
             raise RequestRefused(400, f"The command must be one of {', '.join(QUEUE_COMMANDS)}.")
+
+
+async def carry_out_on_kind(answers: SharedAnswers, fields: Mapping[str, str], who: str) -> Done:
+    """Pause or resume a kind. Raises RequestRefused for what cannot be done."""
+    command, kind, unknown = fields.get("order", ""), fields.get("kind", ""), False
+    try:
+        match command:
+            case "pause_kind":
+                await answers.pool.command(lambda conn, schema: pause_kind(conn, kind, by=who, schema=schema))
+                unknown = not await answers.pool.look(has_handler, kind)
+            case "resume_kind":
+                await answers.pool.command(lambda conn, schema: resume_kind(conn, kind, schema=schema))
+            case _:
+                raise RequestRefused(400, f"The command must be one of {', '.join(_KIND_TEXTS)}.")
+    except InvalidJob as error:
+        raise RequestRefused(400, f"{error.field}: {error.reason}".capitalize() + ".") from None
+    answers.forget()
+    log.info("dashboard.kind_order", order=command, kind=kind)
+    return Done(command, missing=int(unknown))
 
 
 async def carry_out_on_need(answers: SharedAnswers, fields: Mapping[str, str], who: str) -> Done:

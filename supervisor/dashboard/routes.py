@@ -14,6 +14,7 @@ POST  /jobs/order                                  order=retry|cancel|force|comp
                                                    only show the steps that they would reverse or repeat, if any
 POST  /failures/order                              order=retry|rehearse|canary|stop, failure=..., ask=1 as above
 POST  /queues/order, /schedules/order, /needs/order          order=..., and the name of the queue, the entry or the need
+POST  /kinds/order                                           order=pause_kind or resume_kind, and kind
 POST  /outbox/order                                order=replay|drop, id=...
 GET, POST  /login, POST /logout                    if a token is set
 GET   /static/...
@@ -134,6 +135,7 @@ def _of_database(dashboard: Answering, view: DatabaseView) -> list[BaseRoute]:
         Route("/jobs/order", dashboard.with_error_page(_job_command(dashboard, view)), methods=["POST"]),
         Route("/failures/order", dashboard.with_error_page(_failure_command(dashboard, view)), methods=["POST"]),
         Route("/queues/order", dashboard.with_error_page(_queue_command(dashboard, view)), methods=["POST"]),
+        Route("/kinds/order", dashboard.with_error_page(_kind_command(dashboard, view)), methods=["POST"]),
         Route("/needs/order", dashboard.with_error_page(_need_command(dashboard, view)), methods=["POST"]),
         Route("/schedules/order", dashboard.with_error_page(_schedule_command(dashboard, view)), methods=["POST"]),
         Route("/outbox/order", dashboard.with_error_page(_event_command(dashboard, view)), methods=["POST"]),
@@ -248,6 +250,17 @@ def _queue_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
         if wants_json(request):
             return as_json({"text": done.text(), **done.query()})
         return _back(request, "/queues", request.url.query, done)
+
+    return endpoint
+
+
+def _kind_command(dashboard: Answering, view: DatabaseView) -> Endpoint:
+    async def endpoint(request: Request) -> Response:
+        fields = dict(await dashboard.command_form(request))
+        done = await actions.carry_out_on_kind(view.answers, fields, "the dashboard")
+        if wants_json(request):
+            return as_json({"text": done.text(), **done.query()})
+        return _see(request, "/queues", done.query())
 
     return endpoint
 

@@ -134,6 +134,12 @@ _OF_DATABASE: Final = (
         "Absent while the dependency is available. Only the 20 longest outages are reported by name.",
         ("need",),
     ),
+    (
+        "kind_paused_seconds",
+        "How long a kind has been paused. Only the 20 longest pauses are reported by name. The kind other is 0 unless "
+        "there are more.",
+        ("kind",),
+    ),
     ("need_jobs", "Jobs waiting for this dependency to become available.", ("need",)),
     (
         "failed_jobs",

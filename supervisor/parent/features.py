@@ -9,6 +9,7 @@ from supervisor.db.queries.depths import Depths
 from supervisor.features.cron import parent as cron
 from supervisor.features.forecast import parent as forecast
 from supervisor.features.needs import parent as needs
+from supervisor.features.paused_kinds import parent as paused_kinds
 from supervisor.features.queue_limits import parent as queue_limits
 from supervisor.features.stacks import parent as stacks
 from supervisor.metrics.gauges import Values
@@ -43,8 +44,11 @@ class ParentFeatures:
         )
         fleet.on_ready.add(lambda _, message: self._cron.declare(message.kinds, message.entries))
 
+        self._pauses = paused_kinds.KnownPauses(
+            on_paused=dispatch.release_unstarted, on_resumed=dispatch.poller.look_now, skip=common.kinds.also_skip
+        )
         need_states = needs.NeedBroadcast(fleet.living)
-        maintenance.timers.on_checked.add(lambda passed: need_states.update(passed.needs or {}))
+        maintenance.timers.on_checked.add(lambda passed: need_states.update(self._pauses.take_from(passed.needs or {})))
         dispatch.before_first_claim.add(need_states.send_to_new)
 
         self._stacks = stacks.StackRequests(
@@ -68,6 +72,7 @@ class ParentFeatures:
             **queue_limits.of_settings(queues, depths),
             **await cron.gauges(links, settings.schema_),
             **await needs.gauges(links, settings.schema_),
+            **await self._pauses.gauges(links, settings.schema_),
             **await forecast.gauges(links, settings, queues, depths),
         }
 

@@ -45,7 +45,7 @@ class Kinds:
         self._ttl_s = settings.heard_for_s
         self._periodic = periodic
         self.on_foreign: Callbacks[[]] = Callbacks()
-        """Called when the foreign kinds are first known, and each time they change."""
+        """Called when the foreign kinds are first known, and each time `skipped` changes."""
         self.on_stored: Callbacks[[str]] = Callbacks()
         """Called with the digest of the kinds each time they are stored."""
         self._kinds: Mapping[str, str] | None = None
@@ -59,6 +59,18 @@ class Kinds:
         """Whether the database was asked for the foreign kinds. If that failed, no kind counts as foreign."""
         self.foreign: tuple[str, ...] = ()
         """Kinds that only other running supervisors have handlers for."""
+        self._also_skipped: tuple[str, ...] = ()
+
+    @property
+    def skipped(self) -> tuple[str, ...]:
+        """The kinds that the workers' claims and marks pass over: the foreign ones, and those of `also_skip`."""
+        return self.foreign + self._also_skipped
+
+    def also_skip(self, kinds: tuple[str, ...]) -> None:
+        """Set the kinds whose jobs nobody can claim now, so that workers do not read those jobs again and again."""
+        before, self._also_skipped = self._also_skipped, kinds
+        if kinds != before and self.known:
+            self.on_foreign()
 
     def declare(self, kinds: Mapping[str, str]) -> None:
         """Set the kinds that the workers handle, each with its options as JSON text."""

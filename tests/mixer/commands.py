@@ -38,6 +38,7 @@ _FOR_JOBS: Final = {
 }
 _OTHERS: Final = {
     "pause": "select supervisor.pause_queue(%(queue)s)",
+    "pause kinds": "select supervisor.pause_kind(kind) from supervisor.job where id %% 12 = %(number)s group by kind",
     "close": "select supervisor.close_need(%(need)s, '1 s')",
     "open": "select supervisor.open_need(%(need)s)",
     "signal": "select supervisor.signal('go:' || %(number)s, p_keep => '1 s')",
@@ -85,6 +86,7 @@ class Operator:
 
     def _resume(self) -> None:
         self._conn.execute("select supervisor.resume_queue(name) from supervisor.queue where paused_at is not null")
+        self._conn.execute("select supervisor.resume_kind(kind) from supervisor.paused_kind")
 
     def _ids(self, query: str) -> list[int]:
         return sorted(row[0] for row in self._conn.execute(query.encode()))

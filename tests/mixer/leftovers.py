@@ -5,7 +5,7 @@ from typing import Final
 
 from tests.support.database import Database
 
-EMPTY: Final = ("job", "gate_note", "need", "need_job", "awaited", "key_hold", "set_aside")
+EMPTY: Final = ("job", "gate_note", "need", "need_job", "awaited", "key_hold", "set_aside", "kind_parking")
 """The service empties these by itself."""
 WITH_DEAD_JOBS: Final = {"gated": "job_id", "step": "job_id", "past_step": "job_id", "job_after": "child"}
 """These keep rows of dead and cancelled jobs, for a retry. The column names the job."""
@@ -23,6 +23,7 @@ NOT_OF_JOBS: Final = (
     "handler_version", "handler_parameters", "rebuild", "migration", "relay",
     "outbox", "outbox_parked", "outbox_sent", "outbox_sent_default", "outbox_part", "outbox_log", "outbox_connector",
     "outbox_handover", "inbox", "inbox_received", "inbox_parked", "deleted_job", "past_release", "thinning", "figure",
+    "paused_kind",
 )  # fmt: skip
 """The history, figures, settings, processes and events: no job leaves anything to be cleared away in them."""
 

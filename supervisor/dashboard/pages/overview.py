@@ -15,6 +15,7 @@ from supervisor.db.queries import held as held_sql
 from supervisor.db.queries import status as status_sql
 from supervisor.db.queries.backlog import ALL_QUEUES
 from supervisor.features.needs import queries as needs_sql
+from supervisor.features.paused_kinds import queries as paused_sql
 from supervisor.runtime.formatting import count, length
 
 _SHOWN: Final = 50
@@ -37,7 +38,7 @@ async def figures(answers: SharedAnswers) -> dict[str, Any]:
 async def _gather(answers: SharedAnswers) -> dict[str, Any]:
     depths, settings, supervisors, history = await known(answers)
     shown = depths[:_SHOWN]
-    lines, whole, away, dead = await answers.pool.look(_read, [one.queue for one in shown])
+    lines, whole, away, paused, dead = await answers.pool.look(_read, [one.queue for one in shown])
     running = sum(worker["running"] for one in supervisors for worker in one["workers"])
     stuck = await answers.stuck_jobs() if running else []
     held = await answers.read(held_sql.held) if any(one.dead for one in depths) else []
@@ -46,6 +47,7 @@ async def _gather(answers: SharedAnswers) -> dict[str, Any]:
         "stuck": [one._asdict() | {"words": one.words} for one in stuck[:_SHOWN]],
         "stuck_all": len(stuck),
         "needs": [one._asdict() | {"words": one.words} for one in away[:_DEAD_SHOWN]],
+        "paused_kinds": [one._asdict() | {"words": one.words} for one in paused[:_DEAD_SHOWN]],
         "asked_at": datetime.now(UTC),
         "minutes": MINUTES,
         "totals": {
@@ -72,12 +74,13 @@ async def _gather(answers: SharedAnswers) -> dict[str, Any]:
 
 def _read(
     conn: Conn, schema: str, queues: list[str]
-) -> tuple[Lines, Lines, list[needs_sql.Need], list[status_sql.DeadJob]]:
-    """The last hour of *queues* and of all queues together, the unavailable dependencies, and the latest dead jobs."""
+) -> tuple[Lines, Lines, list[needs_sql.Need], list[paused_sql.PausedKind], list[status_sql.DeadJob]]:
+    """The last hour of *queues* and of all queues, unavailable dependencies, paused kinds, and the latest dead jobs."""
     return (
         as_lines(dashboard_sql.lines(conn, schema, minutes=MINUTES, queues=queues)),
         as_lines(dashboard_sql.lines(conn, schema, minutes=MINUTES)),
         [one for one in needs_sql.needs(conn, schema) if one.away],
+        paused_sql.paused(conn, schema),
         status_sql.recent_dead(conn, schema, limit=_DEAD_SHOWN),
     )
 
@@ -121,6 +124,8 @@ def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
     for one in [one for one in data["queues"] if one["paused_at"] and one["due"]][:3]:
         text = f"Queue {one['queue']} is paused, with a backlog of {_jobs(one['backlog'])}."
         yield {"level": "warn", "text": text, "path": "/queues"}
+    for one in data["paused_kinds"]:
+        yield {"level": "warn", "text": one["words"], "path": "/queues#kinds"}
     for one in data["needs"]:
         yield {
             "level": "warn",

@@ -24,6 +24,7 @@ from supervisor.db.queries.dashboard import MinuteCount
 from supervisor.db.queries.run_stats import MINUTE_S
 from supervisor.db.queries.status import QueueDepth
 from supervisor.features.needs import queries as needs_sql
+from supervisor.features.paused_kinds import queries as paused_sql
 from supervisor.features.queue_limits import queries as queues_sql
 from supervisor.features.queue_limits.queries import QueueSettings
 from supervisor.runtime.formatting import rate
@@ -68,11 +69,13 @@ async def _gather(answers: SharedAnswers, text: str | None) -> dict[str, Any]:
     lines = as_lines(await answers.pool.look(dashboard_sql.lines, minutes=MINUTES, queues=[one.queue for one in shown]))
     waiting, gates_age_s = await answers.shared("gates", _GATES_EVERY_S, lambda: answers.pool.look(_waiting))
     needs = await answers.pool.look(needs_sql.needs)
+    paused = await answers.pool.look(paused_sql.paused)
     return {
         "q": text,
         "gates": None if waiting is None else _dicts(waiting.by_gate),
         "steps": None if waiting is None else _dicts(waiting.by_step),
         "needs": [one._asdict() | {"words": one.words, "away": one.away} for one in needs[:MOST_SHOWN]],
+        "paused_kinds": [one._asdict() | {"words": one.words} for one in paused[:MOST_SHOWN]],
         "gates_counted_s_ago": gates_age_s,
         "gates_limit": gates_sql.MOST_COUNTED,
         "minutes": MINUTES,

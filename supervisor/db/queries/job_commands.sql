@@ -51,9 +51,10 @@ select {schema}.answer_step(%(id)s::bigint, %(step)s, %(value)s::json, %(value)s
 --
 -- Params   ids. at: a point in time, or delay_s: seconds from now. Without either, the jobs are due now.
 -- Returns  id, the new time, and what the job waited for before this statement: need, sleep (also a step's pause),
---          signal, jobs, message; null: none of these.
+--          signal, jobs, message, resume; null: none of these.
 select m.id, to_json(m.run_at) #>> '{}',
-       coalesce((select 'need' from {schema}.need_job w where w.job_id = m.id and coalesce(w.waits, false)),
+       coalesce((select case when w.need ^@ {paused_prefix} then 'resume' else 'need' end
+                   from {schema}.need_job w where w.job_id = m.id and coalesce(w.waits, false)),
                 (select case when s.state = 'begun' then 'sleep' else s.kind end from {schema}.step s
                   where s.job_id = m.id and s.seen is distinct from 0
                     and (s.state = 'waiting' and s.name <> {timer_step} or s.state = 'begun' and s.until is not null)

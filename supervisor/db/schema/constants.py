@@ -68,6 +68,9 @@ PRUNED: Final = (
 NEED_HEADER: Final = "supervisor-need:"
 """Prefixes a dependency's name to form a header: when the job was admitted although the dependency was unavailable."""
 
+PAUSED_PREFIX: Final = "supervisor-paused:"
+"""Prefixes a paused kind to form the name of the dependency for which its parked jobs wait."""
+
 DUE_BY_HEADER: Final = "supervisor-due-by"
 """A job's `max_delay`, as a pair: its latest due time in epoch seconds, and its number of claims when that was set."""
 
@@ -191,6 +194,7 @@ PLACEHOLDERS: Final = {
     "set jit = off",
     "pinned_joins": "{pinned_scans} set enable_hashjoin = off set enable_mergejoin = off",
     "due_by_header": f"'{DUE_BY_HEADER}'",
+    "paused_prefix": f"'{PAUSED_PREFIX}'",
     "need_header": f"'{NEED_HEADER}'",
     "parent_header": f"'{PARENT_HEADER}'",
     "round_header": f"'{ROUND_HEADER}'",

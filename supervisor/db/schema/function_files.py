@@ -29,6 +29,7 @@ FEATURES: Final = {
     "after": "features/after/sql",
     "deadlines": "features/deadlines/sql",
     "needs": "features/needs/sql",
+    "paused_kinds": "features/paused_kinds/sql",
     "follow_ups": "features/follow_ups/sql",
     "results": "features/results/sql",
     "cron": "features/cron/sql",

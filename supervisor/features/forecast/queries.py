@@ -105,6 +105,7 @@ _WAITS: Final = {
     "order": "earlier jobs with its ordering key",
     "concurrency": "a free slot in its concurrency limit",
     "rate": "its rate limit",
+    "resume": "its kind to be resumed",
     "need": "an unavailable dependency",
     "signal": "a signal",
     "message": "a message",

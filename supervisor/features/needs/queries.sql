@@ -6,7 +6,7 @@ select n.name, n.state, to_json(n.since) #>> '{}', to_json(n.until) #>> '{}', n.
 
 
 -- need_of_job: the name of the need that a job waits for; no row if there is none.
-select w.need from {schema}.need_job w where w.job_id = %(id)s and coalesce(w.waits, false)
+select w.need from {schema}.need_job w where w.job_id = %(id)s and coalesce(w.waits, false) and not w.need ^@ {paused_prefix}
 
 
 -- close_need: hold the jobs that need something. See features/needs/sql/circuit_breaker.sql.

@@ -170,7 +170,7 @@ class Dispatch:
     def _foreign_known(self) -> None:
         # Send the foreign kinds before the lanes, or workers would claim jobs of those kinds.
         for worker in self._workers.fleet.living():
-            worker.tell(Foreign(self._common.kinds.foreign))
+            worker.tell(Foreign(self._common.kinds.skipped))
         self._own_marks.forget()
         self.lanes.refresh(self._own_marks.for_workers())
         for worker in self._workers.fleet.ready():
@@ -195,6 +195,11 @@ class Dispatch:
         for worker in self._workers.fleet.living():
             worker.tell(HandBack(queue))
 
+    def release_unstarted(self) -> None:
+        """Have the workers release all their unstarted jobs, so that the database decides again which may run."""
+        for queue in {lane.queue for lane in self.lanes.known}:
+            self.release_queue(queue)
+
     def wake_for_queue(self, queue: str) -> None:
         """Wake a worker because *queue* was resumed or its limits were raised."""
         self.waker.wake(Wake(queue), "settings")
@@ -206,7 +211,7 @@ class Dispatch:
         self._common.idle.work()
         self.before_first_claim(worker)
         if self._common.kinds.known:
-            worker.tell(Foreign(self._common.kinds.foreign))
+            worker.tell(Foreign(self._common.kinds.skipped))
             self._let_claim(worker)
 
     def _let_claim(self, worker: WorkerProcess) -> None:

@@ -48,7 +48,7 @@ class OwnMarks:
 
     async def look(self) -> None:
         """Recompute the higher marks, if there are foreign kinds and a scan is due. Raises what Link.call does."""
-        foreign, began = self._kinds.foreign, time.monotonic()
+        foreign, began = self._kinds.skipped, time.monotonic()
         if not foreign or began < self._next_at:
             return
         marks = list(self.published.items())
@@ -59,7 +59,7 @@ class OwnMarks:
         finally:
             ended = time.monotonic()
             self._next_at = ended + _DUTY * (ended - began)
-        if self._kinds.foreign == foreign:
+        if self._kinds.skipped == foreign:
             self.higher = {water.lane: water.mark for water in waters if water.cost_ms > _WORTH_MS}
         else:
             self.forget()

@@ -115,6 +115,8 @@ _KEEP = json.dumps({status: {"*": 366 * 86_400, "kind:saga": 0} for status in ("
 _STATUSES = '"status": ["queued", "running", "dead", "cancelled", "done"]'
 
 CASES = [
+    case("pause_kind", "select pass_paused_kind('k', 1)", "paused_kinds", "resume_kind", *_GATES),
+    case("running_kinds"),
     case("celery_put", "celery_get", "celery_size_chord", "celery_end_member", "celery_end_member", "celery_forget",
          key="k", keys="{k}", part="p", final=True, size=1, more=0),
     case("celery_has", key="revoked"),

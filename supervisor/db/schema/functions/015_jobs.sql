@@ -32,7 +32,7 @@ select j.id,
        s.name as locked_by, s.expires_at as locked_until,
        j.unique_key, j.timeout, j.created_at, j.started_at, null::timestamptz as finished_at,
        null::text as reason, j.last_error, j.errors, j.cancel_at, j.payload, j.headers,
-       coalesce(case when n.waits then 'need' end,
+       coalesce(case when n.need ^@ {paused_prefix} then 'resume' when n.waits then 'need' end,
                 case when j.gated and j.lease is null
                      then (select w.kind from {schema}.step w where w.job_id = j.id and w.state || '' = 'waiting' order by w.place limit 1)
                 end, ({gate_names})[g.gate]) as waits_for, g.ordering_key, g.concurrency_key, g.rate_key,

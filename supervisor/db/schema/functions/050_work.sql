@@ -289,7 +289,7 @@ begin
                 end if;
                 return next;
             end loop;
-            if v_claimed = p_limit and p_foreign = '{}' then  -- others must not skip the foreign jobs left for them
+            if v_claimed = p_limit and p_foreign <@ {seam.skipped_by_all()} then  -- others must not skip the foreign jobs left for them
                 id := {schema}.store_cursor(p_queues[lane], id);  -- an assignment costs less than a statement
             end if;
         end if;

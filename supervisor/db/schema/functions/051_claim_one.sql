@@ -36,6 +36,7 @@ begin
      where j.ctid = (select p.ctid from {schema}.job p
                       where p.id = p_id and p.lease is null and p.run_at <= v_now and p.priority <= {suspects} / 2
                         and not exists (select from {schema}.queue q where q.name = p.queue offset 0)
+                        and not {seam.is_paused(p.kind)}
                         for no key update skip locked)
     returning j.id, j.claims, j.kind, j.queue, j.priority, j.payload::text, j.headers::text, j.attempts::integer,
               j.max_attempts::integer, j.crashes::integer,

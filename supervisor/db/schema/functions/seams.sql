@@ -115,10 +115,24 @@ end if;
 -- claim_variables(): the features' own declarations in work.
 {queue_limits.variables()}
 v_parked  record;
+v_paused  text[];  -- the paused kinds; null: there are none
 
 
 -- before_claim(): work holds the shared claims lock, and has not read any lane yet.
-{queue_limits.read_settings()}
+if p_limit > 0 then
+    if exists (select from {schema}.queue) or exists (select from {schema}.paused_kind) then  -- usually both are empty
+        {paused_kinds.skip_in_claim()}
+        {queue_limits.read_settings()}
+    end if;
+end if;
+
+
+-- skipped_by_all(): the kinds in p_foreign of work that every other claim skips too.
+coalesce(v_paused, '{}')
+
+
+-- is_paused(kind): whether no job of this kind may be claimed.
+exists (select from {schema}.paused_kind k where k.kind = $kind offset 0)
 
 
 -- claim_admitted(): make the jobs that `done` has unblocked available to this claim.
@@ -351,6 +365,7 @@ end if;
 
 -- before_timers(): one supervisor is about to take the timers that are due.
 perform {schema}.recall_needs();
+{paused_kinds.add_timers()}
 
 
 -- timer_due(): timers were taken, and each feature handles its own.
@@ -368,7 +383,7 @@ perform {schema}.announce_admitted(v_in);
 
 
 -- dependency_states(): what supervisors pass on to their workers after each check of the timers.
-{schema}.known_needs()
+nullif(coalesce({schema}.known_needs(), '{}') || coalesce({paused_kinds.states()}, '{}'), '{}')
 
 
 -- timer_failed(aside): a timer is about to be set aside. A feature may narrow it down to one job first.

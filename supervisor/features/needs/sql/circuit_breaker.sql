@@ -105,7 +105,7 @@ $fn$;
 -- admit_needing: admit jobs that are waiting for a dependency. Internal; called by pass_need.
 --
 -- Headers  Each job gets a header with its admission time, which makes workers run it although the dependency is
---          closed.
+--          closed. p_need is null for the jobs of a resumed kind, which need no header.
 -- Returns  the jobs that were admitted. The caller sends the wake-ups (announce_admitted).
 create or replace function {schema}.admit_needing(p_ids bigint[], p_need text, p_now timestamptz) returns bigint[]
 language plpgsql as $fn$
@@ -128,7 +128,8 @@ begin
     end loop;
     update {schema}.job j
        set run_at = case when j.id = any (v_free) then p_now else j.run_at end,
-           headers = j.headers || jsonb_build_object({need_header} || p_need, (extract(epoch from p_now) * 1000000)::bigint::text)
+           headers = case when p_need is null then j.headers else
+               j.headers || jsonb_build_object({need_header} || p_need, (extract(epoch from p_now) * 1000000)::bigint::text) end
      where j.id = any (v_free || v_gated);
     perform {schema}.take_turns(array_agg(j.id)) from {schema}.job j
      where j.id = any (v_free) and num_nonnulls(j.fair_key) = 1 having count(*) > 0;

@@ -24,11 +24,12 @@ end if;
 
 -- stop_waiting(job): a rescheduled job no longer waits for a dependency. Otherwise it could be chosen as a probe.
 if $job.run_at = {schema}.parked_at() then
+    delete from {schema}.need_job w where w.job_id = $job.id and w.need ^@ {paused_prefix};
     update {schema}.need_job w set waits = false where w.job_id = $job.id and coalesce(w.waits, false);
 end if;
 
 
--- timers_due(): check the dependencies whose timers are due.
+-- timers_due(): check the dependencies and paused kinds whose timers are due.
 --
 -- Uses     the variables of pass_notes.
 if {need_gate} = any (v_gates) then
@@ -42,7 +43,9 @@ if {need_gate} = any (v_gates) then
         {core.add_retry_timer({need_gate}, k)} from unnest(v_keys) as k where k <> all (v_got);
         foreach v_key in array v_got loop
             if v_key = v_got[1] or cardinality(v_in) < v_jobs then
-                v_in := v_in || {schema}.pass_need(v_key);
+                v_in := v_in || case when v_key ^@ {paused_prefix}
+                                     then {schema}.pass_paused_kind(substr(v_key, length({paused_prefix}) + 1), least(v_jobs, 5000)::integer)
+                                     else {schema}.pass_need(v_key) end;
             else
                 {core.add_timer({need_gate}, v_key)};
             end if;

@@ -24,27 +24,23 @@ v_when    timestamptz;  -- when the rate of v_queue allows more starts; null: no
 -- read_settings(): find the queues of this claim that are paused or limited.
 --
 -- Uses     the variables of work. Leaves v_set null if there are none. Removes paused queues from v_queues.
-if p_limit > 0 then
-    if exists (select from {schema}.queue) then  -- usually there are no settings at all
-        select array_agg(q.name), array_agg(q.name) filter (where q.paused_at is null),
-               array_agg(q.name) filter (where q.rate_limit is not null),
-               array_agg(q.name) filter (where q.max_per_worker is not null),
-               array_agg(q.name) filter (where q.max_running is not null or q.rate_limit is not null)
-          into v_set, v_capped, v_rated, v_each, v_shared
-          from {schema}.queue q
-         where q.name = any (p_queues)
-           and (q.paused_at is not null or num_nonnulls(q.max_running, q.rate_limit, q.max_per_worker) > 0);
-    end if;
-    if v_set is not null then
-        select array_agg(case when l.queue <> all (v_set) or l.queue = any (v_capped) then l.queue end order by l.ord),
-               array_agg(case when l.queue = any (v_capped) then l.queue end order by l.ord)
-          into v_queues, v_limited
-          from unnest(p_queues) with ordinality as l (queue, ord);
-        v_unread := array(select i from generate_subscripts(v_queues, 1) i where v_queues[i] is null);
-        v_can_start := p_hands;
-        v_blocked := false;
-        v_left := false;
-    end if;
+select array_agg(q.name), array_agg(q.name) filter (where q.paused_at is null),
+       array_agg(q.name) filter (where q.rate_limit is not null),
+       array_agg(q.name) filter (where q.max_per_worker is not null),
+       array_agg(q.name) filter (where q.max_running is not null or q.rate_limit is not null)
+  into v_set, v_capped, v_rated, v_each, v_shared
+  from {schema}.queue q
+ where q.name = any (p_queues)
+   and (q.paused_at is not null or num_nonnulls(q.max_running, q.rate_limit, q.max_per_worker) > 0);
+if v_set is not null then
+    select array_agg(case when l.queue <> all (v_set) or l.queue = any (v_capped) then l.queue end order by l.ord),
+           array_agg(case when l.queue = any (v_capped) then l.queue end order by l.ord)
+      into v_queues, v_limited
+      from unnest(p_queues) with ordinality as l (queue, ord);
+    v_unread := array(select i from generate_subscripts(v_queues, 1) i where v_queues[i] is null);
+    v_can_start := p_hands;
+    v_blocked := false;
+    v_left := false;
 end if;
 
 
