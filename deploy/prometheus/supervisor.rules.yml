@@ -1,6 +1,9 @@
 # Alerts for pg-supervisor. docs/operations.md says what to do about each, under its name.
 # Counters are summed over all instances. Every instance reports the same database statistics, so those rules use `max`.
 # The metrics of a named database have a `database` label, and each alert is about one database.
+# Alerts on rare events read supervisor_recent_*, which come from the database: `increase` misses the first event of a
+# series and the last events of a process. The counters after `or` cover relays and supervisors of earlier releases.
+# `last_over_time` keeps an alert pending or firing while the only supervisor is being replaced.
 # Tests: promtool test rules deploy/prometheus/tests/*.yml
 groups:
   - name: supervisor.service
@@ -99,7 +102,11 @@ groups:
           description: 'The process is not getting enough CPU time, or its machine is swapping. Leases may be renewed too late.'
           runbook: docs/operations.md#supervisorlooplate
       - alert: SupervisorLogLinesDropped
-        expr: increase(supervisor_log_lines_dropped_total[10m]) > 0
+        expr: >-
+          max by (job, database, instance) (label_replace(max by (job, database, supervisor) (
+          last_over_time(supervisor_recent_log_lines_dropped[2m])), "instance", "$1", "supervisor", "(.*)")) > 0
+          or increase(supervisor_log_lines_dropped_total[10m]) > 0
+          unless on (job, database, instance) last_over_time(supervisor_recent_log_lines_dropped[10m])
         labels:
           severity: warning
         annotations:
@@ -110,8 +117,8 @@ groups:
     rules:
       - alert: SupervisorJobsWaiting
         expr: >-
-          max by (job, database, queue) (supervisor_queue_oldest_seconds{status="due"}) > 300
-          unless on (job, database, queue) max by (job, database, queue) (supervisor_queue_paused{queue!="other"}) == 1
+          max by (job, database, queue) (last_over_time(supervisor_queue_oldest_seconds{status="due"}[2m])) > 300
+          unless on (job, database, queue) max by (job, database, queue) (last_over_time(supervisor_queue_paused{queue!="other"}[2m])) == 1
         for: 5m
         labels:
           severity: warning
@@ -128,8 +135,17 @@ groups:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}Queue {{ $labels.queue }} has been paused for {{ $value | humanizeDuration }}.'
           description: 'Workers claim no jobs from this queue until you run `supervisor queues resume`. While it is paused, its backlog does not trigger SupervisorJobsWaiting.'
           runbook: docs/operations.md#supervisorqueuepaused
+      - alert: SupervisorKindPaused
+        expr: max by (job, database, kind) (supervisor_kind_paused_seconds) > 3600
+        for: 1m
+        labels:
+          severity: info
+        annotations:
+          summary: '{{ with $labels.database }}{{ . }}: {{ end }}Kind {{ $labels.kind }} has been paused for {{ $value | humanizeDuration }}.'
+          description: 'Workers claim no jobs of this kind until you run `supervisor kinds resume`. While it is paused, its backlog does not trigger SupervisorJobsWaiting.'
+          runbook: docs/operations.md#supervisorkindpaused
       - alert: SupervisorGateWaiting
-        expr: max by (job, database, gate) (supervisor_gate_oldest_seconds) > 3600
+        expr: max by (job, database, gate) (last_over_time(supervisor_gate_oldest_seconds[2m])) > 3600
         for: 5m
         labels:
           severity: warning
@@ -156,7 +172,7 @@ groups:
           description: 'Jobs are still blocked even though they could run. The check that unblocks them is not running, is failing or is slow. The log gives the reason.'
           runbook: docs/operations.md#supervisorgatesunlooked
       - alert: SupervisorUpkeepLate
-        expr: max by (job, database, chore) (supervisor_upkeep_late_seconds) > 1800
+        expr: max by (job, database, chore) (last_over_time(supervisor_upkeep_late_seconds[2m])) > 1800
         for: 5m
         labels:
           severity: warning
@@ -175,7 +191,8 @@ groups:
           runbook: docs/operations.md#supervisoritemsetaside
       - alert: SupervisorJobsInterrupted
         expr: >-
-          sum by (job, database, kind) (increase(supervisor_jobs_total{outcome="interrupted"}[1h])) > 0
+          max by (job, database, kind) (last_over_time(supervisor_recent_interruptions[5m])) > 0
+          or sum by (job, database, kind) (increase(supervisor_jobs_total{outcome="interrupted"}[1h])) > 0
         for: 6h
         labels:
           severity: warning
@@ -193,7 +210,7 @@ groups:
           description: 'The jobs have shown no progress for far longer than the usual run time of their kind. `supervisor doctor` lists them, and `supervisor jobs stack` shows the stack trace of a job.'
           runbook: docs/operations.md#supervisorjobstuck
       - alert: SupervisorStepWaiting
-        expr: max by (job, database, waits_for) (supervisor_waiting_oldest_seconds) > 604800
+        expr: max by (job, database, waits_for) (last_over_time(supervisor_waiting_oldest_seconds[2m])) > 604800
         for: 5m
         labels:
           severity: warning
@@ -202,7 +219,7 @@ groups:
           description: 'The workflow resumes when its signal or message arrives, or when its child jobs finish. The signal may never have been sent or may have a different name, or a child job may be unable to run. `supervisor jobs show` shows what the workflow is waiting for.'
           runbook: docs/operations.md#supervisorstepwaiting
       - alert: SupervisorCompensationsHeld
-        expr: max by (job, database, kind) (supervisor_held_compensations) > 0
+        expr: max by (job, database, kind) (last_over_time(supervisor_held_compensations[2m])) > 0
         labels:
           severity: warning
         annotations:
@@ -210,12 +227,14 @@ groups:
           description: 'The deployed code does not match their recorded steps. Nothing has been compensated, and they hold their keys. Deploy the right code and retry them, or reverse them with `supervisor jobs compensate`.'
           runbook: docs/operations.md#supervisorcompensationsheld
       - alert: SupervisorJobsDead
-        expr: sum by (job, database, queue, kind) (increase(supervisor_jobs_total{outcome="dead"}[15m])) > 0
+        expr: >-
+          max by (job, database, queue, kind) (last_over_time(supervisor_recent_dead_jobs[2m])) > 0
+          or sum by (job, database, queue, kind) (increase(supervisor_jobs_total{outcome="dead"}[15m])) > 0
         labels:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}Jobs of kind {{ $labels.kind }} are dead.'
-          description: '{{ $value | humanize }} jobs failed permanently in the last 15 minutes, and will not be retried automatically. Check their errors, fix the cause, and retry the jobs if they are still needed.'
+          description: '{{ $value | printf "%.0f" }} jobs failed permanently in the last 15 minutes, and will not be retried automatically. Check their errors, fix the cause, and retry the jobs if they are still needed.'
           runbook: docs/operations.md#supervisorjobsdead
       - alert: SupervisorJobsFailing
         expr: >-
@@ -229,7 +248,7 @@ groups:
           description: 'The jobs are retried until their attempts are used up. A service that they depend on is probably down.'
           runbook: docs/operations.md#supervisorjobsfailing
       - alert: SupervisorNewFailure
-        expr: max by (job, database) (supervisor_failures{seen="new"}) > 0
+        expr: max by (job, database) (last_over_time(supervisor_failures{seen="new"}[2m])) > 0
         labels:
           severity: info
         annotations:
@@ -237,7 +256,9 @@ groups:
           description: 'Jobs are failing with an error that no stored job had before, possibly because of a deploy. `supervisor jobs failures` shows when each failure first occurred.'
           runbook: docs/operations.md#supervisornewfailure
       - alert: SupervisorUnknownKinds
-        expr: sum by (job, database) (increase(supervisor_unknown_kinds_total[15m])) > 0
+        expr: >-
+          max by (job, database) (last_over_time(supervisor_recent_unknown_kinds[2m])) > 0
+          or sum by (job, database) (increase(supervisor_unknown_kinds_total[15m])) > 0
         for: 15m
         labels:
           severity: warning
@@ -257,33 +278,41 @@ groups:
   - name: supervisor.workers
     rules:
       - alert: SupervisorWorkersCrash
-        expr: sum by (job, database, instance, signal) (increase(supervisor_crashes_total[10m])) > 0
+        expr: >-
+          max by (job, database, instance, signal) (label_replace(max by (job, database, supervisor, signal) (
+          last_over_time(supervisor_recent_crashes[2m])), "instance", "$1", "supervisor", "(.*)")) > 0
+          or sum by (job, database, instance, signal) (increase(supervisor_crashes_total[10m])) > 0
+          unless on (job, database, instance) last_over_time(supervisor_recent_crashes[10m])
         labels:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}Workers of {{ $labels.instance }} crash: {{ $labels.signal }}.'
-          description: '{{ $value | humanize }} workers crashed in 10 minutes. The log shows which job each worker was running. By default, a job is marked dead after three crashes.'
+          description: '{{ $value | printf "%.0f" }} workers crashed in 10 minutes. The log shows which job each worker was running. By default, a job is marked dead after three crashes.'
           runbook: docs/operations.md#supervisorworkerscrash
       - alert: SupervisorReaperActive
-        expr: sum by (job, database) (increase(supervisor_reaped_total[10m])) > 0
+        expr: >-
+          max by (job, database) (last_over_time(supervisor_recent_reaped[2m])) > 0
+          or sum by (job, database) (increase(supervisor_reaped_total[10m])) > 0
         labels:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}Leases expired, and their jobs were queued again.'
-          description: 'This happened to {{ $value | humanize }} jobs in 10 minutes. It counts as a crash for each job. A supervisor or its machine was lost, or could not reach the database for the duration of a lease.'
+          description: 'This happened to {{ $value | printf "%.0f" }} jobs in 10 minutes. It counts as a crash for each job. A supervisor or its machine was lost, or could not reach the database for the duration of a lease.'
           runbook: docs/operations.md#supervisorreaperactive
       - alert: SupervisorLeasesLost
-        expr: sum by (job, database) (increase(supervisor_leases_lost_total[10m])) > 0
+        expr: >-
+          max by (job, database) (last_over_time(supervisor_recent_leases_lost[2m])) > 0
+          or sum by (job, database) (increase(supervisor_leases_lost_total[10m])) > 0
         labels:
           severity: warning
         annotations:
           summary: '{{ with $labels.database }}{{ . }}: {{ end }}Results were dropped, because the leases of their jobs had expired.'
-          description: 'This happened to {{ $value | humanize }} runs in 10 minutes, and their jobs ran a second time. The leases were renewed too late: see the log. If outages of this length are normal, raise SUPERVISOR_LEASE_S.'
+          description: 'This happened to {{ $value | printf "%.0f" }} runs in 10 minutes, and their jobs ran a second time. The leases were renewed too late: see the log. If outages of this length are normal, raise SUPERVISOR_LEASE_S.'
           runbook: docs/operations.md#supervisorleaseslost
   - name: supervisor.database
     rules:
       - alert: SupervisorOldSnapshot
-        expr: max by (job, database, owner) (supervisor_oldest_snapshot_seconds) > 900
+        expr: max by (job, database, owner) (last_over_time(supervisor_oldest_snapshot_seconds[2m])) > 900
         for: 5m
         labels:
           severity: warning
@@ -292,7 +321,7 @@ groups:
           description: 'Until the transaction ends, vacuum cannot remove dead rows from any table of this database, and queries become slower. `supervisor doctor` and the log (snapshot.old) name the transaction.'
           runbook: docs/operations.md#supervisoroldsnapshot
       - alert: SupervisorReplicaHoldsBack
-        expr: max by (job, database, owner) (supervisor_oldest_snapshot_transactions{owner=~"slot|standby"}) > 1e6
+        expr: max by (job, database, owner) (last_over_time(supervisor_oldest_snapshot_transactions{owner=~"slot|standby"}[5m])) > 1e6
         for: 15m
         labels:
           severity: warning
@@ -301,7 +330,7 @@ groups:
           description: 'Either no client is reading the replication slot, or the replica has a long-running query (hot_standby_feedback). Vacuum cannot remove dead rows until this is fixed.'
           runbook: docs/operations.md#supervisorreplicaholdsback
       - alert: SupervisorSlotKeepsLog
-        expr: max by (job, database) (supervisor_replication_slot_bytes) > 10e9
+        expr: max by (job, database) (last_over_time(supervisor_replication_slot_bytes[5m])) > 10e9
         for: 15m
         labels:
           severity: warning
@@ -310,7 +339,7 @@ groups:
           description: 'The disk of the database fills up until a client reads the slot, or until you drop the slot.'
           runbook: docs/operations.md#supervisorslotkeepslog
       - alert: SupervisorDeadRows
-        expr: max by (job, database, table) (supervisor_table_dead_rows{table!="history"}) > 2e5
+        expr: max by (job, database, table) (last_over_time(supervisor_table_dead_rows{table!="history"}[5m])) > 2e5
         for: 15m
         labels:
           severity: warning
@@ -319,7 +348,7 @@ groups:
           description: 'Vacuum does not keep up, or something holds it back. See SupervisorOldSnapshot. Check that autovacuum is on and has a free worker.'
           runbook: docs/operations.md#supervisordeadrows
       - alert: SupervisorTableBloat
-        expr: max by (job, database, table) (supervisor_table_bloat_bytes) > 1e9
+        expr: max by (job, database, table) (last_over_time(supervisor_table_bloat_bytes[5m])) > 1e9
         for: 1h
         labels:
           severity: warning
@@ -328,7 +357,7 @@ groups:
           description: 'Usually a backlog or an old snapshot has caused this. New rows use the free space again. Only rewriting the table (pg_repack, vacuum full) returns the space to the operating system.'
           runbook: docs/operations.md#supervisortablebloat
       - alert: SupervisorIndexBloat
-        expr: max by (job, database, index) (supervisor_index_bloat_bytes) > 1e9
+        expr: max by (job, database, index) (last_over_time(supervisor_index_bloat_bytes[5m])) > 1e9
         for: 3h
         labels:
           severity: warning
@@ -337,7 +366,7 @@ groups:
           description: 'Supervisors normally rebuild bloated indexes automatically, but could not rebuild this one. The log gives the reason (rebuild.waits, rebuild.refused, rebuild.failed).'
           runbook: docs/operations.md#supervisorindexbloat
       - alert: SupervisorNotificationQueue
-        expr: max by (job, database) (supervisor_notification_queue_ratio) > 0.25
+        expr: max by (job, database) (last_over_time(supervisor_notification_queue_ratio[2m])) > 0.25
         for: 5m
         labels:
           severity: critical
@@ -366,7 +395,7 @@ groups:
           description: 'A supervisor is running, but it cannot write to the database, or the database rejects the job. `supervisor schedules list` shows which schedule is late.'
           runbook: docs/operations.md#supervisorschedulelate
       - alert: SupervisorScheduleBroken
-        expr: max by (job, database) (supervisor_schedules{state="broken"}) > 0
+        expr: max by (job, database) (last_over_time(supervisor_schedules{state="broken"}[2m])) > 0
         for: 5m
         labels:
           severity: warning
@@ -377,7 +406,7 @@ groups:
   - name: supervisor.events
     rules:
       - alert: SupervisorOutboxLag
-        expr: max by (job, database) (supervisor_outbox_oldest_seconds) > 120
+        expr: max by (job, database) (last_over_time(supervisor_outbox_oldest_seconds[2m])) > 120
         for: 5m
         labels:
           severity: warning
@@ -386,7 +415,7 @@ groups:
           description: 'No relay is running, the relay is too slow, the broker is down, or a parked event with the same key is blocking this event. `supervisor outbox status` shows the cause.'
           runbook: docs/operations.md#supervisoroutboxlag
       - alert: SupervisorOutboxUnled
-        expr: max by (job, database) (supervisor_outbox_unled_parts) > 0 and max by (job, database) (supervisor_outbox_pending) > 0
+        expr: max by (job, database) (last_over_time(supervisor_outbox_unled_parts[2m])) > 0 and max by (job, database) (last_over_time(supervisor_outbox_pending[2m])) > 0
         for: 5m
         labels:
           severity: critical

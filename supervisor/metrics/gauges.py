@@ -142,6 +142,21 @@ _OF_DATABASE: Final = (
     ),
     ("need_jobs", "Jobs waiting for this dependency to become available.", ("need",)),
     (
+        "recent_dead_jobs",
+        "Jobs that died in the last 15 minutes and are still dead. Only the latest 2,000 are counted.",
+        ("queue", "kind"),
+    ),
+    ("recent_interruptions", "Runs that any supervisor interrupted in the last hour.", ("kind",)),
+    (
+        "recent_crashes",
+        "Workers that died unexpectedly in the last 10 minutes, by the name of their supervisor and by signal.",
+        ("supervisor", "signal"),
+    ),
+    ("recent_reaped", "Jobs whose lease expired in the last 10 minutes."),
+    ("recent_leases_lost", "Results discarded in the last 10 minutes because the job's lease had expired."),
+    ("recent_unknown_kinds", "Jobs returned to the queue in the last 10 minutes for lack of a handler."),
+    ("recent_log_lines_dropped", "Log lines dropped in the last 10 minutes, by supervisor name.", ("supervisor",)),
+    (
         "failed_jobs",
         "Failed jobs, by the class of their last error and by status: dead, or retried within the last week. Only the "
         "first 20 error classes that the supervisor sees get their own series. The count for each distinct failure is "

@@ -1175,3 +1175,169 @@ tests:
               summary: 'us: No worker is ready.'
               description: 'None of the instances of s has a ready worker, so no jobs are running.'
               runbook: 'docs/operations.md#supervisornoworker'
+  - name: SupervisorLogLinesDropped fires once for what all supervisors read from the database, and resolves
+    interval: 1m
+    input_series:
+      - series: 'supervisor_recent_log_lines_dropped{job="s",instance="a",supervisor="web-1"}'
+        values: '1x20 0x10'
+      - series: 'supervisor_recent_log_lines_dropped{job="s",instance="b",supervisor="web-1"}'
+        values: '1x20 0x10'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: SupervisorLogLinesDropped
+        exp_alerts:
+          - exp_labels: {job: s, instance: web-1, severity: warning}
+            exp_annotations:
+              summary: 'web-1 dropped log lines.'
+              description: 'The process that reads standard error is too slow. The supervisor drops log lines rather than wait for it.'
+              runbook: 'docs/operations.md#supervisorloglinesdropped'
+      - eval_time: 25m
+        alertname: SupervisorLogLinesDropped
+        exp_alerts: []
+  - name: SupervisorJobsInterrupted fires once for what all supervisors read from the database, and resolves
+    interval: 1m
+    input_series:
+      - series: 'supervisor_recent_interruptions{job="s",instance="a",kind="export"}'
+        values: '1x400 0x10'
+      - series: 'supervisor_recent_interruptions{job="s",instance="b",kind="export"}'
+        values: '1x400 0x10'
+    alert_rule_test:
+      - eval_time: 400m
+        alertname: SupervisorJobsInterrupted
+        exp_alerts:
+          - exp_labels: {job: s, kind: export, severity: warning}
+            exp_annotations:
+              summary: 'Jobs of kind export have been interrupted in each of the last six hours.'
+              description: 'An interruption does not count as an attempt. If supervisors always stop before a job can finish, the job restarts forever.'
+              runbook: 'docs/operations.md#supervisorjobsinterrupted'
+      - eval_time: 405m
+        alertname: SupervisorJobsInterrupted
+        exp_alerts: []
+  - name: SupervisorJobsDead fires once for what all supervisors read from the database, and resolves
+    interval: 1m
+    input_series:
+      - series: 'supervisor_recent_dead_jobs{job="s",instance="a",queue="q",kind="export"}'
+        values: '1x20 0x10'
+      - series: 'supervisor_recent_dead_jobs{job="s",instance="b",queue="q",kind="export"}'
+        values: '1x20 0x10'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: SupervisorJobsDead
+        exp_alerts:
+          - exp_labels: {job: s, queue: q, kind: export, severity: warning}
+            exp_annotations:
+              summary: 'Jobs of kind export are dead.'
+              description: '1 jobs failed permanently in the last 15 minutes, and will not be retried automatically. Check their errors, fix the cause, and retry the jobs if they are still needed.'
+              runbook: 'docs/operations.md#supervisorjobsdead'
+      - eval_time: 25m
+        alertname: SupervisorJobsDead
+        exp_alerts: []
+  - name: SupervisorUnknownKinds fires once for what all supervisors read from the database, and resolves
+    interval: 1m
+    input_series:
+      - series: 'supervisor_recent_unknown_kinds{job="s",instance="a"}'
+        values: '1x20 0x10'
+      - series: 'supervisor_recent_unknown_kinds{job="s",instance="b"}'
+        values: '1x20 0x10'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: SupervisorUnknownKinds
+        exp_alerts:
+          - exp_labels: {job: s, severity: warning}
+            exp_annotations:
+              summary: 'Jobs wait, but no worker has a handler for them.'
+              description: 'A deploy is incomplete, or a handler was removed. The jobs are returned to the queue in case another worker has the handler, and are marked dead after SUPERVISOR_UNKNOWN_KIND_LIMIT_S.'
+              runbook: 'docs/operations.md#supervisorunknownkinds'
+      - eval_time: 25m
+        alertname: SupervisorUnknownKinds
+        exp_alerts: []
+  - name: SupervisorWorkersCrash fires once for what all supervisors read from the database, and resolves
+    interval: 1m
+    input_series:
+      - series: 'supervisor_recent_crashes{job="s",instance="a",supervisor="web-1",signal="SIGSEGV"}'
+        values: '1x20 0x10'
+      - series: 'supervisor_recent_crashes{job="s",instance="b",supervisor="web-1",signal="SIGSEGV"}'
+        values: '1x20 0x10'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: SupervisorWorkersCrash
+        exp_alerts:
+          - exp_labels: {job: s, instance: web-1, signal: SIGSEGV, severity: warning}
+            exp_annotations:
+              summary: 'Workers of web-1 crash: SIGSEGV.'
+              description: '1 workers crashed in 10 minutes. The log shows which job each worker was running. By default, a job is marked dead after three crashes.'
+              runbook: 'docs/operations.md#supervisorworkerscrash'
+      - eval_time: 25m
+        alertname: SupervisorWorkersCrash
+        exp_alerts: []
+  - name: SupervisorReaperActive fires once for what all supervisors read from the database, and resolves
+    interval: 1m
+    input_series:
+      - series: 'supervisor_recent_reaped{job="s",instance="a"}'
+        values: '1x20 0x10'
+      - series: 'supervisor_recent_reaped{job="s",instance="b"}'
+        values: '1x20 0x10'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: SupervisorReaperActive
+        exp_alerts:
+          - exp_labels: {job: s, severity: warning}
+            exp_annotations:
+              summary: 'Leases expired, and their jobs were queued again.'
+              description: 'This happened to 1 jobs in 10 minutes. It counts as a crash for each job. A supervisor or its machine was lost, or could not reach the database for the duration of a lease.'
+              runbook: 'docs/operations.md#supervisorreaperactive'
+      - eval_time: 25m
+        alertname: SupervisorReaperActive
+        exp_alerts: []
+  - name: SupervisorLeasesLost fires once for what all supervisors read from the database, and resolves
+    interval: 1m
+    input_series:
+      - series: 'supervisor_recent_leases_lost{job="s",instance="a"}'
+        values: '1x20 0x10'
+      - series: 'supervisor_recent_leases_lost{job="s",instance="b"}'
+        values: '1x20 0x10'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: SupervisorLeasesLost
+        exp_alerts:
+          - exp_labels: {job: s, severity: warning}
+            exp_annotations:
+              summary: 'Results were dropped, because the leases of their jobs had expired.'
+              description: 'This happened to 1 runs in 10 minutes, and their jobs ran a second time. The leases were renewed too late: see the log. If outages of this length are normal, raise SUPERVISOR_LEASE_S.'
+              runbook: 'docs/operations.md#supervisorleaseslost'
+      - eval_time: 25m
+        alertname: SupervisorLeasesLost
+        exp_alerts: []
+  - name: SupervisorKindPaused fires once for what all supervisors read from the database, and resolves
+    interval: 1m
+    input_series:
+      - series: 'supervisor_kind_paused_seconds{job="s",instance="a",kind="export"}'
+        values: '7200x20 0x10'
+      - series: 'supervisor_kind_paused_seconds{job="s",instance="b",kind="export"}'
+        values: '7200x20 0x10'
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: SupervisorKindPaused
+        exp_alerts:
+          - exp_labels: {job: s, kind: export, severity: info}
+            exp_annotations:
+              summary: 'Kind export has been paused for 2h 0m 0s.'
+              description: 'Workers claim no jobs of this kind until you run `supervisor kinds resume`. While it is paused, its backlog does not trigger SupervisorJobsWaiting.'
+              runbook: 'docs/operations.md#supervisorkindpaused'
+      - eval_time: 25m
+        alertname: SupervisorKindPaused
+        exp_alerts: []
+  - name: An extrapolated count is rounded
+    interval: 70s
+    input_series:
+      - series: 'supervisor_leases_lost_total{job="s",instance="a"}'
+        values: '5x20 6x20'
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: SupervisorLeasesLost
+        exp_alerts:
+          - exp_labels: {job: s, severity: warning}
+            exp_annotations:
+              summary: 'Results were dropped, because the leases of their jobs had expired.'
+              description: 'This happened to 1 runs in 10 minutes, and their jobs ran a second time. The leases were renewed too late: see the log. If outages of this length are normal, raise SUPERVISOR_LEASE_S.'
+              runbook: 'docs/operations.md#supervisorleaseslost'

@@ -60,9 +60,13 @@ class Stats:
     ends: Mapping[str, int] = field(default_factory=dict)
     run: Times = Times()
     wait: Times = Times()
+    rare: Mapping[str, int] = field(default_factory=dict)
+    """Counts for the table `rare_event`, which are written in the same transaction."""
 
     def __add__(self, other: "Stats") -> "Stats":
-        return Stats(_added(self.ends, other.ends), self.run + other.run, self.wait + other.wait)
+        return Stats(
+            _added(self.ends, other.ends), self.run + other.run, self.wait + other.wait, _added(self.rare, other.rare)
+        )
 
 
 def _added(one: Mapping[Any, int], other: Mapping[Any, int]) -> dict[Any, int]:

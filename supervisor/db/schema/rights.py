@@ -51,6 +51,7 @@ TABLES: Final[dict[str, Access]] = {
     "history": Access(worker="select, insert", look="select"),
     "history_default": Access(worker="select", look="select"),
     "tally": Access(worker="select, insert, update", look="select"),
+    "rare_event": Access(worker="select, insert, update", look="select"),
     "run_stats": Access(worker="select, insert, update", look="select"),
     "queue": Access(worker="select, update", look="select"),
     "place": Access(worker="select, insert, delete", look="select"),

@@ -16,14 +16,16 @@ from supervisor.db.queries.depths import Depths
 from supervisor.db.queries.failures import Failure
 from supervisor.db.queries.gates import Gates
 from supervisor.db.queries.held import HeldCompensations
+from supervisor.db.queries.rare_events import RecentCount
 from supervisor.db.queries.set_aside import ItemAside
 from supervisor.db.queries.stuck import StuckJob
 from supervisor.metrics import OTHER, bounded_label, known_labels, learned_label
-from supervisor.metrics.gauges import Values
+from supervisor.metrics.gauges import FACTS, Values
 
 _STATUSES: Final = ("due", "scheduled", "waiting", "running", "dead")
 _OWNERS: Final = ("supervisor", "session", "standby", "prepared")
 _NEW_S: Final = 3600.0
+_MOST_RECENT: Final = 50
 _MOST_SET_ASIDE: Final = 10
 _MOST_INDEXES: Final = 50  # ten are ours, and users may add some
 
@@ -56,6 +58,21 @@ def of_queues(depths: Depths) -> Values:
         "queue_jobs_limit": {(): depths.limit},
         "queue_lanes": {(): depths.lanes},
     }
+
+
+def of_recent(counts: Iterable[RecentCount]) -> Values:
+    """Return the gauges of rare events. Each has a series "other", so it exists even if nothing has happened."""
+    gauges = {name: {(OTHER,) * len(one.labels): 0.0} for name, one in FACTS.items() if name.startswith("recent_")}
+    for event, source, detail, times in sorted(counts, key=lambda one: (-one.times, one)):
+        if (series := gauges.get(f"recent_{event}")) is None:  # a later release has stored it
+            continue
+        labels = tuple(filter(None, (source, detail)))
+        if event == "dead_jobs":
+            labels = (bounded_label("queue", source), bounded_label("kind", detail))
+        elif len(series) > _MOST_RECENT:
+            labels = (OTHER,) * len(labels)
+        series[labels] = series.get(labels, 0.0) + times
+    return gauges
 
 
 def of_gates(gates: Gates | None) -> Values:

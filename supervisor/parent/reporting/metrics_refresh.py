@@ -1,6 +1,6 @@
 """Periodically reads queue and table statistics (*figures*) for /metrics, and writes the throughput counts (*tally*).
 
-    every SUPERVISOR_WATCH_EVERY_S        depths and ages of the queues; the tally; the history of backlogs
+    every SUPERVISOR_WATCH_EVERY_S        depths and ages of the queues; the tally; rare events; the history of backlogs
     six times less often                  sizes, dead rows, bloat, snapshots, slots; blocked, failed and stuck jobs
 
 An idle supervisor (parent/idle_backoff.py) refreshes 2.5 times less often. A scrape never queries the database. Values
@@ -26,6 +26,7 @@ from supervisor.db.connections.shared_links import Caller
 from supervisor.db.fetch import rows
 from supervisor.db.queries import backlog as backlog_sql
 from supervisor.db.queries import database_health as health_sql
+from supervisor.db.queries import rare_events
 from supervisor.db.queries import set_aside as set_aside_sql
 from supervisor.db.queries import stuck as stuck_sql
 from supervisor.db.queries.depths import Depths
@@ -41,6 +42,7 @@ from supervisor.parent.reporting.database_metrics import (
     of_gates,
     of_held,
     of_queues,
+    of_recent,
     of_set_aside,
     of_stuck,
     of_tables,
@@ -152,6 +154,7 @@ class MetricsRefresh:
         found, age_s = await self._depths()
         outbox, _ = await self._figure(OUTBOX, self._every)
         values = {**of_queues(found), **of_outbox(outbox)}
+        values |= of_recent(await self._link.call(lambda conn: rare_events.recent(conn, self._schema)))
         if self._feature_gauges is not None:
             values |= await self._feature_gauges(found)
         self._put("queues", values, self._every, age_s)

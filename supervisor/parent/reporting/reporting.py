@@ -51,7 +51,11 @@ class Reporting:
             periodic=common.periodic,
             facts=gauges,
             tally=Throughput(
-                common.links, common.schema, totals=partial(counted_runs, common.metrics_dir), clock=common.clock
+                common.links,
+                common.schema,
+                totals=partial(counted_runs, common.metrics_dir),
+                clock=common.clock,
+                name=settings.name,
             ),
             listed=self._server is not None,
             idle=common.idle,

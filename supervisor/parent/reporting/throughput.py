@@ -1,4 +1,4 @@
-"""Adds the workers' metric counters to the tables `tally` and `run_stats`, which the charts read.
+"""Adds the workers' metric counters to the tables `tally` and `run_stats` (for charts) and `rare_event` (for alerts).
 
 This costs the workers nothing extra. If no run has started or finished, nothing is sent.
 
@@ -25,7 +25,7 @@ from supervisor import metrics
 from supervisor.db.connections.link import in_transaction
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
-from supervisor.db.queries import run_stats
+from supervisor.db.queries import rare_events, run_stats
 from supervisor.db.queries.run_stats import MINUTE_S, Stats, Times
 from supervisor.db.queries.worker import Connection
 from supervisor.errors import DatabaseUnavailable
@@ -38,7 +38,8 @@ _ROUNDING: Final = 1e-6  # float sums vary by less than this with the order in w
 _EVENTS: Final = {"suspect": "released", "interrupted": "released", "unknown": "released"}
 
 Figure: TypeAlias = tuple[str, str, str, str]
-"""Queue, kind, and what is counted: "end" and an outcome; or "run" or "wait", and "sum" or the bound of a bucket."""
+"""Queue, kind, and what is counted: "end" and an outcome; or "run" or "wait", and "sum" or the bound of a bucket.
+Or "rare" and an event; then the detail of the event takes the place of the kind."""
 _Rows: TypeAlias = dict[tuple[int, str, str], Stats]  # by minute, queue and kind
 
 
@@ -51,6 +52,12 @@ def counted_runs(directory: Path) -> dict[Figure, float]:
 
     for (queue, kind, outcome), count in read("jobs_total", "kind", "outcome"):
         found[queue, kind, "end", outcome] = count
+        if outcome == "interrupted":
+            found[queue, kind, "rare", "interruptions"] = count
+    for (signal,), count in metrics.totals(directory, "supervisor_crashes_total", "signal").items():
+        found["", signal, "rare", "crashes"] = count
+    for event in ("reaped", "leases_lost", "unknown_kinds", "log_lines_dropped"):
+        found["", "", "rare", event] = sum(metrics.totals(directory, f"supervisor_{event}_total").values())
     for (queue,), count in read("released_total"):
         found[queue, metrics.OTHER, "end", "released"] += count
     for what in ("run", "wait"):
@@ -62,6 +69,8 @@ def counted_runs(directory: Path) -> dict[Figure, float]:
 
 
 def _as_stats(what: str, part: str, amount: float) -> Stats:
+    if what == "rare":
+        return Stats(rare={part: round(amount)})
     if what == "end":
         return Stats({_EVENTS.get(part, part): round(amount)})
     times = Times(amount) if part == "sum" else Times(buckets={float(part): round(amount)})
@@ -74,15 +83,17 @@ class Throughput:
     Args:
         totals: Returns what `counted_runs` does. Called from any thread.
         clock: The database's clock.
+        name: The name of this supervisor.
     """
 
     def __init__(
-        self, link: Caller, schema: str, *, totals: Callable[[], Mapping[Figure, float]], clock: DbClock
+        self, link: Caller, schema: str, *, totals: Callable[[], Mapping[Figure, float]], clock: DbClock, name: str = ""
     ) -> None:
         self._link = link
         self._schema = schema
         self._totals = totals
         self._clock = clock
+        self._name = name
         self._seen: dict[Figure, float] = {}
         self._kept: _Rows = {}
         self._unsure: tuple[str, _Rows] | None = None
@@ -118,7 +129,9 @@ class Throughput:
         rows, self._kept = self._kept, {}
         xid: str | None = None
         ended: Counter[parent_sql.TallyRow] = Counter()
-        for (minute, queue, _), stats in rows.items():
+        rare: Counter[tuple[str, str]] = Counter()
+        for (minute, queue, detail), stats in rows.items():
+            rare.update({(event, detail): count for event, count in stats.rare.items()})
             ended.update({(minute, queue, event): count for event, count in stats.ends.items()})
 
         async def apply(conn: Connection) -> None:
@@ -126,6 +139,7 @@ class Throughput:
             xid = await parent_sql.transaction_id(conn, self._schema)
             await parent_sql.add_tally(conn, self._schema, ended)
             await run_stats.add(conn, self._schema, rows)
+            await rare_events.add(conn, self._schema, self._name, rare)
 
         try:
             await self._link.call(lambda conn: in_transaction(conn, apply))

@@ -117,6 +117,8 @@ _STATUSES = '"status": ["queued", "running", "dead", "cancelled", "done"]'
 CASES = [
     case("pause_kind", "select pass_paused_kind('k', 1)", "paused_kinds", "resume_kind", *_GATES),
     case("running_kinds"),
+    case("add_rare_events", rows='[{"event": "crashes", "supervisor": "a", "detail": "", "n": 1}]'),
+    case("recent_events"),
     case("celery_put", "celery_get", "celery_size_chord", "celery_end_member", "celery_end_member", "celery_forget",
          key="k", keys="{k}", part="p", final=True, size=1, more=0),
     case("celery_has", key="revoked"),

@@ -125,6 +125,7 @@ begin
              order by x.at limit p_limit for update skip locked));
     when 'sessions' then  -- with the other tables that have few rows
         {seam.prune_small_tables(v_now)}
+        delete from {schema}.rare_event e where e.minute < v_now - interval '2 hours';
         delete from {schema}.set_aside a where a.until < v_now - interval '5 minutes';
         delete from {schema}.waiting w where not exists (select from {schema}.parent p where p.id = w.parent and p.expires_at > v_now);
         delete from {schema}.parent p where p.expires_at < v_now - interval '1 hour';
