@@ -130,7 +130,7 @@ async def test_a_foreign_backlog_is_read_once_and_not_by_each_claim(db: Database
     worker, marks = Holder(db), LaneMarks({"*": 1})
     marks.leave_to_others(THEIRS)
     marks.publish([(DEFAULT, Mark())])
-    own_marks = OwnMarks(link, db.schema, kinds=cast("Any", SimpleNamespace(foreign=THEIRS)))
+    own_marks = OwnMarks(link, db.schema, kinds=cast("Any", SimpleNamespace(skipped=THEIRS)))
     own_marks.published = {DEFAULT: Mark()}
 
     def claimed() -> tuple[list[int], int]:
@@ -158,7 +158,7 @@ async def test_an_old_job_that_appears_among_foreign_ones_is_found(db: Database,
     add(db, *["theirs"] * BACKLOG, ago="1 h")
     worker, marks = Holder(db), LaneMarks({"*": 1})
     marks.leave_to_others(THEIRS)
-    own_marks = OwnMarks(link, db.schema, kinds=cast("Any", SimpleNamespace(foreign=THEIRS)))
+    own_marks = OwnMarks(link, db.schema, kinds=cast("Any", SimpleNamespace(skipped=THEIRS)))
     own_marks.published = {DEFAULT: Mark()}
     await own_marks.look()
     marks.publish(own_marks.for_workers().items())
