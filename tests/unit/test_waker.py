@@ -191,3 +191,15 @@ async def test_jobs_that_a_paced_worker_leaves_go_to_the_next_worker_that_is_not
     made.hungry(busy, None)
     assert [wake.set_back for wake in busy.wakes] == [first.wakes[0].set_back]
     made.close()
+
+
+async def test_a_slow_search_behind_the_marks_is_not_repeated_forever() -> None:
+    """A large backlog of a paused or foreign kind takes longer to skip than a worker has to answer."""
+    worker = FakeWorker()
+    made = waker(worker)
+    made.job("q", [Lane("q", 0)], DB_NOW - 30)
+    for _ in range(2):
+        await asyncio.sleep(0.15)
+        made.hungry(worker, None)
+    assert [bool(wake.set_back) for wake in worker.wakes] == [True, True, False]
+    made.close()

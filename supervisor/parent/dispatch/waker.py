@@ -21,6 +21,7 @@ import asyncio
 import heapq
 import random
 import time
+from collections import deque
 from collections.abc import Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final, Protocol
@@ -77,6 +78,7 @@ class Waker:
         self._left_over = False  # whether a paced worker has left jobs that no other worker was woken for
         self._behind = Wake()  # the latest wake with set-backs
         self._sent_back: list[Wakeable] = []  # workers that received it; cleared when one runs out of jobs
+        self._repeated: deque[Wake] = deque(maxlen=16)  # the set-backs of the latest unanswered wakes
         self._due: list[float] = []
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
@@ -184,8 +186,15 @@ class Waker:
 
     def _check(self, worker: Wakeable, woken_at: float, message: Wake) -> None:
         """Wake another worker if this one has not answered: it may be stopped or blocked."""
-        if worker.woken_at == woken_at:
-            self.wake(message, "no_answer")
+        if worker.woken_at != woken_at:
+            return
+        # Reading from far back may itself be what takes so long, so a set-back is repeated only once.
+        set_backs = Wake(None, message.set_back, message.all_back_to_us)
+        if set_backs in self._repeated:
+            message = Wake(message.queue, job=message.job)
+        else:
+            self._repeated.append(set_backs)
+        self.wake(message, "no_answer")
 
     def hungry(self, worker: Wakeable, next_s: float | None, blocked: bool = False) -> None:
         """Record that *worker* has claimed, and still has room for more jobs.
