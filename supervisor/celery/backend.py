@@ -9,14 +9,17 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Iterable, Iterator
+from datetime import timedelta
 from functools import partial
 from typing import Any, Final
 
 from celery import exceptions, signature, states
 from celery.backends.base import KeyValueStoreBackend
 from celery.result import GroupResult, allow_join_result
+from kombu.utils.encoding import bytes_to_str
 
 from supervisor.celery import database, internals, store, waits
+from supervisor.celery.redis_client import OWN_CLIENT
 from supervisor.db.connections.link import is_outage
 from supervisor.errors import DatabaseUnavailable
 
@@ -43,22 +46,37 @@ class Backend(KeyValueStoreBackend):
         """The name that Celery shows."""
         return "supervisor://"
 
-    def get(self, key: bytes) -> Any:
+    def get(self, key: str | bytes) -> Any:
         """The value of *key*, or None."""
         return self.mget([key])[0]
 
-    def mget(self, keys: list[bytes]) -> list[Any]:
+    def mget(self, keys: Iterable[str | bytes]) -> list[Any]:
         """The value of each of *keys*, or None."""
-        found = dict(store.read(key.decode() for key in keys))
-        return [found.get(key.decode()) for key in keys]
+        names = list(map(bytes_to_str, keys))
+        return list(map(dict(store.read(names)).get, names))
 
-    def set(self, key: bytes, value: str | bytes) -> None:
-        """Store *value*."""
-        store.put(key.decode(), value, self.expires or None)
+    def set(self, key: str | bytes, value: str | bytes | float, **_retry_policy: Any) -> None:
+        """Store *value* for `result_expires`. As in Redis, a number is stored as text."""
+        store.put(bytes_to_str(key), str(value) if isinstance(value, int | float) else value, self.expires or None)
 
-    def delete(self, key: bytes) -> None:
+    def delete(self, key: str | bytes) -> None:
         """Erase *key*."""
-        store.forget(key.decode())
+        store.forget(bytes_to_str(key))
+
+    def incr(self, key: str | bytes) -> int:
+        """Add 1 to the value of *key* atomically, and return the sum. A new key starts at 0, and does not expire."""
+        return store.increment(bytes_to_str(key))
+
+    def expire(self, key: str | bytes, value: float | timedelta) -> bool:
+        """Let *key* expire in *value* seconds. Return whether it exists."""
+        keep_s = value.total_seconds() if isinstance(value, timedelta) else float(value)
+        return bool(store.ask("celery_expire", key=bytes_to_str(key), keep_s=keep_s)[0][0])
+
+    def __getattr__(self, name: str) -> Any:
+        raise AttributeError(
+            f"`backend.{name}` is not available, because the results are in PostgreSQL. Use `AsyncResult`, or the "
+            f"backend's own `get`, `mget`, `set`, `delete`, `incr` and `expire`. {OWN_CLIENT}"
+        )
 
     def _store_result(
         self, task_id: str, result: Any, state: str, traceback: str | None = None, request: Any = None, **_: Any

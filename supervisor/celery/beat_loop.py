@@ -19,7 +19,7 @@ from typing import Any, Final
 from celery import signals
 from celery.beat import Service
 
-from supervisor.celery import database, internals
+from supervisor.celery import database, internals, receiver_errors
 from supervisor.celery.beat_lease import LEASE_S, RENEW_S, BeatLease
 from supervisor.celery.beat_sending import SendingOnce
 from supervisor.errors import DatabaseUnavailable
@@ -125,7 +125,7 @@ class BeatLoop:
         self._scheduler = service.scheduler
         self._sends = SendingOnce(self._scheduler)
         self._call = ("a receiver of beat_init", time.monotonic())
-        signals.beat_init.send(sender=service)
+        receiver_errors.send(signals.beat_init, sender=service)
         self._check()
         log.info("celery.beat_started", scheduler=str(self._scheduler_class))
 

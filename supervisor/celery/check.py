@@ -11,7 +11,7 @@ Elsewhere: the classifications and their texts (allow_list/); queues and routes 
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from celery import Task
@@ -45,7 +45,13 @@ _MOST_NAMES: Final = 5
 _PLAIN_SERIALIZERS: Final = (None, "json", "msgpack", "yaml", "pickle")
 _SHUTDOWN: Final = (
     "shutdown: Running tasks are interrupted {seconds:g} seconds after SIGTERM, whereas Celery waits for them. "
+    "An interrupted task without `acks_late` fails, and does not run again. "
     "If a task can take longer, raise `SUPERVISOR_DRAIN_TIMEOUT_S`."
+)
+_FIRST_SIGNALS: Final = ("celeryd_init", "worker_init", "celeryd_after_setup")
+_REPEATED: Final = (
+    "Each new worker imports the application itself and calls these receivers, even while other workers run tasks. "
+    "Move work that must happen once, such as resetting locks, to `worker_ready`."
 )
 _REMOTE_CONTROL: Final = (
     "remote control: `revoke`, `ping`, `purge` and the read-only `inspect` calls work. Other commands raise an error."
@@ -60,6 +66,8 @@ def remarks(app: Any, settings: Settings | None = None) -> Iterator[tuple[str, s
         settings: The supervisor's settings. By default they are read from the environment.
     """
     settings = settings or Settings.load()
+    if "drain_timeout_s" not in settings.model_fields_set:
+        yield NOTE, _SHUTDOWN.format(seconds=settings.drain_timeout_s)
     uses = (
         *_of_settings(app),
         *_of_transport(app),
@@ -72,10 +80,15 @@ def remarks(app: Any, settings: Settings | None = None) -> Iterator[tuple[str, s
             subject = f"{feature} of {_shortened(users)}" if feature else ", ".join(users)
             yield entry.rule, f"{subject}: {entry.text}"
     yield from _of_schedules(app)
-    if "drain_timeout_s" not in settings.model_fields_set:
-        yield NOTE, _SHUTDOWN.format(seconds=settings.drain_timeout_s)
     yield NOTE, _REMOTE_CONTROL
     yield NOTE, _priority_order(app)
+
+
+def repeated_signals(left_open: Sequence[str] = ()) -> Iterator[tuple[str, str]]:
+    """Yield the finding for an application that each worker imports itself, because of what is *left_open*."""
+    if names := [name for name in internals.connected_signals() if name in _FIRST_SIGNALS]:
+        cause = f" The import leaves this open, which processes cannot share: {', '.join(left_open)}."
+        yield "repeated", f"{', '.join(names)}: {_REPEATED}{cause if left_open else ''}"
 
 
 def _grouped(uses: Iterable[FeatureUse]) -> dict[tuple[ListEntry, str], list[str]]:

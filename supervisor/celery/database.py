@@ -37,6 +37,7 @@ T = TypeVar("T")
 
 _PAUSE_S: Final = 0.25
 _URL: Final = "SUPERVISOR_DATABASE_URL"
+_pools: Final[list[ClientPool]] = []
 
 named: Final[ContextVar[NamedConnection | None]] = ContextVar("celery_named", default=None)
 pinned: Final[ContextVar[Any]] = ContextVar("celery_pinned", default=None)
@@ -165,7 +166,14 @@ def together(work: Callable[[], T]) -> T:
 def _pool(url: str) -> ClientPool:
     pool = ClientPool(url, "pg-supervisor celery")
     atexit.register(pool.close)
+    _pools.append(pool)
     return pool
+
+
+def close_own_connections() -> None:
+    """Close this package's idle connections, which would keep workers from being forked. They reopen on demand."""
+    for pool in _pools:
+        pool.close()
 
 
 @cache

@@ -3,8 +3,8 @@
 from functools import cache
 from typing import Any, Final
 
-from supervisor.celery import internals, interrupting, lifecycle
-from supervisor.celery.check import remarks
+from supervisor.celery import database, internals, interrupting, lifecycle, receiver_errors
+from supervisor.celery.check import remarks, repeated_signals
 from supervisor.celery.message import TaskMessage
 from supervisor.celery.running import TaskRun, announce, hard_limit
 from supervisor.celery.sending import rate_options
@@ -30,9 +30,11 @@ def declare(path: str) -> None:
     """Declare the tasks of the application at *path*. If that is empty, it is the current application."""
     global _app
     if _app is None:
-        _app = app = internals.load(path)
+        with receiver_errors.collecting():
+            _app = app = internals.load(path)
+        database.close_own_connections()
         finders.add(lambda _: _declare_tasks())
-        advisers.append(lambda: remarks(app))
+        advisers.append(lambda unshared: [*remarks(app), *(repeated_signals(unshared) if unshared else ())])
         if this_worker.imports_handlers:
             lifecycle.prepare_workers(app, _declare_tasks)
     if not this_worker.imports_handlers:

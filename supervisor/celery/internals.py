@@ -27,6 +27,8 @@ from celery.utils.nodenames import default_nodename
 from celery.worker.request import Request
 from kombu.transport import TRANSPORT_ALIASES
 
+from supervisor.celery.worker_stand_in import worker_of
+
 
 def name_transport(scheme: str, path: str) -> None:
     """Let addresses with *scheme* use the transport at *path*."""
@@ -147,20 +149,6 @@ def hostname() -> str:
     return str(default_nodename(None))
 
 
-class WorkerStandIn:
-    """The sender of worker signals. It has what Celery's own receivers read."""
-
-    pool_cls = "solo"
-
-    def __init__(self, app: Any) -> None:
-        self.app, self.hostname, self.controller = app, hostname(), self
-
-    @property
-    def task_consumer(self) -> SimpleNamespace:
-        """Receivers of `worker_ready` read the queues here."""
-        return SimpleNamespace(queues=list(self.app.amqp.queues.consume_from.values()))
-
-
 def sync_if_due(scheduler: Any) -> None:
     """Do what `celery beat` does after each sleep."""
     if scheduler.should_sync():
@@ -188,7 +176,7 @@ def run(task: Any, request: dict[str, Any]) -> tuple[str, Any]:
         message = SimpleNamespace(delivery_info=request["delivery_info"], properties=request["properties"])
         body = (request["args"], request["kwargs"], request)
         received = Request(message, app=task.app, task=task, body=body, headers=request, decoded=True)
-        signals.task_received.send(sender=WorkerStandIn(task.app), request=received)
+        signals.task_received.send(sender=worker_of(task.app), request=received)
     # The flag that forbids `get` in a task is global, so threads cannot switch it.
     with denied_join_result() if threading.current_thread() is threading.main_thread() else nullcontext():
         value, info, took_s, _ = _tracer(task)(request["id"], request["args"], request["kwargs"], request)

@@ -13,20 +13,23 @@ Always true: commands and tests that import the handlers send none of these.
 import os
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from itertools import chain
 from typing import Any
 
 from celery import signals
 
-from supervisor.celery import beat, database, internals, logs
-from supervisor.celery.check import remarks
+from supervisor.celery import beat, database, internals, logs, receiver_errors, removed_log_handlers
+from supervisor.celery.check import remarks, repeated_signals
+from supervisor.celery.receiver_errors import send
+from supervisor.celery.worker_stand_in import worker_of
 from supervisor.errors import DatabaseUnavailable
-from supervisor.model.handler import registry
 from supervisor.model.hooks import on_worker_start
 from supervisor.runtime import this_worker
 from supervisor.runtime.log import get_logger
 from supervisor.settings import Settings
 from supervisor.worker.celery_companion import Companion, wait_until_announced
 from supervisor.worker.frameworks import close_all_connections
+from supervisor.worker.starting.sharing import has_only_celery_tasks
 
 log = get_logger("celery")
 
@@ -37,39 +40,46 @@ class _Lifecycle:
     def __init__(self, app: Any, declare_tasks: Callable[[], None]) -> None:
         self._app = app
         self._declare_tasks = declare_tasks
-        self._worker = internals.WorkerStandIn(app)
+        self._worker = worker_of(app)
+        self._is_repeated = False
 
-    def is_alone(self) -> bool:
-        return all(one.module.startswith("supervisor.celery.") for one in registry().values())
-
-    def prepare(self, log_level: str) -> None:
+    def prepare(self) -> None:
         app, worker = self._app, self._worker
-        signals.celeryd_init.send(sender=worker.hostname, instance=worker, conf=app.conf, options={})
-        signals.worker_init.send(sender=worker)
-        with logs.set_up(app, log_level):
-            signals.celeryd_after_setup.send(sender=worker.hostname, instance=worker, conf=app.conf)
-        self._declare_tasks()  # receivers may have added tasks, or changed their settings
+        with receiver_errors.collecting():
+            send(signals.celeryd_init, sender=worker.hostname, instance=worker, conf=app.conf, options=worker.options)
+            worker.select_queues()
+            send(signals.worker_init, sender=worker)
+            with logs.set_up(app, this_worker.run_options.log_level):
+                send(signals.celeryd_after_setup, sender=worker.hostname, instance=worker, conf=app.conf)
+            self._declare_tasks()  # receivers may have added tasks, or changed their settings
+        database.close_own_connections()
+        self._is_repeated = this_worker.facts is not None
+        if self._is_repeated:  # the fork server has no log, so it leaves this to the companion
+            receiver_errors.report()
 
     def run_companion(self, companion: Companion, settings: Settings) -> None:
         app, worker = self._app, self._worker
+        receiver_errors.report()
+        removed_log_handlers.restore_if_expected()
+        removed_log_handlers.warn()
         with logs.redirecting_print(app, only_in_tasks=False), beat.running(app, companion):
-            _log_findings(app, settings)
-            signals.worker_ready.send(sender=worker)
+            _log_findings(app, settings, is_repeated=self._is_repeated)
+            send(signals.worker_ready, sender=worker)
             close_all_connections()  # this thread now rests until the stop
             companion.say_ready()
             companion.draining.wait()
             if not companion.orphaned:
-                signals.worker_shutting_down.send(sender=worker.hostname, sig="SIGTERM", how="Warm", exitcode=0)
+                send(signals.worker_shutting_down, sender=worker.hostname, sig="SIGTERM", how="Warm", exitcode=0)
                 companion.say_draining()
         companion.drained.wait()
         if not companion.orphaned:
             app.loader.shutdown_worker()
-            signals.worker_shutdown.send(sender=worker)
+            send(signals.worker_shutdown, sender=worker)
 
 
-def _log_findings(app: Any, settings: Settings) -> None:
+def _log_findings(app: Any, settings: Settings, *, is_repeated: bool) -> None:
     try:
-        for rule, text in remarks(app, settings):
+        for rule, text in chain(remarks(app, settings), repeated_signals() if is_repeated else ()):
             (log.info if rule == "differs" else log.warning)("celery.setting", check=rule, reason=text)
     except Exception as error:  # a setting that the check cannot read must not stop beat or `worker_ready`
         log.error("celery.check_failed", reason=repr(error), exc_info=error)
@@ -77,19 +87,20 @@ def _log_findings(app: Any, settings: Settings) -> None:
 
 def prepare_workers(app: Any, declare_tasks: Callable[[], None]) -> None:
     """Let the processes of this supervisor send the signals of *app*. *declare_tasks* follows the first signals."""
-    lifecycle = this_worker.integration = _Lifecycle(app, declare_tasks)
+    this_worker.integration = _Lifecycle(app, declare_tasks)
 
     @on_worker_start
     def celery_worker() -> Iterator[None]:
         facts = this_worker.facts
         assert facts is not None
         internals.number_process(facts.number)
-        with logs.redirecting_print(app, only_in_tasks=not lifecycle.is_alone()):
+        removed_log_handlers.restore_if_expected()
+        with logs.redirecting_print(app, only_in_tasks=not has_only_celery_tasks()):
             app.loader.init_worker_process()
-            signals.worker_process_init.send(sender=None)
+            send(signals.worker_process_init, sender=None)
             # Connect before the first claim. A task that is claimed but has not begun is lost if the machine is.
             with suppress(DatabaseUnavailable), database.connection():
                 pass
             yield
             wait_until_announced(facts.shared_dir)
-            signals.worker_process_shutdown.send(sender=None, pid=os.getpid(), exitcode=0)
+            send(signals.worker_process_shutdown, sender=None, pid=os.getpid(), exitcode=0)

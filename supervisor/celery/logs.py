@@ -19,7 +19,7 @@ from celery.app.log import TaskFormatter
 from celery.utils.log import ColorFormatter
 
 from supervisor import compatibility
-from supervisor.celery import internals
+from supervisor.celery import internals, removed_log_handlers
 from supervisor.runtime.application_log import adopt_too
 
 _SIGNALS: Final = (signals.setup_logging, signals.after_setup_logger, signals.after_setup_task_logger)
@@ -37,6 +37,8 @@ def set_up(app: Any, log_level: str) -> Iterator[None]:
             tasks.setLevel(level)
         return
     before = [handler.formatter for handler in (*root.handlers, *tasks.handlers)]
+    if not signals.setup_logging.receivers:  # otherwise Celery leaves the handlers to that receiver
+        removed_log_handlers.remember()
     app.log.setup(level, colorize=False, hostname=internals.hostname())
     yield
     adopt_too(tasks)

@@ -3,8 +3,8 @@
 Test settings inherit `broker_transport`, and set `memory://` so that no task leaves the tests. But release 0.4.0
 ignored the URL, so a production application may have it as a placeholder, and its tasks must not be lost.
 
-Always true: if the settings and the process do not show that this is a test, the database decides. If it cannot be
-asked, the caller gets an error.
+Always true: with SUPERVISOR_AS_RELEASE=0.4, tasks become jobs. Without the variable, the database decides, unless the
+settings or the process show that this is a test. If the database cannot be asked, the caller gets an error.
 """
 
 from __future__ import annotations
@@ -21,6 +21,10 @@ from supervisor.runtime.advice import warn
 
 POINT: Final = "memory_broker"
 _URLS: Final = ("memory:", "memory://localhost")
+_IN_TESTS: Final = (
+    "broker_url is memory:// and this seems to be a test, so tasks stay in memory. To enqueue them as jobs, set "
+    'broker_url = "supervisor://". To turn this warning off, set broker_transport = None in your test settings'
+)
 _releases: Final[dict[str | None, str]] = {}  # by the URL of the database
 
 
@@ -29,13 +33,17 @@ def stays_in_memory(client: Any) -> bool:
     if (client.hostname or "").rstrip("/") not in _URLS or this_worker.facts or this_worker.imports_handlers:
         return False
     settings = [app.conf for app in internals.applications() if app.configured]
-    if any(one.broker_write_url == client.hostname and _are_for_tests(one) for one in settings):
-        return True
-    if client.transport_options.get("queues") is not None:  # the URL names the old broker
+    of_tests = [one for one in settings if one.broker_write_url == client.hostname and _are_for_tests(one)]
+    if client.transport_options.get("queues") is not None and not of_tests:  # the URL names the old broker
         return False
-    if _is_in_test_runner():
+    if (chosen := compatibility.chosen()) and POINT in compatibility.kept_by(chosen):
+        _warn(f"tasks become jobs, as in release 0.4, while {compatibility.VARIABLE} is {chosen}")
+        return False
+    if of_tests or _is_in_test_runner():
+        if not chosen and not any(one.task_always_eager for one in of_tests):
+            warn(_IN_TESTS)
         return True
-    if POINT in compatibility.kept_by(compatibility.chosen() or _expected_release()):
+    if not chosen and POINT in compatibility.kept_by(_expected_release()):
         _warn("tasks become jobs, as in release 0.4, until you run `supervisor migrate --as-release`")
         return False
     _warn("tasks stay in the memory of this process, and no supervisor runs them")
@@ -55,8 +63,9 @@ def _are_for_tests(conf: Any) -> bool:
 
 
 def _is_in_test_runner() -> bool:
-    """Django's test runner, like that of pytest-django, gives the mail module an outbox."""
-    return "PYTEST_CURRENT_TEST" in os.environ or hasattr(sys.modules.get("django.core.mail"), "outbox")
+    """The mail outbox is no sign of Django's test runner: the locmem backend creates it in any process."""
+    of_django = getattr(sys.modules.get("django.test.utils"), "_TestState", None)
+    return "PYTEST_CURRENT_TEST" in os.environ or hasattr(of_django, "saved_data")
 
 
 def _expected_release() -> str:

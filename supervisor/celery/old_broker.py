@@ -62,6 +62,20 @@ class OldBroker:
         with self._conn.channel() as channel:
             return channel.queue_declare(queue=queue, passive=True)
 
+    def length(self, queue: str) -> int:
+        """The number of messages in *queue*. Redis does not know a queue that is empty."""
+        try:
+            return int(self.declare_passively(queue).message_count)
+        except self._conn.channel_errors as error:
+            if str(getattr(error, "reply_code", None)) != "404":
+                raise
+            return 0
+
+    def redis_client(self) -> Any:
+        """The client of the old broker, if that is Redis. Raises AttributeError otherwise."""
+        self._connect()
+        return self._conn.default_channel.client
+
     def purge(self, queue: str) -> int:
         """Remove the messages of *queue*, and return their number."""
         self._connect()

@@ -1,4 +1,4 @@
--- celery_put: store a value. This and the next ten call celery/sql/task_state.sql.
+-- celery_put: store a value. This and the next twelve call celery/sql/task_state.sql.
 select {schema}.celery_put(%(key)s, %(value)s::json, %(final)s, %(keep_s)s::float8)
 
 
@@ -8,6 +8,14 @@ select g.key, g.value from {schema}.celery_get(%(keys)s::text[]) g
 
 -- celery_has: whether any key has a prefix, and the time of this answer.
 select {schema}.celery_has(%(key)s), extract(epoch from now())::float8
+
+
+-- celery_swap: replace a value, unless it has changed.
+select {schema}.celery_swap(%(key)s, %(old)s::text, %(value)s::json)
+
+
+-- celery_expire: set when a key expires.
+select {schema}.celery_expire(%(key)s, %(keep_s)s::float8)
 
 
 -- celery_forget: erase a key.
@@ -60,6 +68,15 @@ select {schema}.celery_revoked(%(most)s::int)
 
 -- celery_backlog: count or purge the next tasks of a queue.
 select b.tasks, b.after::text from {schema}.celery_backlog(%(queue)s, %(purge)s, %(cursor)s::jsonb, %(most)s::int) b
+
+
+-- celery_kinds: the kinds that running supervisors have as Celery tasks.
+select distinct k.kind from {schema}.handler_version v cross join lateral jsonb_each(v.kinds) as k (kind, options)
+ where v.expires_at > now() and starts_with(k.options -> 'when_dead' -> 'job' ->> 'kind', 'celery.ended.')
+
+
+-- celery_ping: whether the database answers.
+select true
 
 
 -- celery_resume: make the running attempt of a job its last one, and read what has happened to the job.

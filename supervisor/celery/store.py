@@ -43,8 +43,22 @@ def hold(key: str, holder: str, for_s: float) -> bool:
 
 def read(keys: Iterable[str]) -> list[tuple[str, Any]]:
     """Each of *keys* that has a value, with that value."""
-    found = [(key, json.loads(open_(text))) for key, text in ask("celery_get", keys=array(keys))]
-    return [(key, value if isinstance(value, str) else base64.b64decode(value[0])) for key, value in found]
+    return [(key, _opened(text)) for key, text in ask("celery_get", keys=array(keys))]
+
+
+def _opened(text: str) -> str | bytes:
+    value = json.loads(open_(text))
+    return value if isinstance(value, str) else base64.b64decode(value[0])
+
+
+def increment(key: str) -> int:
+    """Add 1 to the value of *key*. The database cannot add it, because the value may be encrypted."""
+    with database.connection() as conn:  # not repeated after a lost reply, which could count twice
+        while True:
+            old = next((text for _, text in ask_on(conn, "celery_get", keys=array([key]))), None)
+            count = 1 if old is None else int(_opened(old)) + 1
+            if ask_on(conn, "celery_swap", key=key, old=old, value=stored(str(count)))[0][0]:
+                return count
 
 
 def forget(key: str) -> None:

@@ -7,17 +7,19 @@ first message, so tests with `task_always_eager` need no database.
 from __future__ import annotations
 
 import warnings
+from contextlib import AbstractContextManager, nullcontext
 from functools import cached_property
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from amqp.protocol import queue_declare_ok_t
-from kombu import Queue
+from kombu import Queue, uuid
 from kombu.transport import base, virtual
 from kombu.transport import memory as in_memory
 
 from supervisor.celery import database, inspection, internals, memory, queues, remote, send_errors, sending
 from supervisor.celery.message import TaskMessage
 from supervisor.celery.old_broker import OldBroker
+from supervisor.celery.redis_client import LIST_TASKS, RedisStandIn
 from supervisor.errors import DatabaseUnavailable, InvalidJob
 from supervisor.model.options import MAX_PRIORITY, MIN_PRIORITY
 from supervisor.runtime.version import VERSION
@@ -108,12 +110,37 @@ class JobChannel(virtual.Channel):
     def queue_declare(self, queue: str | None = None, passive: bool = False, **declared: Any) -> Any:
         """Note how *queue* is declared. Only a *passive* call, as monitoring makes it, counts tasks and workers."""
         if not passive or not queue:
-            return super().queue_declare(queue, **declared)
+            self._new_queue(name := queue or f"amq.gen-{uuid()}", **declared)
+            return queue_declare_ok_t(name, 0, 0)
         if not self.connection.has_moved(queue):
             return self.connection.old.declare_passively(queue)
         with database.for_caller():
             workers = sum(node.works_on(queue) for node in inspection.running_nodes())
             return queue_declare_ok_t(queue, queues.length(queue), workers)
+
+    def _size(self, queue: str) -> int:
+        if self.connection.has_moved(queue):
+            return self.client.llen(queue)
+        return int(self.connection.old.length(queue))
+
+    def basic_get(self, queue: str, *_: Any, **__: Any) -> NoReturn:
+        """Refuse to take a task out of its queue."""
+        raise NotImplementedError(f"only a supervisor can take tasks from the queue {queue!r}. {LIST_TASKS}")
+
+    @cached_property
+    def client(self) -> RedisStandIn:
+        """What Redis's channel has under this name."""
+        return RedisStandIn(self.connection)
+
+    def conn_or_acquire(self) -> AbstractContextManager[RedisStandIn]:
+        """The other way in which Redis's channel offers its client."""
+        return nullcontext(self.client)
+
+    def __getattr__(self, name: str) -> Any:
+        raise AttributeError(
+            f"`channel.{name}` is not available, because the tasks are in PostgreSQL. To count the waiting tasks of "
+            f"all priorities, call `channel.queue_declare(name, passive=True)`. {LIST_TASKS}"
+        )
 
     def after_reply_message_received(self, queue: str) -> None:
         """Forget a command."""

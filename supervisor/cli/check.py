@@ -65,8 +65,9 @@ def check(
 ) -> None:
     """Check that new code can run the jobs that are already queued, before you deploy it.
 
-    The command changes nothing. It exits with 0 if all is well, 3 for warnings and 4 for problems. With --json, the
-    `check` field gives the type of each finding.
+    The command imports your code as `run` does, with access to the network. After the import it blocks the network and
+    changes nothing. It exits with 0 if all is well, 3 for warnings and 4 for problems. With --json, the `check` field
+    gives the type of each finding.
 
     Problems: `kind` means that the new code has no handler for a job. `payload` means that the handler does not accept
     the job's arguments. `key` means that an encryption key is missing. `step` means that a recorded step cannot be read
@@ -88,6 +89,7 @@ def check(
 
     For a Celery application, `refused` is a problem that prevents tasks from running. `ignored` is a warning about a
     setting or option that has no effect. `differs` is a note about one that works differently or is no longer needed.
+    The warning `repeated` means that each new worker would send `worker_init` again. It does not affect the exit code.
 
     During the check, error hooks are not called, and the Django ORM can read from the database.
     """

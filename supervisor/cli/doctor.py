@@ -133,7 +133,8 @@ def _examiner(settings: Settings, role: Purpose, long_s: float) -> Callable[[Set
 
     known, reason = kinds(settings.modules) if role is Purpose.WORKER else (None, "")
     what = f"the handlers ({', '.join(settings.modules)}) cannot be imported here: {reason}"
-    remedy = "correct SUPERVISOR_HANDLERS, or run the doctor on a machine where a supervisor runs"
+    variable = "SUPERVISOR_HANDLERS (or set SUPERVISOR_CELERY)" if settings.celery is None else "SUPERVISOR_CELERY"
+    remedy = f"correct {variable}, or run the doctor on a machine where a supervisor runs"
 
     def examine(one: Settings) -> Report:
         with database(one) as url, runner() as running:

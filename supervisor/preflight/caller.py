@@ -12,7 +12,7 @@ import os
 import subprocess
 import tempfile
 import time
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import IO, TYPE_CHECKING, Any, Final
 
 from supervisor.db.queries import operator as operator_sql
@@ -55,15 +55,24 @@ def check(url: str, settings: Settings, wanted: preflight_sql.Wanted, *, limit_s
     keys = None if settings.payload_keys is None else settings.payload_keys.get_secret_value()
     asked = {"url": url, "schema": schema, "handlers": list(settings.modules), "keys": keys, **patience}
     asked["replay"] = settings.replay
-    findings, causes = Findings(), []
-    with ExitStack() as stack:
-        shares = [preflight_sql.Share(number, count, last_id, *wanted) for number in range(count)]
-        for process, answers in [_start(stack, {**asked, "share": share}, settings.database_name) for share in shares]:
-            if (cause := _collect(process, answers, until, findings)) is not None:
-                causes.append(cause)
-    if causes:
-        findings.add("jobs", "", Misfit("unchecked", causes[0]), [], max(1, jobs - findings.jobs))
-    return findings
+
+    def in_processes(count: int) -> Findings:
+        findings, causes = Findings(), []
+        with ExitStack() as stack:
+            shares = [preflight_sql.Share(number, count, last_id, *wanted) for number in range(count)]
+            for process, answers in [
+                _start(stack, {**asked, "share": share}, settings.database_name) for share in shares
+            ]:
+                if (cause := _collect(process, answers, until, findings)) is not None:
+                    causes.append(cause)
+        if causes:
+            findings.add("jobs", "", Misfit("unchecked", causes[0]), [], max(1, jobs - findings.jobs))
+        return findings
+
+    if count > 1:
+        with suppress(HandlersFailed):  # an import that listens on a port works in only one process
+            return in_processes(count)
+    return in_processes(1)
 
 
 def _start(stack: ExitStack, asked: dict[str, Any], name: str | None) -> tuple[subprocess.Popen[bytes], IO[bytes]]:

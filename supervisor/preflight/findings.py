@@ -15,6 +15,9 @@ _OTHER_PARAMETERS: Final = re.compile(r"\((missing|extra_forbidden|unexpected_)"
 # What distinguishes jobs in a step's or signal's name: the rest of a quoted name after a colon, and words with digits.
 _OF_ONE_JOB: Final = re.compile(r"(?<=\S:)[^\s']+(?=')|[\w.@-]*\d[\w.@-]*")
 _OF_REPLAYS: Final = ("step", "order", "error", "unknown", "skipped")
+_SET_DRAIN_TIMEOUT: Final = (
+    "set it above the duration of your longest task, and your platform's grace period above that"
+)
 _WRONG_VALUE: Final = "make the parameter's type accept the stored values until these jobs are done"
 
 
@@ -85,6 +88,12 @@ RULES: Final = {
         "of Celery would have no effect",
         "follow the advice above, or remove it once no Celery worker needs it",
     ),
+    "repeated": Rule(
+        "warning",
+        "of Celery would take effect in every new worker",
+        "close these resources at the end of the import, or open them in a receiver of worker_process_init",
+        can_fail=False,
+    ),
     "differs": Rule("note", "of Celery would behave differently", "nothing, if you accept the difference"),
     "former": Rule(
         "note", "would pass a step's former name to the failure handler", "make the failure handler accept both names"
@@ -122,6 +131,11 @@ class Group:
         return RULES[self.rule].level
 
     @property
+    def is_drain_timeout(self) -> bool:
+        """Whether it is the note on Celery's shutdown, which is the likeliest way to lose a task."""
+        return self.rule == "differs" and self.detail.startswith("shutdown:")
+
+    @property
     def what(self) -> str:
         """The finding as a sentence."""
         whose = f" of {self.kind!r}" if self.kind else ""
@@ -133,7 +147,7 @@ class Group:
         """What to do about the finding."""
         if self.rule == "payload" and self.detail != _OTHERS and not _OTHER_PARAMETERS.search(self.detail):
             return _WRONG_VALUE
-        return RULES[self.rule].remedy
+        return _SET_DRAIN_TIMEOUT if self.is_drain_timeout else RULES[self.rule].remedy
 
     def document(self) -> dict[str, Any]:
         """The group as data for programs."""
@@ -163,9 +177,10 @@ class Findings:
 
     @property
     def groups(self) -> list[Group]:
-        """The worst first, and among these the largest."""
+        """The drain timeout first. Then the worst, and among these the largest."""
         return sorted(
-            self._groups.values(), key=lambda one: (LEVELS.index(one.level), -one.count, one.kind, one.detail)
+            self._groups.values(),
+            key=lambda one: (not one.is_drain_timeout, LEVELS.index(one.level), -one.count, one.kind, one.detail),
         )
 
     def document(self) -> dict[str, Any]:

@@ -1,11 +1,11 @@
 """Checks one share of the jobs against the handlers. A process of its own does this.
 
-    caller.py --what to check--> connect, refuse other connections, import the handlers, refuse changes of files
+    caller.py --what to check--> connect, import the handlers, end and refuse other connections, refuse changes of files
               <--a line of findings for each page of jobs--
 
-Always true: nothing is changed. The one connection is read-only, and no function of a step is called.
+Always true: after the import, nothing is changed. The one connection is read-only, and no step is run.
 
-Elsewhere: jobs with steps (replay.py); the refusals (rehearsal/).
+Elsewhere: jobs with steps (replay.py); the refusals (disconnecting.py, rehearsal/).
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
 from typing import IO, TYPE_CHECKING, Any, Final
 
-from supervisor import compatibility
+from supervisor import adapters, compatibility
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.queries import preflight as preflight_sql
 from supervisor.db.schema import expected_release
@@ -31,16 +31,19 @@ from supervisor.inline.mistakes import cautions_in, mistakes_in
 from supervisor.model.finders import advisers, find
 from supervisor.model.handler import registry
 from supervisor.model.replay import use as use_replay
+from supervisor.preflight.disconnecting import disconnect
 from supervisor.preflight.findings import Findings, Misfit
 from supervisor.preflight.former_names import shared_name
 from supervisor.preflight.replay import MOST_S, Replay
 from supervisor.preflight.strictness import why_not_strict
 from supervisor.rehearsal.file_changes import refuse_file_changes
-from supervisor.rehearsal.outside_calls import refuse_outside_calls
+from supervisor.rehearsal.outside_calls import CannotRefuse
 from supervisor.rehearsal.process import read_only
 from supervisor.runtime import encryption, log
-from supervisor.runtime.platform import loops
+from supervisor.runtime.platform import has_proc, loops
 from supervisor.worker.handler_import import import_handlers
+from supervisor.worker.starting.fork_hazards import BeforeImport, described
+from supervisor.worker.starting.sharing import Sharing, has_celery
 
 if TYPE_CHECKING:
     from supervisor.db.queries.preflight import StoredJob
@@ -72,28 +75,44 @@ def _check(asked: dict[str, Any], answers: IO[str]) -> None:
         asked["url"], schema, statement_timeout_s=asked["statement_timeout_s"], connect_timeout_s=10.0
     ) as conn:
         compatibility.expect(expected_release.read(conn, schema))
-        used, _ = read_only(conn)
-        refuse_outside_calls("Run the check on Linux, for example in the image that you deploy")
-        sys.path.insert(0, os.getcwd())
-        import_handlers(asked["handlers"])
+        uses_django = bool(os.environ.get("DJANGO_SETTINGS_MODULE"))
+        unshared = _import(asked["handlers"])
+        used, _ = read_only(conn, with_django=uses_django)
+        cannot_replay = None
+        try:
+            disconnect(keep=[conn.fileno(), adapters.of(used).driver.fileno()])
+        except CannotRefuse as error:  # settings and payloads can be checked on any system
+            cannot_replay = error
         refuse_file_changes(asked["scratch"])
         log.configure("json", "error")
         logging.disable()
         gc.freeze()  # what is imported would be walked again for each page
         if share.number == 0:
-            _say(answers, _of_handlers().document())
+            _say(answers, _of_handlers(unshared).document())
             _say(answers, _of_schedules(preflight_sql.added_schedules(conn, schema, share)).document())
         # Django gives each thread a connection of its own, so its handlers run one at a time, in this thread.
         with loops.runner() if used is conn else nullcontext() as runner:
             if runner is not None:
                 runner.get_loop().set_default_executor(ThreadPoolExecutor(10 * _AT_ONCE))
             for page in preflight_sql.pages(conn, schema, share):
+                if cannot_replay is not None and any(steps for _, steps in page):
+                    raise cannot_replay
                 _say(answers, _of_jobs(page, runner).document())
             _say(answers, {"done": True})
             os._exit(0)
 
 
-def _of_handlers() -> Findings:
+def _import(modules: Sequence[str]) -> list[str]:
+    """Import the handlers as a fork server does. Return what would keep it from forking a Celery application."""
+    sys.path.insert(0, os.getcwd())
+    sharing = Sharing(BeforeImport.take())
+    for module in modules:
+        import_handlers([module])
+        sharing.imported(module)
+    return described(sharing.obstacles()) if has_celery() and has_proc() else []
+
+
+def _of_handlers(unshared: list[str]) -> Findings:
     findings = Findings()
     for handler in dict.fromkeys(registry().values()):
         for reason in why_not_strict(handler) if handler.is_strict else ():
@@ -105,7 +124,7 @@ def _of_handlers() -> Findings:
         for file, line, advice in cautions_in(handler):
             findings.add("handlers", handler.kind, Misfit("clock", f"{file}:{line}: {advice}"), [])
     for adviser in advisers:
-        for remark in adviser():
+        for remark in adviser(unshared):
             findings.add("settings", "", Misfit(*remark), [])
     return findings
 

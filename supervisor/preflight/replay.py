@@ -21,6 +21,7 @@ from supervisor.inline.job_services import OneRun, without_database
 from supervisor.inline.perform import Performance
 from supervisor.model.hooks import Hooks
 from supervisor.model.steps import Waiting, is_wait
+from supervisor.preflight.disconnecting import speaks_of_disconnect
 from supervisor.preflight.findings import Misfit
 from supervisor.rehearsal.outside_calls import speaks_of_refusal
 from supervisor.runtime.causes import with_causes
@@ -162,7 +163,10 @@ class Replay(Performance):
         """The finding for an *error* of the application's code."""
         text = self._general(f"{type(error).__name__}: {error}")
         refused = any(
-            isinstance(one, OSError) or speaks_of_refusal(str(one)) or "read-only transaction" in str(one)
+            isinstance(one, OSError)
+            or speaks_of_refusal(str(one))
+            or speaks_of_disconnect(str(one))
+            or "read-only transaction" in str(one)
             for one in with_causes(error, lambda one: one.__cause__ or one.__context__, members=True)
         )
         return (

@@ -3,8 +3,8 @@
     refuse_outside_calls()      from now on, `connect` fails with "Network is unreachable", also in C libraries
     outside_calls               the addresses that Python code has tried since the list was cleared
 
-The kernel does it (seccomp). Connections that are open already go on. It cannot be undone, and holds for threads and
-processes that are started later. So call it early, in a process of its own.
+The kernel does it (seccomp). Connections that are open already go on. It cannot be undone, and holds for all threads,
+and for processes that are started later. So call it in a process of its own.
 """
 
 import errno

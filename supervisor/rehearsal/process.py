@@ -178,13 +178,13 @@ def _rehearse(asked: dict[str, Any], answers: IO[str]) -> None:
             _say(answers, id=job_id, took_s=round(took, 3), may_call=may_call, **tried, **signs, **found)
 
 
-def read_only(conn: Any) -> tuple[Any, Callable[[], AbstractContextManager[object]]]:
+def read_only(conn: Any, *, with_django: bool = True) -> tuple[Any, Callable[[], AbstractContextManager[object]]]:
     """The connection for the jobs, and what begins a transaction on it that is rolled back.
 
     In a Django project it is Django's own one, so that the ORM in handlers is in the same transaction.
     """
     begin: Callable[[], AbstractContextManager[object]] = partial(_undone, conn)
-    if os.environ.get("DJANGO_SETTINGS_MODULE"):
+    if with_django and os.environ.get("DJANGO_SETTINGS_MODULE"):
         from supervisor.adapters import django
 
         if (wrapper := django.connected_like(conn)) is not None:

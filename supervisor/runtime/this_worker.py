@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Any, NamedTuple, Protocol
 
 
@@ -14,13 +15,18 @@ class WorkerFacts(NamedTuple):
     shared_dir: str
 
 
+class RunOptions(NamedTuple):
+    """The settings that are known during the import of the handlers. *concurrency* counts simultaneous Celery tasks."""
+
+    log_level: str = "info"
+    concurrency: int = 1
+    queues: Sequence[str] = ("*",)
+
+
 class Integration(Protocol):
     """A framework whose applications expect a main process that forks its workers: Celery."""
 
-    def is_alone(self) -> bool:
-        """Whether all registered handlers belong to this framework."""
-
-    def prepare(self, log_level: str) -> None:
+    def prepare(self) -> None:
         """Called after the import of all handlers: before the first fork, or in each process that imports them."""
 
     def run_companion(self, companion: Any, settings: Any) -> None:
@@ -28,6 +34,7 @@ class Integration(Protocol):
 
 
 integration: Integration | None = None
+run_options = RunOptions()
 imports_handlers = False
 """Whether this process imports the handlers for workers, and not for a command or a test."""
 facts: WorkerFacts | None = None

@@ -199,8 +199,9 @@ class Stop:
 
 @dataclass(frozen=True, slots=True)
 class CompanionWanted:
-    """The handlers need a companion process (worker/celery_companion.py)."""
+    """The handlers need a companion process (worker/celery_companion.py). *tasks* are the kinds of Celery."""
 
+    tasks: tuple[str, ...] = ()
     t: Literal["companion_wanted"] = "companion_wanted"
 
     @property

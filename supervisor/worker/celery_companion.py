@@ -20,6 +20,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
+from supervisor.model.handler import registry
 from supervisor.patches import exit_functions
 from supervisor.runtime import exit_codes, log, this_worker
 from supervisor.runtime.stop_budget import GOODBYE_S
@@ -101,7 +102,7 @@ async def wait_until_ready(shared_dir: str, send: Callable[[Message], object], d
     ready, until = Path(shared_dir, READY_NAME), time.monotonic() + READY_S
     if this_worker.integration is None or draining.is_set():
         return
-    send(CompanionWanted())
+    send(CompanionWanted(tuple(kind for kind, one in registry().items() if one.task_rules is not None)))
     while not ready.exists() and not draining.is_set():  # noqa: ASYNC240 - no job runs yet
         if time.monotonic() >= until:
             ready.touch()  # noqa: ASYNC240 - later workers do not wait again

@@ -1,6 +1,7 @@
 """An application with much around its tasks: receivers, schedulers, logging, Sentry. PLANT names the parts to use."""
 
 import atexit
+import ctypes
 import http.server
 import logging
 import os
@@ -165,3 +166,35 @@ def set_up_root_logger(logger, **_):
 @on("own_logging", signals.setup_logging)
 def set_up_logging(loglevel, **_):
     logging.basicConfig(level=loglevel, handlers=[Audit()])
+
+
+if "log_file" in PARTS:
+    logging.getLogger().addHandler(logging.FileHandler(HERE / "plant.log"))
+if "no_celery_log" in PARTS:
+    logging.getLogger("celery.utils.dispatch.signal").disabled = True  # as `disable_existing_loggers` does
+if "probe" in PARTS:
+    app.backend.set("probe", "works")
+
+
+@on("failing", signals.celeryd_init)
+@on("failing", signals.worker_init)
+@on("failing", signals.celeryd_after_setup)
+@on("failing", signals.worker_ready)
+@on("failing", signals.worker_process_init)
+def fail(signal, **_):
+    raise LookupError(signal.name)
+
+
+@on("curious", signals.celeryd_init)
+def read_options(instance, options, **_):
+    instance.seen = [options["queues"], options["concurrency"], options["logfile"]]
+
+
+@on("curious", signals.task_received)
+def read_worker(sender, **_):
+    made.extend([*sender.controller.seen, sender.pool.limit, sorted(one.name for one in sender.task_consumer.queues)])
+
+
+@app.task(name="hold_gil")
+def hold_gil():
+    ctypes.PyDLL(None).sleep(600)

@@ -10,9 +10,10 @@ from kombu import Exchange, Queue
 from supervisor.celery import check_queues
 from supervisor.celery.allow_list.queues import QUEUE_ARGUMENTS
 from supervisor.errors import InvalidJob
-from tests.celery import advised
-from tests.celery.helpers import PATIENCE_S, command, noted
+from tests.celery import advised, shop
+from tests.celery.helpers import PATIENCE_S, command, noted, plant
 from tests.celery.shop import SETTINGS
+from tests.support import proc
 from tests.support.waiting import wait_until
 
 APP = "tests.celery.advised:app"
@@ -65,3 +66,14 @@ def test_a_destination_that_the_check_refuses_cannot_be_reached(db, queue, route
         with pytest.raises(error):
             app.send_task("job")
     assert db.value("select count(*) from supervisor.jobs") == 0
+
+
+def test_a_hanging_task_gets_advice_for_celery(db, service):
+    running = service(**plant(""))
+    shop.app.send_task("hold_gil")
+    [blocked, *_] = wait_until(lambda: [one for one in running.events("worker.blocked") if one["kinds"]], PATIENCE_S)
+    assert "time_limit" in blocked["remedy"]
+    db.execute("update supervisor.job set started_at = now() - interval '1 hour'")
+    wait_until(lambda: "give the Celery task a time_limit" in command(db, "doctor", "--json").stdout, 2 * PATIENCE_S)
+    running.kill()
+    wait_until(lambda: not [proc.kill(one.pid) for one in running.processes()], PATIENCE_S)

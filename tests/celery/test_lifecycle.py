@@ -1,5 +1,6 @@
 """What Celery does once in its main process happens once in a supervisor, and its logging works as on Celery."""
 
+import json
 import signal
 from contextlib import ExitStack
 
@@ -8,7 +9,7 @@ from celery.exceptions import TimeLimitExceeded
 
 from supervisor import enqueue
 from tests.celery import shop
-from tests.celery.helpers import PATIENCE_S, noted, plant
+from tests.celery.helpers import PATIENCE_S, command, noted, plant
 from tests.support import proc, without_linux
 from tests.support.packages import CONSTRAINTS, TOOLS, python_of, run
 from tests.support.service import Service
@@ -55,6 +56,47 @@ def test_signals_are_sent_once_whatever_is_open_and_whichever_worker_dies(db, se
 def test_workers_never_share_a_database_connection_of_the_import(db, service):
     running = service(**plant("connection", signals=ONCE))
     assert (len(running.events("handlers.not_shared")), noted(db, "worker_ready")) == (1, 1)
+
+
+@forks
+@pytest.mark.parametrize(("parts", "repeats"), [("connection", 1), ("probe thread", 0)])
+def test_the_check_and_the_log_say_whether_each_worker_repeats_the_first_signals(db, service, parts, repeats):
+    options = plant(parts, signals="worker_init", settings={"broker_transport_options": {"visibility_timeout": 60}})
+    running = service(**options)
+    env = {**options["env"], "SUPERVISOR_DATABASE_URL": db.conninfo}
+    said = command(db, "check", "--json", "--celery", options["celery"], **env)
+    assert said.returncode == 0, said
+    found = json.loads(said.stdout)["findings"]
+    assert found[0]["detail"].startswith("shutdown:")
+    wait_until(lambda: len(running.events("celery.setting")) == len(found), PATIENCE_S)
+    for findings in (found, running.events("celery.setting")):
+        assert [one["check"] for one in findings].count("repeated") == repeats
+    assert noted(db, "worker_init") == 1 + repeats
+
+
+@forks
+@pytest.mark.parametrize("parts", ["failing", "failing no_celery_log"])
+def test_each_error_of_a_startup_receiver_is_logged_once(service, parts):
+    running = service(**plant(parts))
+    look()
+    assert running.stop() == 0
+    errors = [str(one.get("reason", one["event"])) for one in running.log if one["level"] == "error"]
+    assert sorted(one.split("'")[-2] for one in errors) == sorted([*ONCE.split()[:4], "worker_process_init"])
+
+
+def test_receivers_see_the_queues_and_the_concurrency_of_the_supervisor(service):
+    service(queues="celery,reports*3", celery_threads=3, **plant("curious"))
+    assert look()[1] == [["celery", "reports"], 3, None, 3, ["celery", "reports"]]
+
+
+@pytest.mark.parametrize(("release", "lines", "warnings"), [("0.4", 1, 0), ("0.5", 0, 1)])
+def test_a_log_file_gets_its_lines_or_the_remedy_is_named(db, service, tmp_path, release, lines, warnings):
+    db.execute("update supervisor.migration set as_release = %s", [release])
+    running = service(**plant("log_file root_logger", PLANT_DIR=str(tmp_path)))
+    shop.app.send_task("talk").get(timeout=PATIENCE_S)
+    assert running.stop() == 0
+    assert [(tmp_path / "plant.log").read_text().count(one) for one in ("paid with", "of a library")] == [lines] * 2
+    assert len(running.events("celery.log_handlers_removed")) == warnings
 
 
 def test_without_a_fork_server_each_process_prepares_itself(db, slow_service):

@@ -177,3 +177,31 @@ def test_outside_of_tests_the_database_decides_about_a_memory_broker(db, monkeyp
     with advised("broker_url is memory://"):
         app.send_task("add", queue="placeholder")
     assert (db.value("select count(*) from supervisor.job"), in_memory("placeholder")) == (jobs, 1 - jobs)
+
+
+def test_with_the_variable_for_0_4_a_memory_broker_enqueues_even_in_a_test(db, monkeypatch):
+    with advised("seems to be a test"):
+        application(broker_url="memory://", broker_transport_options={"pool of": "test"}).send_task("add", queue="t")
+    monkeypatch.setenv("SUPERVISOR_AS_RELEASE", "0.4")
+    with advised("tasks become jobs"):
+        application(broker_url="memory://", broker_transport_options={"pool of": "old"}).send_task("add", queue="t")
+    assert (db.statuses(), in_memory("t")) == ({"queued": 1}, 1)
+
+
+WITH_OUTBOX = """
+import os
+from django.conf import settings
+from django.core import mail
+from django.test.utils import setup_test_environment
+from supervisor.celery.memory import _is_in_test_runner
+del os.environ["PYTEST_CURRENT_TEST"]
+settings.configure()
+mail.get_connection("django.core.mail.backends.locmem.EmailBackend")
+assert not _is_in_test_runner()
+setup_test_environment()
+assert _is_in_test_runner()
+"""
+
+
+def test_a_mail_outbox_is_not_taken_for_the_test_runner_of_django():
+    subprocess.run([sys.executable, "-c", WITH_OUTBOX], cwd=ROOT, check=True)

@@ -1,7 +1,10 @@
 """`supervisor check` says what a real deploy then does, and changes nothing."""
 
 import json
+import select
 import socket
+import subprocess
+import sys
 from collections import defaultdict
 
 import pytest
@@ -13,7 +16,8 @@ from supervisor.schedules import add_schedule
 from tests.e2e.releases import EDITS, EFFECTS, source
 from tests.e2e.test_cli import cli  # noqa: F401
 from tests.e2e.test_rehearsal import checksums
-from tests.support.service import ROOT
+from tests.support import without_linux
+from tests.support.service import ROOT, Service
 from tests.support.waiting import wait_until
 
 # ruff: noqa: F811 - the fixture
@@ -146,6 +150,53 @@ def test_what_cannot_be_checked_is_never_a_pass_and_has_no_effect(db, shop, tmp_
     assert found("time.sleep(600)", "--time-limit", "1") == ("unchecked", "the check timed out")
     shop.write("import no_such_module")
     assert "no_such_module" in shop.check(code=exit_codes.CONFIG).err
+
+
+CONNECTS = """
+import concurrent.futures as futures, multiprocessing, os, socket, psycopg
+from supervisor import Job, handler
+
+def call():
+    socket.create_connection(TCP).sendall(b"effect")
+
+if CHECKED:
+    processes = futures.ProcessPoolExecutor(1, multiprocessing.get_context("fork"))
+    threads = futures.ThreadPoolExecutor(1)
+    processes.submit(int).result(), threads.submit(int).result()
+    stream, datagrams = socket.create_connection(TCP), socket.socket(type=socket.SOCK_DGRAM)
+    conn = psycopg.connect(os.environ["SUPERVISOR_DATABASE_URL"])
+
+@handler("waits")
+def waits(job: Job, call_with: str):
+    job.step("first", int)
+    if CHECKED:
+        eval(call_with)
+    job.wait_for("go")
+"""
+
+
+def test_an_import_has_the_network_but_no_replay_can_use_what_it_has_left(db, shop):
+    calls = ["stream.send(b'effect')", "datagrams.sendto(b'effect', UDP)", "conn.execute('select 1')"]
+    calls += ["threads.submit(call).result()", "processes.submit(call).result()"]
+    *blocked, _ = [enqueue(db.connect(), "waits", {"call_with": one}).id for one in (*calls, "None")]
+    shop.write("CHECKED = False" + CONNECTS)
+    shop.until_all_wait(len(calls) + 1)
+    with socket.create_server(("127.0.0.1", 0)) as tcp, socket.socket(type=socket.SOCK_DGRAM) as udp:
+        udp.bind(("127.0.0.1", 0))
+        shop.write(f"CHECKED, TCP, UDP = True, {tcp.getsockname()}, {udp.getsockname()}" + CONNECTS)
+        findings = shop.found(code=exit_codes.WARNINGS)["findings"]
+        assert {job: one["check"] for one in findings for job in one["examples"]} == dict.fromkeys(blocked, "unknown")
+        with tcp.accept()[0] as of_import:
+            assert of_import.recv(10) == b""
+        assert select.select([tcp, udp], [], [], 0)[0] == []
+
+
+def test_without_linux_jobs_without_steps_are_checked(db, shop):
+    enqueue(db.connect(), "waits")
+    shop.write(WAITS.replace("BETWEEN", "pass"))
+    words = [*without_linux.launcher(), sys.executable, "-m", "supervisor", "check"]
+    env = Service(db, handlers="shop", env=shop.env).env_of("check")
+    assert subprocess.run(words, cwd=ROOT, env=env).returncode == 0
 
 
 def test_encrypted_jobs_are_checked_with_the_keys(db, shop):
@@ -299,9 +350,11 @@ def test_one_of_two_steps_with_a_computed_name_is_renamed_as_the_check_says(db, 
     db.wait_for(f"select status from supervisor.jobs where id = {job_id}", "done", 30)
 
 
-def test_a_machine_that_cannot_refuse_calls_is_told_what_to_do_about_the_check(shop, tmp_path):
+def test_a_machine_that_cannot_refuse_calls_is_told_what_to_do_about_the_check(db, shop, tmp_path):
+    enqueue(db.connect(), "waits")
+    shop.write(WAITS.replace("BETWEEN", "pass"))
+    shop.until_all_wait(1)
     (tmp_path / "sitecustomize.py").write_text("import platform\nplatform.machine = lambda: 'riscv64'")
-    shop.write("")
     said = " ".join(shop.check(code=1).err.split())
     assert ("Run the check on Linux" in said, "--canary" in said) == (True, False)
 

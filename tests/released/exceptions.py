@@ -21,6 +21,7 @@ CORRECTED = {
 """These expect a wrong result."""
 
 ADDED = {
+    "45 e2e/test_check.py::test_a_machine_that_cannot_refuse_calls_is_told": "only replays need to block the network",
     "4 celery/test_sending.py::test_what_cannot_work_is_refused": "`inspect` and `purge` now work",
     "45 doctor/test_command.py::test_the_page_names_every_check": "there are more checks",
     "45 e2e/test_cli.py::test_version_completion_and_typing_errors": "there is a further command, `jobs compensate`",

@@ -231,7 +231,7 @@ TRANSPORT_OPTIONS: Final = table(
     ("max_retries interval_start interval_step interval_max connect_retries_timeout errback callback",
      unsupported("The database connection ignores these. To retry sends, set `task_publish_retry_policy`.")),
     ("visibility_timeout", unsupported(
-        "A task is never delivered again because it runs long or has a distant ETA, so this option is not needed."
+        "A task is never delivered again because it runs long or has a distant ETA, so this option is not needed.", NOTE
     )),
     ("queue_order_strategy", unsupported(
         "To prefer a queue, give it a weight in `SUPERVISOR_QUEUES`, as in `urgent*10,celery`.", unless_set="queues"
@@ -242,7 +242,10 @@ TRANSPORT_OPTIONS: Final = table(
         "application its own `SUPERVISOR_SCHEMA`.",
         unless_set="schema_",
     )),
-    ("confirm_publish", unsupported("A task is always committed, at once or with your transaction.")),
+    ("confirm_publish", unsupported("A task is always committed, at once or with your transaction.", NOTE)),
+    ("socket_timeout socket_connect_timeout socket_keepalive socket_keepalive_options retry_on_timeout max_connections "
+     "health_check_interval polling_interval wait_time_seconds fanout_prefix fanout_patterns sep master_name "
+     "sentinel_kwargs region", unsupported("Only the old broker needs these options.", NOTE)),
 )  # fmt: skip
 """The keys of `broker_transport_options`. While `queues` is set, the old broker gets the other keys."""
 OTHER_TRANSPORT_OPTION: Final = unsupported("Options for the old broker have no effect.")

@@ -124,8 +124,9 @@ SIGNALS: Final = table(
     ("setup_logging after_setup_logger after_setup_task_logger", supported()),
     ("task_received", different("It is sent in the process that runs the task, just before the task starts.", None)),
     ("celeryd_init celeryd_after_setup worker_init worker_ready worker_shutting_down worker_shutdown", different(
-        "Each supervisor sends these once. A receiver gets a stand-in for Celery's worker, so it cannot change the "
-        "queues or the concurrency."
+        "Each supervisor sends these once, but a worker that has to import the application itself repeats those before "
+        "`worker_ready`. A receiver gets a stand-in for Celery's worker, so it can read the queues and the "
+        "concurrency, but cannot change them."
     )),
     ("task_unknown", unsupported(
         "This signal is not sent. An unknown task waits for a supervisor that has it."

@@ -33,6 +33,34 @@ begin
 end
 $fn$;
 
+-- celery_swap: store a value if the key still has the value p_old, and keep its expiry. Returns whether it has stored it.
+--
+-- Params   p_old: null if the key must have no value. The new value then never expires.
+create or replace function {schema}.celery_swap(p_key text, p_old text, p_value json) returns boolean
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+begin
+    if p_old is null then
+        insert into {schema}.celery_state as s (key, value, final, expires_at) values (p_key, p_value, false, 'infinity')
+            on conflict (key, part) do update set value = excluded.value, final = false, expires_at = 'infinity'
+         where s.value is null or s.expires_at <= clock_timestamp();
+    else
+        update {schema}.celery_state s set value = p_value
+         where s.key = p_key and s.part = '' and s.value::text = p_old and s.expires_at > clock_timestamp();
+    end if;
+    return found;
+end
+$fn$;
+
+-- celery_expire: let a key expire in p_keep_s seconds. Returns whether the key exists.
+create or replace function {schema}.celery_expire(p_key text, p_keep_s float8) returns boolean
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+begin
+    update {schema}.celery_state s set expires_at = clock_timestamp() + make_interval(secs => p_keep_s)
+     where s.key = p_key and s.expires_at > clock_timestamp();
+    return found;
+end
+$fn$;
+
 -- celery_forget: erase a key.
 create or replace function {schema}.celery_forget(p_key text) returns void
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$

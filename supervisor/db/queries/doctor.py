@@ -385,6 +385,10 @@ class Asker:
         """The running jobs that seem to be stuck."""
         return stuck_sql.among(await self._rows("silent_jobs", **stuck_sql.PARAMETERS))
 
+    async def celery_kinds(self) -> set[str]:
+        """The kinds that running supervisors have as Celery tasks."""
+        return {kind for [kind] in await self._rows("celery_kinds")}
+
     async def items_set_aside(self) -> list[set_aside_sql.ItemAside]:
         """The jobs and keys that maintenance skips."""
         return set_aside_sql.among(await self._rows("items_set_aside"))

@@ -91,20 +91,25 @@ async def kinds(context: Context) -> Iterable[Verdict]:
                 f"dead after {length(context.settings.unknown_kind_limit_s)}",
             )
         )
+    has_celery = (put_back or strange) and (context.settings.celery is not None or await context.db.celery_kinds())
+    setting = "SUPERVISOR_HANDLERS" if context.settings.celery is None else "SUPERVISOR_CELERY"
+    place = "Celery's `imports` (or, for native handlers, SUPERVISOR_HANDLERS)" if has_celery else setting
     if put_back:
         verdicts.append(
             warning(
                 f"jobs of kind {_some(put_back)} were returned to the queue by workers that have no handler for them",
-                "deploy the handlers, or add their module to SUPERVISOR_HANDLERS; the jobs are marked dead after "
+                f"deploy the handlers, or add their module to {place}; the jobs are marked dead after "
                 f"{length(context.settings.unknown_kind_limit_s)}",
             )
         )
+    if strange and has_celery and context.settings.celery is None:  # this command has not imported their application
+        strange = sorted(set(strange) - await context.db.celery_kinds(), key=strange.index)
     if strange:
         verdicts.append(
             warning(
-                f"jobs of kind {_some(strange)} wait, and the modules of SUPERVISOR_HANDLERS "
+                f"jobs of kind {_some(strange)} wait, and the modules of {setting} "
                 f"({', '.join(context.settings.modules)}) have no handler for them",
-                "add the module with their handlers to SUPERVISOR_HANDLERS, unless other supervisors run these jobs",
+                f"add the module with their handlers to {place}, unless other supervisors run these jobs",
             )
         )
     if verdicts:

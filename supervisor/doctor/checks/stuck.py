@@ -8,16 +8,19 @@ from supervisor.doctor.report import Verdict, ok, warning
 from supervisor.runtime.formatting import count
 
 _NAMED: Final = 5
+_FOR_HANDLER: Final = "give its handler a timeout. If it is only slow, make the handler call job.progress()"
+_FOR_TASK: Final = "give the Celery task a time_limit"
 
 
 async def stuck(context: Context) -> Iterable[Verdict]:
     """Finds jobs that run far longer than their kind usually does, without showing progress."""
     found = await context.db.stuck_jobs()
+    tasks = await context.db.celery_kinds() if found else set()
     verdicts = [
         warning(
             f"job {one.id} ({one.kind}) may be stuck: it {one.words}",
-            f"see which line it is at: `supervisor jobs stack {one.id}`. If it hangs, cancel it and give its handler a "
-            "timeout. If it is only slow, make the handler call job.progress()",
+            f"see which line it is at: `supervisor jobs stack {one.id}`. If it hangs, cancel it and "
+            + (_FOR_TASK if one.kind in tasks else _FOR_HANDLER),
         )
         for one in found[:_NAMED]
     ]

@@ -313,6 +313,7 @@ class Fleet(FleetEvents):
             case Starting():
                 worker.start_hook = message
             case CompanionWanted():
+                worker.celery_tasks = frozenset(message.tasks)
                 self.on_companion_wanted()
             case Ready():
                 worker.happened(Happened.READY)

@@ -33,6 +33,7 @@ from supervisor.patches.worker_processes import fork_server_pid
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform import processes
 from supervisor.runtime.platform.process_handle import ProcessHandle
+from supervisor.runtime.this_worker import RunOptions
 from supervisor.wire.worker_config import COMPANION, WorkerConfig
 from supervisor.worker.starting.entry import enter
 from supervisor.worker.starting.preload_names import (
@@ -50,9 +51,13 @@ class ForkServer(Spawner):
     _WHO = "the fork server"
 
     def __init__(
-        self, handlers: tuple[str, ...], metrics_dir: str, libraries: tuple[str, ...] = (), log_level: str = "info"
+        self,
+        handlers: tuple[str, ...],
+        metrics_dir: str,
+        libraries: tuple[str, ...] = (),
+        options: RunOptions | None = None,
     ) -> None:
-        super().__init__(handlers, metrics_dir, libraries, log_level)
+        super().__init__(handlers, metrics_dir, libraries, options)
         self._context = multiprocessing.get_context("forkserver")
         self._context.set_forkserver_preload([PRELOAD])
         self._metrics_dir = metrics_dir

@@ -25,14 +25,15 @@ from supervisor.runtime.log import get_logger
 from supervisor.runtime.platform import this_process
 from supervisor.runtime.platform.packets import open_pair
 from supervisor.runtime.platform.process_handle import ProcessHandle
+from supervisor.runtime.this_worker import RunOptions
 from supervisor.wire import program_marks
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.wire.worker_config import WorkerConfig
 from supervisor.worker.starting.preload_names import (
-    LEVEL_VARIABLE,
     LIBRARIES_VARIABLE,
     METRICS_VARIABLE,
     MODULES_VARIABLE,
+    OPTIONS_VARIABLE,
     PATH_VARIABLE,
 )
 
@@ -128,13 +129,17 @@ class Spawner(abc.ABC):
     """What error messages call the process that workers are started from."""
 
     def __init__(
-        self, handlers: tuple[str, ...], metrics_dir: str, libraries: tuple[str, ...] = (), log_level: str = "info"
+        self,
+        handlers: tuple[str, ...],
+        metrics_dir: str,
+        libraries: tuple[str, ...] = (),
+        options: RunOptions | None = None,
     ) -> None:
         # worker/starting/preload.py reads these. They are set now because there are no threads yet: setting a variable
         # while another thread reads one, as each host look-up does, can end the process with a segmentation fault.
         os.environ.update(
             {
-                LEVEL_VARIABLE: log_level,
+                OPTIONS_VARIABLE: json.dumps(options or ()),
                 LIBRARIES_VARIABLE: json.dumps(libraries),
                 METRICS_VARIABLE: metrics_dir,
                 MODULES_VARIABLE: json.dumps(handlers),

@@ -36,6 +36,14 @@ LEAVE_S: Final = 5.0
 DIE_S: Final = 5.0
 LOG_S: Final = 15.0  # a start that takes this long is logged
 _STOPPED_S: Final = 2.0
+_SLOW_HANDLERS: Final = (
+    "a module of SUPERVISOR_HANDLERS takes long to import, or hangs",
+    "do not wait for a network, a lock or an answer at the top level of these modules",
+)
+_SLOW_CELERY: Final = (
+    "the Celery application takes long to import, or a receiver of celeryd_init or worker_init has not returned",
+    "nothing, if the application is just large. Otherwise check what its import and these receivers wait for",
+)
 
 log = get_logger("fleet")
 
@@ -58,6 +66,7 @@ class StuckWorkers:
         self._stays: dict[WorkerProcess, _Stay] = {}
         self._looked_at = time.monotonic()
         self._fork_logged_at = 0.0
+        self._slow_import = _SLOW_HANDLERS if settings.celery is None else _SLOW_CELERY
 
     def look(self, living: Iterable[WorkerProcess], *, database_away: bool, stopping: bool) -> None:
         """Check all living workers. While the supervisor is *stopping*, draining workers are left to its shutdown."""
@@ -161,9 +170,9 @@ class StuckWorkers:
             log.warning(
                 "fork_server.slow",
                 for_s=round(now - since, 1),
-                reason="it cannot fork yet: a module of SUPERVISOR_HANDLERS takes long to import, or hangs",
+                reason=f"it cannot fork yet: {self._slow_import[0]}",
                 did="waiting; if it times out, it is killed and started again",
-                remedy="do not wait for a network, a lock or an answer at the top level of these modules",
+                remedy=self._slow_import[1],
             )
 
 

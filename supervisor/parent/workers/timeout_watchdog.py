@@ -25,8 +25,26 @@ LOOK_EVERY_S: Final = 0.1
 _REST_S: Final = 0.25  # while no worker holds a job
 BLOCKED_AFTER_S: Final = 1.5
 STARVED_AFTER_S: Final = 5.0
+_BLOCKED_BY_HANDLER: Final = {
+    "reason": "the worker's event loop is blocked: a handler is running without awaiting, or the process is stopped",
+    "remedy": "make the handler synchronous (def), so that it runs in a thread, or await regularly",
+}
+_BLOCKED_BY_TASK: Final = {
+    "reason": "the worker does not respond: a Celery task holds the GIL in a long call, or the process gets no CPU",
+    "remedy": "nothing, if the task finishes. If it can hang, give it a time_limit",
+}
+_MORE_JOBS: Final = (
+    "give long-running kinds their own queue and workers, give them a timeout, or raise SUPERVISOR_CONCURRENCY"
+)
+_MORE_TASKS: Final = (
+    "give long-running tasks their own queue and supervisor, or raise SUPERVISOR_PROCESSES or SUPERVISOR_CELERY_THREADS"
+)
 
 log = get_logger("deadlines")
+
+
+def _runs_only_celery(worker: WorkerProcess, kinds: Iterable[object]) -> bool:
+    return bool(worker.celery_tasks) and worker.celery_tasks.issuperset(kinds)
 
 
 def _overdue(worker: WorkerProcess, glance: Glance) -> list[ScoreboardEntry]:
@@ -115,9 +133,7 @@ class TimeoutWatchdog:
                 pid=worker.pid,
                 for_s=round(stale, 1),
                 **running,
-                reason="the worker's event loop is blocked: a handler is running without awaiting, or the process is "
-                "stopped",
-                remedy="make the handler synchronous (def), so that it runs in a thread, or await regularly",
+                **(_BLOCKED_BY_TASK if _runs_only_celery(worker, running["kinds"]) else _BLOCKED_BY_HANDLER),
             )
 
     def _starved(self, worker: WorkerProcess, glance: Glance) -> None:
@@ -143,6 +159,5 @@ class TimeoutWatchdog:
             **running,
             reason=f"all {self._slots.count} slots are taken by long-running jobs, while other jobs are waiting for a "
             "slot",
-            remedy="give long-running kinds their own queue and workers, give them a timeout, or raise "
-            "SUPERVISOR_CONCURRENCY",
+            remedy=_MORE_TASKS if _runs_only_celery(worker, running["kinds"]) else _MORE_JOBS,
         )

@@ -69,6 +69,7 @@ class WorkerProcess:
         self.birth_rss = 0
         self.queues: tuple[str, ...] = ()
         """The queues that its scoreboard refers to by number, from 1."""
+        self.celery_tasks: frozenset[str] = frozenset()
         self.counted_before = 0.0
         """How many runs its metrics files had when it was forked."""
         self.hungry = False

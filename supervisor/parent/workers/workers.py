@@ -41,6 +41,7 @@ from supervisor.parent.workers.unstarted_jobs import UnstartedJobs
 from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.callbacks import Callbacks
+from supervisor.runtime.this_worker import RunOptions
 from supervisor.wire.messages import Wake
 from supervisor.wire.worker_config import Role, WorkerConfig
 
@@ -64,7 +65,11 @@ class Workers:
             settings.modules,
             str(common.metrics_dir),
             () if settings.traces == "off" else _FOR_TRACES,
-            settings.log_level,
+            RunOptions(
+                settings.log_level,
+                settings.processes * (settings.celery_threads or 1),
+                [queue.name for queue in settings.queues],
+            ),
         )
         self.fleet = Fleet(
             settings=settings,

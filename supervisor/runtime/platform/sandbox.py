@@ -14,8 +14,8 @@ import sys
 from pathlib import Path
 from typing import Final
 
-#: For each architecture: its number in the filter, and the numbers of the system calls socket and connect.
-_CALLS: Final = {"x86_64": (0xC000003E, 41, 42), "aarch64": (0xC00000B7, 198, 203)}
+#: For each architecture: its number in the filter, and the numbers of the system calls socket, connect and seccomp.
+_CALLS: Final = {"x86_64": (0xC000003E, 41, 42, 317), "aarch64": (0xC00000B7, 198, 203, 277)}
 _IO_URING_SETUP: Final = 425  # it can open connections too
 _FAMILIES: Final = (2, 10)  # IPv4, IPv6
 _FOREIGN_CALLS: Final = 0x40000000  # calls of the x32 mode have numbers from here on
@@ -23,7 +23,7 @@ _FOREIGN_CALLS: Final = 0x40000000  # calls of the x32 mode have numbers from he
 _LOAD, _IS, _FROM, _RETURN = 0x20, 0x15, 0x35, 0x06
 _ALLOWED: Final = 0x7FFF0000
 _REFUSED: Final = 0x00050000 | errno.ENETUNREACH
-_SET_SECCOMP, _FILTER, _NO_NEW_PRIVILEGES = 22, 2, 38
+_SET_FILTER, _ALL_THREADS, _NO_NEW_PRIVILEGES = 1, 1, 38
 
 _SEMAPHORES: Final = "/dev/shm"  # noqa: S108 - the C library keeps the locks of multiprocessing there
 
@@ -38,15 +38,17 @@ class _Program(ctypes.Structure):
 
 
 def refuse_connections() -> str | None:
-    """Let every attempt to open a connection fail. Returns None, or why that is not possible here."""
+    """Let every attempt to open a connection fail, in all threads. Returns None, or why that is not possible."""
     if platform.machine() not in _CALLS or sys.platform != "linux":
         return f"it needs Linux on {' or '.join(_CALLS)}"
-    rules = _rules(*_CALLS[platform.machine()])
+    machine, socket, connect, seccomp = _CALLS[platform.machine()]
+    rules = _rules(machine, socket, connect)
     program = _Program(len(rules) // 8, rules)
     libc = ctypes.CDLL(None, use_errno=True)
-    for words in ((_NO_NEW_PRIVILEGES, 1, 0, 0, 0), (_SET_SECCOMP, _FILTER, ctypes.byref(program), 0, 0)):
-        if libc.prctl(*(ctypes.c_ulong(word) if isinstance(word, int) else word for word in words)):
-            return f"the kernel said {os.strerror(ctypes.get_errno())!r} to a seccomp filter"
+    if libc.prctl(*map(ctypes.c_ulong, (_NO_NEW_PRIVILEGES, 1, 0, 0, 0))) or libc.syscall(
+        *map(ctypes.c_long, (seccomp, _SET_FILTER, _ALL_THREADS)), ctypes.byref(program)
+    ):
+        return f"the kernel said {os.strerror(ctypes.get_errno())!r} to a seccomp filter"
     return None
 
 

@@ -133,7 +133,7 @@ def _files() -> dict[int, str]:
 def _open_files(before: BeforeImport) -> Iterator[Hazard]:
     now = _files()
     mapped = this_process.mapped_files()
-    to_helper = resource_tracker.getfd() if any(map(_is_helper, this_process.children())) else None
+    to_helper = resource_tracker.getfd() if any(map(is_resource_tracker, this_process.children())) else None
     for fd, target in now.items():
         if before.files.get(fd) == target or fd == to_helper:
             continue
@@ -230,11 +230,12 @@ def _native_threads(before: BeforeImport) -> list[Hazard]:
 
 def _child_processes(before: BeforeImport) -> Iterator[Hazard]:
     for pid in this_process.children():
-        if pid in before.children or _is_helper(pid):
+        if pid in before.children or is_resource_tracker(pid):
             continue
         if (status := processes.status(pid)) and not status.ended:
             yield Hazard(f"process {pid} ({status.name})", HazardRole.CLIENT, pid)
 
 
-def _is_helper(pid: int) -> bool:
+def is_resource_tracker(pid: int) -> bool:
+    """Whether *pid* is the helper process of `multiprocessing`, which processes can share."""
     return "multiprocessing.resource_tracker" in (processes.command_line(pid) or "")

@@ -59,10 +59,10 @@ from supervisor.worker.starting.preload_names import (
     ENGINE_NAME,
     HELD_SIGNALS,
     LATER_NAME,
-    LEVEL_VARIABLE,
     LIBRARIES_VARIABLE,
     METRICS_VARIABLE,
     MODULES_VARIABLE,
+    OPTIONS_VARIABLE,
     PATH_VARIABLE,
     REPORT_NAME,
 )
@@ -84,7 +84,7 @@ replaced = False  # the parent replaces this fork server, because the import lef
 
 _libraries = os.environ.pop(LIBRARIES_VARIABLE, "[]")
 _modules: list[str] = json.loads(os.environ.pop(MODULES_VARIABLE, "[]"))
-_log_level = os.environ.pop(LEVEL_VARIABLE, "info")
+this_worker.run_options = this_worker.RunOptions(*json.loads(os.environ.pop(OPTIONS_VARIABLE, "[]")))
 _python_path = os.environ.pop(PATH_VARIABLE, None)
 _metrics_dir = os.environ.pop(METRICS_VARIABLE, None)
 _later = _in_spare or (_metrics_dir is not None and Path(_metrics_dir, LATER_NAME).exists())
@@ -122,7 +122,7 @@ def _prepare_integration() -> None:
     global failure
     if failure is None and this_worker.integration is not None:
         try:
-            this_worker.integration.prepare(_log_level)
+            this_worker.integration.prepare()
         except BaseException:
             failure = HandlersFailed(", ".join(_modules), traceback.format_exc())
 

@@ -13,12 +13,14 @@ Elsewhere: finding what is open (fork_hazards.py); what happens otherwise (prelo
 import contextlib
 import os
 import re
+import sys
 import threading
 import time
 from typing import Final
 
+from supervisor.model.handler import registry
 from supervisor.patches import exit_functions
-from supervisor.runtime import exit_codes, this_worker
+from supervisor.runtime import exit_codes
 from supervisor.runtime.stop_budget import GOODBYE_S
 from supervisor.worker.frameworks import close_all_connections, close_pools
 from supervisor.worker.starting.fork_hazards import (
@@ -69,8 +71,12 @@ class Sharing:
             found = [Hazard("something that closed late", HazardRole.PART)]
         return found, self._early and not breaks_fork_server()
 
+    def obstacles(self) -> list[Hazard]:
+        """What is open, if that would keep workers from being forked. `supervisor check` asks this."""
+        return [] if self._allows(self._open(0.0)) or self._allows(found := self._open(SETTLE_S)) else found
+
     def _open(self, settle_s: float) -> list[Hazard]:
-        if this_worker.integration is not None:
+        if has_celery():
             close_all_connections()  # Django opens them again in each worker
             close_pools()
         return hazards(self._before, exit_functions.places(), settle_s)
@@ -78,12 +84,22 @@ class Sharing:
     def _allows(self, found: list[Hazard]) -> bool:
         if not found or needs_one_process(found):
             return True
-        if this_worker.integration is None or breaks_fork_server():
+        if not has_celery() or breaks_fork_server():
             return False
         clients = [one for one in found if one.role is HazardRole.CLIENT]
-        if this_worker.integration.is_alone():
+        if has_only_celery_tasks():
             return not any(map(_is_to_database, clients))
         return not clients and all(one in self._of_celery for one in found)
+
+
+def has_celery() -> bool:
+    """Whether the imported handlers include a Celery application."""
+    return "supervisor.celery.handlers" in sys.modules
+
+
+def has_only_celery_tasks() -> bool:
+    """Whether no native handler is registered."""
+    return all(one.module.startswith("supervisor.celery.") for one in registry().values())
 
 
 def _is_to_database(hazard: Hazard) -> bool:

@@ -1,0 +1,63 @@
+"""Follows up on the application's log handlers that Celery removes when it sets logging up (logs.py).
+
+Release 0.4 did not let Celery set logging up, so its applications get these handlers back. Others get a warning.
+The fork server does not know which release the database expects, so each of its forks decides.
+"""
+
+import logging
+import sys
+from typing import Final
+
+from supervisor import compatibility
+from supervisor.runtime.log import get_logger
+
+_LOGGERS: Final = ("root", "celery", "celery.task", "celery.redirected")  # each parent before its children
+_POINT: Final = "celery_print"
+_before: Final[list[tuple[logging.Logger, logging.Handler]]] = []
+
+log = get_logger("celery")
+
+
+def remember() -> None:
+    """Note which handlers get the lines of each logger. Call this before Celery sets logging up."""
+    for logger in map(logging.getLogger, _LOGGERS):
+        _before.extend((logger, one) for one in _reached_from(logger) if _has_own_destination(one))
+
+
+def restore_if_expected() -> None:
+    """Give the handlers back, if the application expects the logging of release 0.4."""
+    if compatibility.is_kept(_POINT):
+        for logger, handler in _before:
+            if not _reaches(logger, handler):
+                logger.addHandler(handler)
+
+
+def warn() -> None:
+    """Name the handlers that no longer get any lines."""
+    in_use = {handler for logger, handler in _before if _reaches(logger, handler)}
+    if removed := {handler for _, handler in _before} - in_use:
+        log.warning(
+            "celery.log_handlers_removed",
+            handlers=sorted(map(repr, removed)),
+            reason="the application connects a logging signal, so Celery has replaced its log handlers",
+            remedy="to keep them, set `worker_hijack_root_logger = False`",
+        )
+
+
+def _reached_from(logger: logging.Logger) -> list[logging.Handler]:
+    return logger.handlers + (_reached_from(logger.parent) if logger.propagate and logger.parent else [])
+
+
+def _reaches(logger: logging.Logger, handler: logging.Handler) -> bool:
+    """A receiver may have added a new handler for the same destination."""
+    return _destination(handler) in map(_destination, _reached_from(logger))
+
+
+def _destination(handler: logging.Handler) -> object:
+    return handler.baseFilename if isinstance(handler, logging.FileHandler) else type(handler)
+
+
+def _has_own_destination(handler: logging.Handler) -> bool:
+    """Lines for stdout and stderr are in the supervisor's log anyway."""
+    is_console = getattr(handler, "stream", None) in (sys.stdout, sys.stderr)
+    return not is_console and not isinstance(handler, logging.NullHandler)

@@ -1,0 +1,63 @@
+"""Takes the network away from a process that has imported the handlers with it.
+
+An import may need its servers, as it does in a worker. A replay must reach none: not with a new connection, and not
+through a connection, a thread or a subprocess that the import has left.
+"""
+
+import os
+import re
+import signal
+import socket
+import stat
+from collections.abc import Collection
+from contextlib import suppress
+from typing import Final
+
+from supervisor.rehearsal.outside_calls import refuse_outside_calls
+from supervisor.runtime.platform import processes, this_process
+from supervisor.worker.starting.fork_hazards import is_resource_tracker
+
+#: How clients report that their connection or process is gone, if they raise no OSError.
+_LOSS_TEXTS: Final = re.compile(
+    "connection.*(closed|lost)|(closed|lost).*connection|broken pipe|gone away|SSL (SYSCALL )?error|process pool",
+    re.IGNORECASE,
+)
+_has_cut = False
+
+
+def disconnect(keep: Collection[int]) -> None:
+    """Refuse new connections, and end the open ones except for the descriptors *keep*. Raises CannotRefuse."""
+    global _has_cut
+    refuse_outside_calls("Run the check on Linux, for example in the image that you deploy")
+    _has_cut = _shut_down_sockets(keep) + _kill_subprocesses() > 0
+
+
+def speaks_of_disconnect(error: str) -> bool:
+    """Whether *error* seems to come from something that `disconnect` has ended."""
+    return _has_cut and _LOSS_TEXTS.search(error) is not None
+
+
+def _shut_down_sockets(keep: Collection[int]) -> int:
+    """The descriptors stay open, or a client could write to a file that gets the same number later."""
+    sockets = {fd: one.st_ino for fd, one in this_process.descriptors().items() if stat.S_ISSOCK(one.st_mode)}
+    kept, count = {sockets.get(fd) for fd in (2, *keep)}, 0  # stderr may be a socket of the journal
+    for fd in (fd for fd, inode in sockets.items() if inode not in kept):
+        # Linux also shuts down a socket that is not connected, although it reports an error.
+        with suppress(OSError), socket.socket(fileno=os.dup(fd)) as one:
+            is_pair = one.family == socket.AF_UNIX and not one.getpeername()  # event loops wake themselves with these
+            if not is_pair and not one.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
+                count += 1
+                one.shutdown(socket.SHUT_RDWR)
+    return count
+
+
+def _kill_subprocesses() -> int:
+    """The refusal does not apply to processes that exist already."""
+    found = [pid for pid in this_process.children() if not is_resource_tracker(pid)]
+    children, count = processes.children_by_parent() if found else {}, len(found)
+    while found:
+        pid = found.pop()
+        found += children.get(pid, ())
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
+    return count
