@@ -36,7 +36,7 @@ Compatibility tests
   make portable       the demo, crashes and shutdowns without Linux-only features, as on macOS
   make neighbours     handlers with Sentry, ddtrace, gevent and others, on Python 3.11 and 3.14
   make celery         Celery's own tests and a benchmark, here and on Redis; 10,000 tasks with kills (needs Redis)
-  make celery-apps    move Nautobot, Weblate and SQUAD from Celery (downloads them once)
+  make celery-apps    move seven open-source applications from Celery (downloads them once)
   make debezium       send events through Debezium, with kills (needs a JDK 17 or newer; downloads 200 MB once)
   make citus          crash the Citus servers in TEST_CITUS_URLS, and check the guarantees (docs/shards.md)
   make kubernetes     upgrade the published chart under load and roll back; set CLUSTER, IMAGE and FROM_IMAGE
@@ -140,7 +140,7 @@ celery:
 .PHONY: celery-apps
 celery-apps:
 	@sh scripts/venv.sh dev
-	@.venv/bin/python -m pytest tests/celery/applications/moves.py $(ARGS)
+	@.venv/bin/python -m pytest tests/celery/applications/moves.py tests/celery/applications/first_tasks.py $(ARGS)
 
 .PHONY: citus
 citus:

@@ -1,4 +1,4 @@
-"""A Django application from PyPI, installed with this tree's wheel and run with its own commands.
+"""An application from PyPI, installed with this tree's wheel and run with its own commands.
 
 Its environment and a dump of its migrated database are kept in build/celery-apps, because both take minutes to make.
 The dump is made before the application moves, so each test also runs the migration that adds the queue.
@@ -24,12 +24,12 @@ CACHE = ROOT / "build" / "celery-apps"
 PATIENCE_S = 300
 
 
-def environment(name):
+def environment(name, python):
     """The virtual environment with the packages of pins/NAME.txt and the current wheel."""
     pins = HERE / "pins" / f"{name}.txt"
     place = CACHE / f"{name}-{hashlib.sha256(pins.read_bytes()).hexdigest()[:8]}"
     if not place.exists():
-        run(TOOLS / "uv", "venv", "--no-project", "--python", python_of("3.11"), place)
+        run(TOOLS / "uv", "venv", "--no-project", "--python", python_of(python), place)
     install = [TOOLS / "uv", "pip", "install", "--quiet", "--python", place]
     subprocess.run([*install, "--no-deps", "--requirement", pins], check=True)
     run(*install, "--constraint", pins, "--reinstall-package", "pg-supervisor", f"{wheel()}[celery]")
@@ -39,8 +39,8 @@ def environment(name):
 class Installation:
     """One application on the database *db*. Its settings, files and logs are in the directory *place*."""
 
-    def __init__(self, name, launcher, db, place, **env):
-        self.db, self.place, self.venv = db, place, environment(name)
+    def __init__(self, name, launcher, db, place, python="3.11", **env):
+        self.db, self.place, self.venv = db, place, environment(name, python)
         self.settings = place / f"{name}_settings.py"
         self.settings.write_text((HERE / "settings" / self.settings.name).read_text())
         self._port = free_port()
