@@ -5,15 +5,18 @@ import inspect
 import sys
 from collections.abc import Callable, Collection
 from datetime import datetime
-from typing import Annotated, Any, Final, Literal, cast
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, cast
 
 import typer
 
 from supervisor.cli.database_options import DatabaseOptions, with_database_options
 from supervisor.cli.error_report import read_option, wrong_use
 from supervisor.cli.options import Json
-from supervisor.model.options import KEYS, OPTIONS, Option, Where
+from supervisor.model.options import KEYS, OPTIONS, OnConflict, Option, Where
 from supervisor.runtime.durations import seconds
+
+if TYPE_CHECKING:
+    from supervisor.model.new_job import NewJob
 
 
 def point(text: str) -> datetime:
@@ -106,12 +109,10 @@ def enqueue(
     """Enqueue one job, or many jobs with --lines.
 
     With --lines, the options apply to every job, and the jobs are enqueued in one transaction: all of them or none. A
-    key can include a value from each job's payload, as in --unique-key 'user:{user_id}'.
+    key can include a value from each job's payload, as in --unique-key 'user:{user_id}'. A long file is
+    sent in several statements. If it is larger than 32 MiB, the command keeps a temporary copy of it in TMPDIR.
     """
-    from supervisor.cli import enqueue_lines, output
-    from supervisor.client.enqueueing import enqueue_many
-    from supervisor.db.queries.kinds import declared
-    from supervisor.db.queries.operator import refusals
+    from supervisor.cli import output
     from supervisor.errors import InvalidJob
     from supervisor.model.new_job import NewJob
     from supervisor.model.payload import NOT_AN_OBJECT
@@ -133,28 +134,38 @@ def enqueue(
             raise
         example = """Write the arguments as a quoted JSON object, such as '{"user_id": 7}'"""
         raise InvalidJob(error.field, f"{error.reason}. {example}") from None
-    jobs = {1: job} if lines is None else enqueue_lines.read_jobs(lines, kind, options)
-    with db.connect() as conn, refusals(db.schema), conn.transaction():
-        if lines is not None:
-            enqueue_lines.check_keys(jobs, declared(conn, db.schema, kind)[0])
-        try:
-            answers = enqueue_many(conn, jobs.values(), on_conflict=on_conflict, schema=db.schema)
-        except InvalidJob as error:  # an index would mean nothing to the user
-            raise InvalidJob(error.field.removeprefix("jobs[0]."), error.reason) from None
-        own, running = declared(conn, db.schema, kind)
-    if lines is not None:
-        enqueue_lines.print_result(kind, dict(zip(jobs, answers, strict=True)), as_json=as_json)
-    elif as_json:
-        [added] = answers
-        where = options.get("queue") or own.get("queue", job.queue)
-        output.print_json({"id": added.id, "created": added.created, "kind": kind, "queue": where})
-    elif answers[0].created:
-        output.console().print(f"job {answers[0].id} enqueued", style="green")
+    if lines is None:
+        running = _enqueue_one(db, job, on_conflict, as_json=as_json)
     else:
-        what = "was replaced if it had not started" if on_conflict == "replace" else "is unchanged; no job was enqueued"
-        output.console().print(f"job {answers[0].id} holds the unique key and {what}", style="yellow")
+        from supervisor.cli.enqueue_lines import enqueue_file
+
+        running = enqueue_file(db, lines, job, on_conflict, as_json=as_json)
     if running and kind not in running:
         output.console(stderr=True).print(no_handler(kind, running), style="yellow")
+
+
+def _enqueue_one(db: DatabaseOptions, job: "NewJob", on_conflict: OnConflict, *, as_json: bool) -> Collection[str]:
+    """Enqueue *job*, and print the result. Return the kinds of the running supervisors."""
+    from supervisor.cli import output
+    from supervisor.client.enqueueing import enqueue_many
+    from supervisor.db.queries.kinds import declared
+    from supervisor.errors import InvalidJob
+
+    with db.connect() as conn, conn.transaction():
+        try:
+            [added] = enqueue_many(conn, [job], on_conflict=on_conflict, schema=db.schema)
+        except InvalidJob as error:  # an index would mean nothing to the user
+            raise InvalidJob(error.field.removeprefix("jobs[0]."), error.reason) from None
+        own, running = declared(conn, db.schema, job.kind)
+    if as_json:
+        where = job.decided.get("queue") or own.get("queue", job.queue)
+        output.print_json({"id": added.id, "created": added.created, "kind": job.kind, "queue": where})
+    elif added.created:
+        output.console().print(f"job {added.id} enqueued", style="green")
+    else:
+        what = "was replaced if it had not started" if on_conflict == "replace" else "is unchanged; no job was enqueued"
+        output.console().print(f"job {added.id} holds the unique key and {what}", style="yellow")
+    return running
 
 
 def payload_text(argument: str) -> str:

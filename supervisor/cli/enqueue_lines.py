@@ -1,94 +1,195 @@
 """`supervisor enqueue KIND --lines FILE`: adds a job for each line of a file in the format JSON Lines.
 
-Always true: all jobs are added or none. An error about a job names its line.
+    read and validate the lines --> connect --> fill in their keys --> one transaction, with a statement for each part
 
-Elsewhere: the options (enqueue.py).
+Always true: all jobs are added or none, and a failure says which. An error about a job names its line. Only the unique
+keys and a few numbers per line are in memory for the whole file.
+
+Elsewhere: the options (enqueue.py); reading (payload_file.py); the order of the parts (client/bulk_parts.py).
 """
 
 from __future__ import annotations
 
-import json
 import re
 import sys
-from collections.abc import Mapping
-from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from array import array
+from collections import Counter
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Any, Final
 
+from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeRemainingColumn
+
+from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.cli import output
-from supervisor.cli.error_report import CommandFailed, say, wrong_use
-from supervisor.errors import InvalidJob
-from supervisor.model.keys import unfilled
-from supervisor.model.new_job import NewJob
-from supervisor.model.payload import NOT_AN_OBJECT, json_text, syntax_problem
+from supervisor.cli.error_report import CommandFailed, exit_code, one_line, say
+from supervisor.cli.payload_file import PayloadFile, bad_line, read_payloads
+from supervisor.client import bulk_parts
+from supervisor.client.enqueueing import adding_part
+from supervisor.db.queries import enqueue as enqueue_sql
+from supervisor.db.queries.kinds import declared
+from supervisor.db.queries.operator import StatementRefused, refusals
+from supervisor.errors import DatabaseUnavailable, InvalidJob
+from supervisor.model.keys import filled, unfilled, with_braces
+from supervisor.model.new_job import NewJob, SimilarJobs
 
 if TYPE_CHECKING:
-    from supervisor.model.job_options import Enqueued
+    from supervisor.cli.database_options import DatabaseOptions
+    from supervisor.model.connections import SyncConn
+
+_NOTHING: Final = "No job was enqueued"
+_TIMED_OUT: Final = (
+    "the statement timed out (57014): the database is overloaded, or an open transaction holds a lock or one of the "
+    "unique keys. Try again, or raise SUPERVISOR_STATEMENT_TIMEOUT_S"
+)
 
 
-def read_jobs(path: str, kind: str, options: Mapping[str, Any]) -> dict[int, NewJob]:
-    """The job of each line that is not empty, by the number of the line. The *path* - is the standard input."""
+def enqueue_file(db: DatabaseOptions, path: str, like: NewJob, on_conflict: str, *, as_json: bool) -> Collection[str]:
+    """Enqueue a job like *like* for each line, and print the result. Return the kinds of the running supervisors."""
+    outcome = _NOTHING
     try:
-        text = json_text(sys.stdin.buffer.read() if path == "-" else Path(path).read_bytes())
-    except OSError as error:
-        raise wrong_use("--lines", f"{path} cannot be read: {error.strerror}") from None
-    except InvalidJob as error:
-        raise wrong_use("--lines", f"{error.reason}. No job was enqueued") from None
-    jobs = {}
-    for number, line in enumerate(re.split(r"\r*\n|\r", text), 1):  # splitlines would also split inside of strings
-        if line.removeprefix("\ufeff").strip():
-            try:
-                jobs[number] = NewJob(kind, line, **options)
-            except InvalidJob as error:
-                raise _refusal(number, error.field, _format_problem(line) or error.reason) from None
-    return jobs
+        with (
+            _progress(typed=path == "-" and sys.stdin.isatty()) as stage,
+            read_payloads(path, stage("reading", None)) as payloads,
+            db.connect() as conn,
+        ):
+            options, running = declared(conn, db.schema, like.kind)
+            jobs = _Jobs(like, payloads, options, on_conflict)
+            jobs.fill_keys(stage("checking keys", len(payloads)))
+            with conn.transaction():
+                jobs.send(conn, db.schema, stage("enqueueing", len(payloads)))
+                outcome = "Either all jobs were enqueued or none: check before you repeat the command"
+            outcome = "The jobs were enqueued"
+        jobs.print_result(as_json=as_json)
+    except KeyboardInterrupt:
+        say(f"interrupted. {outcome}")
+        raise
+    return running
 
 
-def check_keys(jobs: Mapping[int, NewJob], declared: Mapping[str, Any]) -> None:
-    """Check that each payload can fill the keys. The database checks that too, but it does not know the lines.
-
-    A key keeps braces that name no argument, so the jobs of such lines share it. That gets a warning.
-    """
-    lacking: dict[tuple[str, str], list[int]] = {}
-    for number, job in jobs.items():
-        try:
-            job.filled(declared)
-        except InvalidJob as error:
-            raise _refusal(number, error.field, error.reason) from None
-        for found in set(unfilled(job.keys, job.payload_json, declared.get("arguments", {}))):
-            lacking.setdefault(found, []).append(number)
-    for (option, name), (first, *others) in lacking.items():
-        more = f" (and {output.count(len(others))} more)" if others else ""
-        effect = "count as duplicates of each other" if option == "unique_key" else "share that key"
-        say(f"line {first}{more}: {name!r} is missing, so {option} keeps the text {{{name}}}. These jobs {effect}")
-
-
-def _format_problem(line: str) -> str | None:
-    """Why *line* is not a JSON object, and what to do. None if its format is not the problem."""
-    try:
-        if isinstance(json.loads(line.removeprefix("\ufeff"), parse_int=str), dict):  # `int` rejects long numbers
-            return None
-        reason = NOT_AN_OBJECT
-    except json.JSONDecodeError as error:
-        reason = syntax_problem(error, f"column {error.colno}")
-    except RecursionError:
-        return None
-    return f"{reason}. Write one JSON object on each line"
-
-
-def _refusal(number: int, field: str, reason: str) -> CommandFailed:
-    return wrong_use(f"line {number}:", f"{field}: {reason}. No job was enqueued")
-
-
-def print_result(kind: str, added: Mapping[int, Enqueued], *, as_json: bool) -> None:
-    """Print what has become of the job of each line."""
-    created = sum(one.created for one in added.values())
-    if as_json:
-        jobs = [{"line": number, "id": one.id, "created": one.created} for number, one in added.items()]
-        output.print_json({"kind": kind, "created": created, "jobs": jobs})
+@contextmanager
+def _progress(*, typed: bool) -> Iterator[Callable[[str, int | None], Callable[[int], None]]]:
+    """Show a bar on a terminal. The result begins a stage, and returns the function that reports how far it is."""
+    screen = output.console(stderr=True)
+    columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeRemainingColumn())
+    if typed or not screen.is_terminal:
+        yield lambda _name, _total: lambda _done: None
         return
-    text = "1 job enqueued" if created == 1 else f"{output.count(created)} jobs enqueued"
-    if taken := [number for number, one in added.items() if not one.created]:
-        text += (
-            f"; {output.count(len(taken))} skipped, because another job holds the unique key (first on line {taken[0]})"
-        )
-    output.console().print(text, style="green" if created and not taken else "yellow", soft_wrap=True)
+    with Progress(*columns, console=screen, transient=True) as progress:
+        bar = progress.add_task("", total=None)
+
+        def stage(name: str, total: int | None) -> Callable[[int], None]:
+            progress.reset(bar, description=name, total=total)
+            return lambda done: progress.update(bar, completed=done)
+
+        yield stage
+
+
+class _Jobs:
+    """The jobs of a file, and what has become of each. *options* are those that their handler declares."""
+
+    def __init__(self, like: NewJob, payloads: PayloadFile, options: Mapping[str, Any], on_conflict: str) -> None:
+        self._like = like
+        self._payloads = payloads
+        self._options = {**options, **like.keys, "tags": (*options.get("tags", ()), *like.more.get("tags", ()))}
+        self._on_conflict = on_conflict
+        self._keys: list[str] = [self._options.get("unique_key") or ""] * len(payloads)
+        self._ids = array("q", [0]) * len(payloads)
+        self._created = bytearray(len(payloads))
+
+    def fill_keys(self, progress: Callable[[int], None]) -> None:
+        """Check that each payload can fill the keys. The database checks that too, but it does not know the lines.
+
+        A key keeps braces that name no argument, so the jobs of such lines share it. That gets a warning.
+        """
+        templates, arguments = with_braces(self._options), self._options.get("arguments", {})
+        given = with_braces(self._like.keys)
+        lacking: Counter[tuple[str, str]] = Counter()
+        first: dict[tuple[str, str], int] = {}
+        for position, number in enumerate(self._payloads.lines if templates else ()):
+            payload = self._payloads[position]
+            try:
+                keys = filled(templates, payload, arguments)
+            except InvalidJob as error:
+                raise bad_line(number, error.field, error.reason) from None
+            if "unique_key" in keys:
+                self._keys[position] = keys["unique_key"]
+            if any("{" in keys[option] for option in given):
+                for found in set(unfilled(given, payload, arguments)):
+                    first.setdefault(found, number)
+                    lacking[found] += 1
+            if not position % 1000:
+                progress(position)
+        for (option, name), count in lacking.items():
+            more = f" (and {output.count(count - 1)} more)" if count > 1 else ""
+            effect = "count as duplicates of each other" if option == "unique_key" else "share that key"
+            where = f"line {first[option, name]}{more}"
+            say(f"{where}: {name!r} is missing, so {option} keeps the text {{{name}}}. These jobs {effect}")
+
+    def send(self, conn: SyncConn, schema: str, progress: Callable[[int], None]) -> None:
+        """Insert the jobs in the open transaction of *conn*, which must roll back if this raises."""
+        adapter, shared, sent = PsycopgAdapter(conn), bulk_parts.option_bytes(self._like), 0
+        sizes = array("q", (shared + self._payloads.size(position) for position in range(len(self._payloads))))
+        relinks = self._on_conflict == "replace" and "after" in self._like.more
+        with self._explained(schema, ()):
+            plan = adapter.run(bulk_parts.plan(schema, self._keys, relinks=relinks))
+        for positions, reserved in plan.parts(sizes, enqueue_sql.PART_BYTES):
+            with self._explained(schema, positions):
+                answers = adapter.run(adding_part(adapter, schema, self._at(positions), self._on_conflict, reserved))
+            for position, answer in zip(positions, answers, strict=True):
+                self._ids[position], self._created[position] = answer
+            progress(sent := sent + len(positions))
+        if self._on_conflict == "raise" and 0 in self._created:
+            raise self._conflict()
+        if plan.reservation is not None and self._options.get("fair_key"):
+            with self._explained(schema, ()):
+                adapter.run(enqueue_sql.order_turns(schema, plan.reservation, without_timeout=True))
+
+    def _at(self, positions: Sequence[int]) -> SimilarJobs:
+        """The jobs at *positions*. Filled keys save the database much work, but it would fill their braces again."""
+        payloads = [self._payloads[position] for position in positions]
+        keys = [self._keys[position] for position in positions]
+        if self._like.unique_key is None or any("{" in key for key in keys):
+            return SimilarJobs(self._like, payloads)
+        return SimilarJobs(self._like.with_keys({"unique_key": keys[0]}), payloads, {"unique_key": keys})
+
+    @contextmanager
+    def _explained(self, schema: str, positions: Sequence[int]) -> Iterator[None]:
+        """Describe an error that occurs before the commit, while the jobs at *positions* are sent."""
+        try:
+            with refusals(schema):
+                yield
+        except InvalidJob as error:  # the options are the same for all lines
+            raise InvalidJob(error.field.removeprefix("jobs[0]."), f"{error.reason}. {_NOTHING}") from None
+        except DatabaseUnavailable as error:
+            raise CommandFailed(f"{error}. {_NOTHING}", exit_code(error)) from None
+        except StatementRefused as error:
+            text = one_line(error)
+            if error.sqlstate == "57014":
+                text = _TIMED_OUT
+            elif item := re.fullmatch(r"job (\d+): (.*)", error.reason):
+                text = f"line {self._payloads.lines[positions[int(item[1]) - 1]]}: {item[2]}"
+            raise CommandFailed(f"{text}. {_NOTHING}") from None
+
+    def _conflict(self) -> CommandFailed:
+        position, others = self._created.index(0), self._created.count(0) - 1
+        lines, holder = self._payloads.lines, self._ids.index(self._ids[position])
+        taken = f"is also on line {lines[holder]}" if holder < position else f"is held by job {self._ids[position]}"
+        more = f"; other lines with a conflict: {output.count(others)}" if others else ""
+        return CommandFailed(f"line {lines[position]}: unique key {self._keys[position]!r} {taken}{more}. {_NOTHING}")
+
+    def print_result(self, *, as_json: bool) -> None:
+        """Print what has become of the job of each line."""
+        lines, created, taken = self._payloads.lines, self._created.count(1), self._created.count(0)
+        if as_json:
+            rows = zip(lines, self._ids, self._created, strict=True)
+            jobs = ({"line": number, "id": job_id, "created": bool(new)} for number, job_id, new in rows)
+            output.print_json_with_list({"kind": self._like.kind, "created": created}, "jobs", jobs)
+            return
+        text = "1 job enqueued" if created == 1 else f"{output.count(created)} jobs enqueued"
+        if taken:
+            what = "skipped, because another job holds the unique key"
+            if self._on_conflict == "replace":
+                what = "replaced the job that holds the unique key, unless that job had started"
+            text += f"; {output.count(taken)} {what} (first on line {lines[self._created.index(0)]})"
+        output.console().print(text, style="green" if created and not taken else "yellow", soft_wrap=True)

@@ -11,7 +11,7 @@ import os
 import re
 import sys
 import textwrap
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, date, datetime
 from typing import Any, NoReturn
 
@@ -99,6 +99,18 @@ def print_json(document: Mapping[str, Any]) -> None:
     try:
         escaped = (sys.stdout.encoding or "utf-8").lower() != "utf-8"  # as in a pipe on Windows; JSON is read as UTF-8
         sys.stdout.write(json.dumps(document, ensure_ascii=escaped, default=_plain) + "\n")
+        sys.stdout.flush()
+    except BrokenPipeError:
+        reader_gone()
+
+
+def print_json_with_list(document: Mapping[str, Any], name: str, items: Iterable[Mapping[str, Any]]) -> None:
+    """Like `print_json`, with one more member: a list of *items* that is too long to build in memory."""
+    try:
+        sys.stdout.write(json.dumps({**document, name: []}).removesuffix("]}"))
+        for index, item in enumerate(items):
+            sys.stdout.write(f"{', ' if index else ''}{json.dumps(item)}")
+        sys.stdout.write("]}\n")
         sys.stdout.flush()
     except BrokenPipeError:
         reader_gone()

@@ -11,8 +11,8 @@ A producer that does not import the handlers passes the job's kind. If it passes
 defaults apply, and the payload is validated against the handler's parameters.
 
     enqueue, handler.enqueue ----> one ---> one statement
-    enqueue_many, .enqueue_many -> many --> one statement, or COPY for a large bulk of plain jobs. If the role may
-                                            only call functions, or the driver is not psycopg, several statements
+    enqueue_many, .enqueue_many -> many --> one statement. A large bulk is sent in parts (bulk_parts.py), or with COPY
+                                            if its jobs are plain, the driver is psycopg and the role may insert rows
     enqueue_batch ---------------> many --> the same without COPY, and one more job that runs after all others
 
 Always true: InvalidJob and UniqueConflict leave the caller's transaction unchanged, so it can continue and commit. This
@@ -28,7 +28,7 @@ from itertools import repeat
 from typing import TYPE_CHECKING, Any, Final, Unpack, cast
 
 from supervisor import adapters
-from supervisor.adapters.base import MAX_DOCUMENT_BYTES
+from supervisor.adapters.operation import Block
 from supervisor.client.inheriting import with_inherited
 from supervisor.client.tracing import Sending, sending
 from supervisor.db.queries import enqueue as enqueue_sql
@@ -53,7 +53,7 @@ from supervisor.model.options import EnqueueOptions, JobOptions, OnConflict
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter
     from supervisor.adapters.operation import Operation
-    from supervisor.db.queries.enqueue import Bulk, EnqueueAnswer
+    from supervisor.db.queries.enqueue import EnqueueAnswer, Reservation
     from supervisor.model.handler import Handler
     from supervisor.model.payload import JsonText
 
@@ -137,18 +137,19 @@ def enqueue_many(
     The effect is the same as calling `enqueue` for each job in order, but it is much faster, and either all of the jobs
     are enqueued or none are. With `on_conflict="raise"`, a single conflict rejects all of them.
 
-    **Large calls.** The jobs are sent in statements of up to 8 MiB, or 128 MiB on a plain psycopg connection. If
-    several statements are needed, they run in one savepoint, or in their own transaction if none is open. A call that
-    includes unique keys must fit in one statement of 128 MiB. On a plain psycopg connection, more than 2,000 jobs
-    without keys, prerequisite jobs or tags are sent with `COPY`, provided that the role may insert into the table
-    directly.
+    **Large calls.** The jobs are sent in statements of up to 5,000 jobs or about 1 MiB, so the server's memory does not
+    grow with the call. If several statements are needed, they run in one savepoint, or in their own transaction if
+    none is open. On a plain psycopg connection, more than 2,000 jobs without keys, prerequisite jobs or tags are sent
+    with `COPY`, provided that the role may insert into the table directly. If the jobs have both unique keys and fair
+    keys, one last statement orders all of them, and your `statement_timeout` must allow for it.
 
     **Unique keys.** Keys are locked in a fixed order, so concurrent calls do not deadlock. They are locked one at a
     time, which is several times slower, if a job is replaced, if `unique_states` omits `queued` or `running`, or under
     REPEATABLE READ or SERIALIZABLE.
 
-    A call with 20 or more unique keys uses a subtransaction, and so may each replaced job. Keep a transaction short if
-    it has more than 64 subtransactions, because it slightly slows down reads in other sessions while it is open.
+    Each statement with 20 or more unique keys uses a subtransaction, and so may each replaced job. Keep a transaction
+    short if it has more than 64 subtransactions, because it slightly slows down reads in other sessions while it is
+    open.
 
     Returns:
         An `Enqueued` for each job, in the same order.
@@ -239,6 +240,13 @@ def adding(adapter: Adapter, schema: str, jobs: Sequence[NewJob]) -> Operation[l
     return _bulk(adapter, schema, jobs, None, "skip")
 
 
+def adding_part(
+    adapter: Adapter, schema: str, jobs: Sequence[NewJob], word: str, reserved: Reservation | None
+) -> Operation[list[Enqueued]]:
+    """Send one part of a `bulk_parts.Plan`. The caller provides the transaction, and raises for conflicts."""
+    return _bulk(adapter, schema, with_inherited(jobs), None, _asked(word), reserved)
+
+
 def _one(schema: str, like: NewJob, payload: JsonText, word: str) -> Operation[Enqueued]:
     if not like.as_given:
         [like] = yield from enqueue_sql.readable_keys(schema, [like])
@@ -248,12 +256,17 @@ def _one(schema: str, like: NewJob, payload: JsonText, word: str) -> Operation[E
         span.stored([answer])
         job_id, created = answer
         if word == "raise" and not created:
-            raise UniqueConflict(like.unique_key or "", job_id)
+            raise UniqueConflict((yield from _stored_key(schema, like)), job_id)
         return Enqueued(job_id, created)
 
 
 def _bulk(
-    adapter: Adapter, schema: str, jobs: Sequence[NewJob], last: NewJob | None, word: str
+    adapter: Adapter,
+    schema: str,
+    jobs: Sequence[NewJob],
+    last: NewJob | None,
+    word: str,
+    reserved: Reservation | None = None,
 ) -> Operation[list[Enqueued]]:
     """Send *jobs*, and *last*, which runs after all of them. The results are in the same order."""
     if not jobs and last is None:
@@ -263,22 +276,64 @@ def _bulk(
         [last] = yield from enqueue_sql.readable_keys(schema, [last])
     with sending(_all(variants(jobs), last), len(jobs) + (last is not None)) as span:
         jobs, last = _carried(span, all_sealed(jobs), None if last is None else last.sealed())
-        bulk = _of_statements(adapter, jobs, last, word)
-        if bulk is None:
-            copied = yield from enqueue_sql.copied(schema, jobs, _created)
-            if copied is not None:
-                return copied
-            bulk = _of_parts(jobs, last, word, adapter.part_bytes)
-        return (yield from enqueue_sql.many(schema, bulk, lambda answers: _judge(_all(jobs, last), word, answers)))
+        asked, most = _asked(word), min(adapter.part_bytes, enqueue_sql.PART_BYTES)
+        copies = last is None and reserved is None and adapter.copies and all(job.plain for job in variants(jobs))
+        document = None
+        if len(jobs) <= (COPY_ABOVE if copies else enqueue_sql.PART_JOBS):
+            document = _document(jobs, asked)
+            if len(jobs) > 1 and reserved is None and _bytes(document) > most:
+                document = None
+        if copies and document is None and (copied := (yield from enqueue_sql.copied(schema, jobs, _created))):
+            return copied
+        if linked := any("after" in job.more for job in _all(variants(jobs), last)):
+            yield from enqueue_sql.check_prerequisites(schema, jobs, last, asked)
+
+        def added() -> Operation[list[Enqueued]]:
+            if document is None:
+                answers = yield from _in_parts(schema, jobs, asked, most, relinks=linked and word == "replace")
+            else:
+                answers = (yield from enqueue_sql.many(schema, document, reserved)) if jobs else []
+            if last is not None:
+                answers.append((yield from enqueue_sql.after_all(schema, last.element(asked), answers)))
+            if word == "raise" and (taken := [index for index, (_, created) in enumerate(answers) if not created]):
+                key = yield from _stored_key(schema, _all(jobs, last)[taken[0]])
+                raise UniqueConflict(key, answers[taken[0]][0], len(taken) - 1)
+            return _enqueued(answers)
+
+        if document is not None and last is None and word != "raise":
+            return (yield from added())
+        result: list[Enqueued] = yield Block(added())
+        return result
 
 
-def _judge(jobs: Sequence[NewJob], word: str, answers: Sequence[EnqueueAnswer]) -> list[Enqueued]:
-    """Convert the rows to `Enqueued`. With on_conflict="raise", raise UniqueConflict if a key was taken."""
-    if word == "raise":
-        taken = [index for index, (_, created) in enumerate(answers) if not created]
-        if taken:
-            raise UniqueConflict(jobs[taken[0]].unique_key or "", answers[taken[0]][0], len(taken) - 1)
-    return _enqueued(answers)
+def _in_parts(
+    schema: str, jobs: Sequence[NewJob], asked: str, most: int, *, relinks: bool
+) -> Operation[list[EnqueueAnswer]]:
+    """Send *jobs* in statements of about *most* bytes. The results are in the order of *jobs*."""
+    from supervisor.client import bulk_parts
+
+    kinds = {job.kind for job in variants(jobs) if not job.as_given}
+    declared = (yield from enqueue_sql.declared(schema, kinds)) if kinds else {}
+    plan = yield from bulk_parts.plan(schema, bulk_parts.unique_keys(jobs, declared), relinks=relinks)
+    answers = [(0, False)] * len(jobs)
+    for positions, reserved in plan.parts(bulk_parts.sizes(jobs), most):
+        added = yield from enqueue_sql.many(schema, _document(bulk_parts.selected(jobs, positions), asked), reserved)
+        for position, answer in zip(positions, added, strict=True):
+            answers[position] = answer
+    options = (*declared.values(), *(job.more for job in variants(jobs)))
+    if plan.reservation is not None and any("fair_key" in one for one in options):
+        yield from enqueue_sql.order_turns(schema, plan.reservation)
+    return answers
+
+
+def _stored_key(schema: str, job: NewJob) -> Operation[str]:
+    """The unique key of *job* for an error: filled in, and taken from its handler if the job has none."""
+    from supervisor.client import bulk_parts
+
+    if job.unique_key is not None and (job.as_given or "{" not in job.unique_key):
+        return job.unique_key
+    declared = yield from enqueue_sql.declared(schema, [job.kind])
+    return bulk_parts.unique_key(job, declared.get(job.kind, {}))
 
 
 def _created(ids: Sequence[int]) -> list[Enqueued]:
@@ -306,56 +361,11 @@ def _carried(span: Sending, jobs: Sequence[NewJob], last: NewJob | None) -> tupl
     return (carried, None) if last is None else (carried[:-1], carried[-1])
 
 
-def _of_statements(adapter: Adapter, jobs: Sequence[NewJob], last: NewJob | None, word: str) -> Bulk | None:
-    """Return the bulk as statements, or None if COPY should be tried first."""
-    copies = last is None and adapter.copies and all(job.plain for job in variants(jobs))
-    if copies and len(jobs) > COPY_ABOVE:
-        return None
-    bulk = _of_parts(jobs, last, word, adapter.part_bytes)
-    return None if copies and len(bulk.documents) > 1 else bulk
-
-
-def _of_parts(jobs: Sequence[NewJob], last: NewJob | None, word: str, most: int) -> Bulk:
-    """Split the bulk into statements of about *most* bytes."""
-    asked = _asked(word)
-    asking = any("after" in job.more for job in _all(variants(jobs), last))
-    question = enqueue_sql.question(_all(jobs, last), asked) if asking else None
-    return enqueue_sql.Bulk(
-        documents=_parts(jobs, asked, most),
-        question=question,
-        fields=() if question is None else [*(f"jobs[{index}]." for index in range(len(jobs))), "then."],
-        last=None if last is None else last.element(asked),
-        undoable=word == "raise",
-    )
-
-
-def _parts(jobs: Sequence[NewJob], asked: str, most: int) -> list[str]:
-    """Split the jobs into JSON documents of about *most* bytes.
-
-    A bulk with unique keys is never split. A single statement locks keys in a fixed order, so bulks cannot deadlock.
-    """
-    keyed = any(job.unique_key is not None for job in variants(jobs))
-    if keyed:
-        most = MAX_DOCUMENT_BYTES
-    if len(jobs) >= _SHORT_FROM and (alike := similar(jobs)) and _bytes(short := alike.document(asked)) <= most:
-        return [short]
-    parts: list[list[str]] = [[]]
-    total = size = 0
-    for element in elements(jobs, asked):
-        length = _bytes(element)
-        if parts[-1] and size + length > most:
-            parts.append([])
-            size = 0
-        parts[-1].append(element)
-        size += length
-        total += length
-    if not parts[-1]:
-        return []
-    if len(parts) > 1 and keyed:
-        raise InvalidJob(
-            "jobs", f"are {total} bytes in one call, the limit is {MAX_DOCUMENT_BYTES}: send them in parts"
-        )
-    return [f"[{','.join(part)}]" for part in parts]
+def _document(jobs: Sequence[NewJob], asked: str) -> str:
+    """The argument of the SQL function `enqueue_many`."""
+    if len(jobs) >= _SHORT_FROM and (alike := similar(jobs)):
+        return alike.document(asked)
+    return f"[{','.join(elements(jobs, asked))}]"
 
 
 def _bytes(text: str) -> int:

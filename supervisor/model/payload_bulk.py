@@ -56,6 +56,10 @@ class Columns(Sequence[JsonText]):
         """Yield the same texts as an iteration does, but as plain str."""
         return map(self._format().__mod__, zip(*map(_words, self._values), strict=True))
 
+    def selected(self, positions: Sequence[int]) -> Columns:
+        """Return the payloads at *positions*."""
+        return Columns(self._names, [[column[position] for position in positions] for column in self._values])
+
     def column(self, name: str) -> Sequence[Any]:
         """Return the value of *name* in each payload. The result is empty if they do not have this name."""
         return self._values[self._names.index(name)] if name in self._names else ()

@@ -43,6 +43,7 @@ from supervisor.errors import (
     JobCancelled,
     MessageRefused,
     SchemaMissing,
+    UniqueConflict,
 )  # fmt: skip
 from supervisor.kinds import pause_kind, paused_kinds, resume_kind
 from supervisor.model.new_event import NewEvent
@@ -351,3 +352,16 @@ def test_a_block_may_hold_transactions_of_the_library(django_conn: Any, engine: 
 
     asyncio.run(of_asyncpg())
     assert shop.rows("select id from business order by 1") == [(1,), (3,), (4,)]
+
+
+def test_a_bulk_with_unique_keys_in_several_statements_is_atomic(run: Run, shop: Database) -> None:
+    numbers = list(range(30, 0, -1))
+    jobs = [NewJob("k", {"n": n, "text": "x" * 100_000}, unique_key="k:{n}", fair_key="f") for n in numbers]
+
+    def script(conn: Any, _: Write) -> Script:
+        with pytest.raises(UniqueConflict, match="'k:30'"):
+            yield enqueue_many(conn, [*jobs, jobs[0]], on_conflict="raise")
+        assert all(one.created for one in (yield enqueue_many(conn, jobs)))
+
+    run(shop, script)
+    assert shop.value("select array_agg((payload ->> 'n')::int order by run_at, id) from supervisor.job") == numbers

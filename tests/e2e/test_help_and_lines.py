@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from manual.reference.commands import commands
-from supervisor.cli import output, status
+from supervisor.cli import output, payload_file, status
 from supervisor.cli.app import run
 from supervisor.cli.help_page import EXAMPLES
 from supervisor.db.queries.status import EndedCounts, QueueDepth
@@ -77,6 +77,35 @@ def test_lines_whose_unique_key_is_taken_are_reported(enqueue: Enqueue) -> None:
     assert said == "2 jobs enqueued; 1 skipped, because another job holds the unique key (first on line 3)\n"
     answer = json.loads(enqueue(content, "--unique-key", "b:{n}", "--json")[1])
     assert [(one["line"], one["created"]) for one in answer["jobs"]] == [(1, True), (2, True), (3, False)]
+
+
+def test_a_replacement_and_a_conflict_are_reported_with_their_lines(db: Database, enqueue: Enqueue) -> None:
+    options = ("--unique-key", "a:{n}", "--on-conflict")
+    assert enqueue(b'{"n": 1}\n{"n": 1}', *options, "replace")[1].startswith("1 job enqueued; 1 replaced the job")
+    held = "supervisor: line 3: unique key 'a:1' is held by job 1. No job was enqueued\n"
+    assert enqueue(b'{"n": 2}\n\n{"n": 1}', *options, "raise") == (1, held)
+    assert "line 2: unique key 'a:2' is also on line 1" in enqueue(b'{"n": 2}\n{"n": 2}', *options, "raise")[1]
+    assert db.value("select count(*) from supervisor.job") == 1
+
+
+def test_braces_in_a_value_are_not_filled_again(db: Database, enqueue: Enqueue) -> None:
+    assert enqueue(b'{"n": "{m}", "m": 1}', "--unique-key", "a:{n}") == (0, "1 job enqueued\n")
+    assert db.value("select unique_key from supervisor.job") == "a:{m}"
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-32-be"])
+@pytest.mark.parametrize("directory", [".", "missing"])
+def test_lines_are_the_same_wherever_a_chunk_ends_and_without_a_temporary_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, encoding: str, directory: str
+) -> None:
+    (file := tmp_path / "jobs").write_bytes('{"n":"é😀"}\r\r\n\r{"n":3}\r\n\n{"n":5}\r{"n":6}'.encode(encoding))
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / directory))
+    for size in range(4, 50):
+        monkeypatch.setattr(payload_file, "_CHUNK_BYTES", size)
+        monkeypatch.setattr(payload_file, "_IN_MEMORY_BYTES", size)
+        with payload_file.read_payloads(str(file), lambda _: None) as payloads:
+            found = {line: json.loads(payloads[position])["n"] for position, line in enumerate(payloads.lines)}
+        assert found == {1: "é😀", 3: 3, 5: 5, 6: 6}
 
 
 def test_lines_that_lack_an_argument_of_the_key_get_a_warning(enqueue: Enqueue) -> None:

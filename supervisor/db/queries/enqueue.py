@@ -1,8 +1,8 @@
 """Operations that insert validated jobs on a caller's connection (supervisor/db/sending.py).
 
     one    select ... enqueue(...)              one round trip
-    many   select ... enqueue_many(jsonb)       one statement, also for jobs with keys. A batch needs a second one,
-                                                for its last job
+    many   select ... enqueue_many(jsonb)       one statement, also for jobs with keys. A large bulk needs one for
+                                                each part, and a batch one more for its last job
     copied reserve ids, then COPY               thousands of plain jobs, if the role may insert rows itself. Other
                                                 roles (producers) use `many`
 
@@ -16,6 +16,7 @@ sending (supervisor/adapters); the SQL functions (functions/030_enqueue.sql, 031
 from __future__ import annotations
 
 import json
+from array import array as packed
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
@@ -56,6 +57,14 @@ ASK: Final = "select ord, problem from {schema}.after_problem(%s::jsonb) limit 1
 
 MANY: Final = "select id, created from {schema}.enqueue_many(%s::jsonb) order by ord"
 
+_RESERVE_IDS: Final = "select to_json(ids)::text, to_json(at) #>> '{}' from {schema}.reserve_ids(%s::int, %s::boolean)"
+
+_ORDER_TURNS: Final = "select {schema}.order_turns(%s::bigint, %s::bigint, %s::timestamptz)"
+
+#: The limits of one MANY. The server needs up to 3 kB for each job, and up to 50 times the size of the JSON text.
+PART_JOBS: Final = 5000
+PART_BYTES: Final = 1024 * 1024
+
 # Reserves ids for a COPY, and reads the clock so that run_at is the database's time. It returns only the first id if
 # they are consecutive, and otherwise all of them. It returns no id if the role may not insert rows, because a denied
 # COPY would abort the caller's transaction.
@@ -78,33 +87,23 @@ _COPY: Final = "copy {{schema}}.job (id, kind, payload{options}) from stdin"
 
 #: Rows are sent in pieces of about this many.
 _COPY_ROWS: Final = 500
+#: The most jobs of one COPY, so that no statement timeout limits the size of a bulk.
+_COPY_JOBS: Final = 50 * _COPY_ROWS
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _INFINITE_US: Final = (datetime.max.replace(tzinfo=UTC) - _EPOCH) // timedelta(microseconds=1)
 
 
 @dataclass(frozen=True, slots=True)
-class Bulk:
-    """The arguments of the statements that insert many jobs atomically.
+class Reservation:
+    """The ids and the creation time for jobs that are not sent in their own order (functions/032_bulk_parts.sql)."""
 
-    Attributes:
-        documents: The jobs, in the formats that the function `enqueue_many` takes.
-        question: The argument of ASK, which checks their prerequisite jobs. None if they have none.
-        fields: The prefix that identifies each job of `question` in errors.
-        last: The job that runs after all others, as a JSON object. None if there is none.
-        undoable: Whether the caller's check of the results may raise, which must roll back only these jobs.
-    """
+    ids: Sequence[int]
+    at: str
 
-    documents: Sequence[str]
-    question: str | None
-    fields: Sequence[str]
-    last: str | None
-    undoable: bool
-
-    @property
-    def guarded(self) -> bool:
-        """Whether the statements need a savepoint around them."""
-        return self.undoable or self.last is not None or len(self.documents) > 1
+    def of(self, positions: Iterable[int]) -> Reservation:
+        """The reservation for the jobs at *positions*."""
+        return Reservation([self.ids[position] for position in positions], self.at)
 
 
 def one(schema: str, like: NewJob, payload: JsonText, on_conflict: str) -> Operation[EnqueueAnswer]:
@@ -115,27 +114,48 @@ def one(schema: str, like: NewJob, payload: JsonText, on_conflict: str) -> Opera
     return answer((yield from send(schema, text, *args, often=True)))
 
 
-def many(schema: str, bulk: Bulk, judge: Callable[[list[EnqueueAnswer]], T]) -> Operation[T]:
-    """Insert the jobs of *bulk* atomically, and return `judge(results)`.
+def check_prerequisites(schema: str, jobs: Sequence[NewJob], last: NewJob | None, on_conflict: str) -> Operation[None]:
+    """Raise InvalidJob if one of *jobs*, or *last*, cannot wait for its prerequisite jobs."""
+    for start in range(0, len(jobs) + 1, PART_JOBS):
+        some = list(jobs[start : start + PART_JOBS])
+        fields = [f"jobs[{start + index}]." for index in range(len(some))]
+        if last is not None and len(some) < PART_JOBS:
+            some, fields = [*some, last], [*fields, "then."]
+        if (asked := question(some, on_conflict)) is not None:
+            refuse((yield from send(schema, ASK, asked)), fields)
 
-    *judge* gets (id, created) for each job in order, with `bulk.last` at the end. If the bulk is undoable and *judge*
-    raises, the jobs are rolled back, but the rest of the transaction is not.
+
+def many(schema: str, document: str, reserved: Reservation | None) -> Operation[list[EnqueueAnswer]]:
+    """Insert the jobs of *document*, an argument of the function `enqueue_many`. Return (id, created) for each."""
+    if reserved is not None:
+        document = f'{{"part":{document},"ids":{json.dumps(reserved.ids)},"at":"{reserved.at}"}}'
+    return [(row[0], row[1]) for row in (yield from send(schema, MANY, document))]
+
+
+def after_all(schema: str, element: str, others: Sequence[EnqueueAnswer]) -> Operation[EnqueueAnswer]:
+    """Insert the job *element*, which runs after all *others*."""
+    return answer((yield from send(schema, LAST, element, id_array(others))))
+
+
+def reserve(schema: str, count: int, *, relinks: bool) -> Operation[Reservation]:
+    """Reserve ids for *count* jobs. *relinks*: a job with prerequisites may replace an existing job."""
+    ids, at = packed("q"), ""
+    while len(ids) < count:
+        [(taken, at)] = yield from send(schema, _RESERVE_IDS, min(count - len(ids), _COPY_JOBS), relinks)
+        ids.extend(json.loads(taken))
+    return Reservation(ids, at)
+
+
+def order_turns(schema: str, reserved: Reservation, *, without_timeout: bool = False) -> Operation[None]:
+    """Put the jobs of each fair key in id order, after all parts were sent.
+
+    Args:
+        without_timeout: Turn the statement timeout off for the rest of the transaction. This one statement covers all
+            jobs, but it waits for no lock.
     """
-    if bulk.question is not None:
-        refuse((yield from send(schema, ASK, bulk.question)), bulk.fields)
-
-    def added() -> Operation[T]:
-        answers: list[EnqueueAnswer] = []
-        for document in bulk.documents:
-            answers += [(row[0], row[1]) for row in (yield from send(schema, MANY, document))]
-        if bulk.last is not None:
-            answers.append(answer((yield from send(schema, LAST, bulk.last, id_array(answers)))))
-        return judge(answers)
-
-    if not bulk.guarded:
-        return (yield from added())
-    result: T = yield Block(added())
-    return result
+    if without_timeout:
+        yield from send(schema, "select set_config('statement_timeout', '0', true)")
+    yield from send(schema, _ORDER_TURNS, reserved.ids[0], reserved.ids[-1], reserved.at)
 
 
 def copied(schema: str, jobs: Sequence[NewJob], judge: Callable[[Sequence[int]], T]) -> Operation[T | None]:
@@ -155,7 +175,15 @@ def copied(schema: str, jobs: Sequence[NewJob], judge: Callable[[Sequence[int]],
         yield from pieces
         results.append(judge(reserved.ids))
 
-    yield from copy(schema, _COPY.format(options=columns), sent())
+    def statements() -> Operation[None]:
+        for _ in range(_COPY_JOBS, len(jobs), _COPY_JOBS):
+            yield from copy(schema, _COPY.format(options=columns), islice(pieces, _COPY_JOBS // _COPY_ROWS))
+        yield from copy(schema, _COPY.format(options=columns), sent())
+
+    if len(jobs) > _COPY_JOBS:
+        yield Block(statements())
+    else:
+        yield from statements()
     return results[0]
 
 

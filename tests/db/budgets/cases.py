@@ -223,6 +223,10 @@ CASES = [
     case("select cancel_jobs(kind => 'saga', after => $done)"),
     case("select retry_jobs(kind => 'saga', statuses => '{dead,cancelled}', after => $dead - 1, upto => $dead)",
          grows=UNTIL_ANALYZED),
+    case(  # a reserved id must not be in any day of the history
+        "select enqueue_many(jsonb_build_object('ids', r.ids, 'at', r.at, 'part',"
+        " jsonb_build_array(jsonb_build_object('kind', 'k')))), order_turns(r.ids[1], r.ids[1], r.at)"
+        " from reserve_ids(1, true) r", grows=DAYS),
     case("select ended_jobs($gathering), was_served(), unless_kept('too long')"),
     case("doctor_follow_ups", older_s=0, grows=UNTIL_ANALYZED),
     case("select add_alerts('{$dead}')"),

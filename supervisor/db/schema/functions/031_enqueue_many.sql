@@ -179,6 +179,8 @@ $fn$;
 
 -- enqueue_many: enqueue many jobs in one statement. The result is the same as calling `enqueue` for each.
 --
+-- The server needs up to a few kilobytes of memory for each job of a call, so send at most about 10,000 at a time.
+--
 -- Params   jobs: a JSON array of objects whose keys are the parameter names of `enqueue`. Write `run_at` as ISO 8601
 --          text, `after` as an array of ids, and every interval as a number of seconds. If the jobs differ only in
 --          their payloads and keys, this form is much faster: `{"like": {"kind": "mail"}, "each": {"payload": [...],
@@ -215,6 +217,12 @@ declare
     v_added      record;
     r            record;
 begin
+    if enqueue_many.jobs -> 'part' is not null then  -- see 032_bulk_parts.sql
+        v_ids := array(select jsonb_array_elements(enqueue_many.jobs -> 'ids')::bigint);
+        v_now := enqueue_many.jobs ->> 'at';
+        perform {schema}.check_reserved(v_ids, v_now);
+        enqueue_many.jobs := enqueue_many.jobs -> 'part';
+    end if;
     if enqueue_many.jobs ?& '{like,each}' and jsonb_typeof(enqueue_many.jobs) = 'object' then
         v_each := enqueue_many.jobs -> 'each';
         v_like := enqueue_many.jobs -> 'like';
@@ -280,7 +288,7 @@ begin
             raise;
         end if;
     end;
-    if v_problem is null and v_plain and v_each is null then
+    if v_problem is null and v_plain and v_each is null and v_ids is null then
         -- All jobs have only basic options, so one statement inserts them and its trigger sends the wake-ups.
         return query
         with added as (
@@ -312,7 +320,11 @@ begin
     if v_has.keyed > 0 then
         perform set_config('pg_supervisor.quiet', 'on', true);
     end if;
-    v_ids := array(select nextval('{schema}.job_id_seq') from (select generate_series(1, v_has.jobs)) n);
+    if v_ids is null then
+        v_ids := array(select nextval('{schema}.job_id_seq') from (select generate_series(1, v_has.jobs)) n);
+    elsif cardinality(v_ids) is distinct from v_has.jobs then
+        raise exception 'ids must have one id for each job' using errcode = '22023';
+    end if;
     v_answers := v_ids;
     if v_has.keyed < v_has.jobs then
         {seam.before_insert_many()}

@@ -99,6 +99,12 @@ end if;
 {after.lock_links()}
 
 
+-- before_parts(relinks): as before_enqueue, for a bulk enqueue of several statements.
+if $relinks then
+    perform {schema}.order_links();
+end if;
+
+
 -- before_insert_many(): as before_insert, for the jobs without a unique key.
 {keys.place_many()}
 

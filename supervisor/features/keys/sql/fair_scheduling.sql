@@ -191,3 +191,34 @@ begin
     end if;
 end
 $fn$;
+
+-- order_turns: exchange the places of the jobs of a bulk enqueue, so that each fair_key has them in id order. Internal.
+--
+-- The parts of a large bulk enqueue get their places in the order of the unique keys (functions/032_bulk_parts.sql).
+-- Params   p_first, p_last, p_at: the range of the reserved ids, and the reserved time.
+-- Returns  how many jobs were moved.
+create or replace function {schema}.order_turns(p_first bigint, p_last bigint, p_at timestamptz) returns bigint
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+declare
+    v_now   constant timestamptz := clock_timestamp();
+    v_moved bigint := 0;
+    r       record;
+begin
+    -- The statistics know nothing of these rows, so a join could get a quadratic plan. Two sorted lists need none.
+    for r in
+        with placed as (
+            select j.id, j.queue, j.priority, j.fair_key collate "C" as key, j.run_at from {schema}.job j
+             where j.id between p_first and p_last and j.created_at = p_at and p_at >= transaction_timestamp()
+               and num_nonnulls(j.fair_key) = 1 and j.claims = 0 and (j.run_at <= v_now) is true)
+        select max(b.id) as id, max(b.place) as place
+          from (select row_number() over (order by p.queue, p.priority, p.key, p.id), p.id, null from placed p
+                union all
+                select row_number() over (order by p.queue, p.priority, p.key, p.run_at), null, p.run_at from placed p) b (turn, id, place)
+         group by b.turn
+    loop
+        update {schema}.job j set run_at = r.place where j.id = r.id and j.run_at <> r.place;
+        v_moved := v_moved + found::integer;
+    end loop;
+    return v_moved;
+end
+$fn$;

@@ -1,0 +1,152 @@
+"""Reads a JSON Lines file once, and keeps its validated payloads in a temporary file if they are too many for memory.
+
+Elsewhere: the command that enqueues them (enqueue_lines.py).
+"""
+
+from __future__ import annotations
+
+import codecs
+import json
+import re
+import sys
+from array import array
+from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager, nullcontext
+from itertools import chain
+from tempfile import TemporaryFile
+from typing import IO, Final
+
+from supervisor.cli.error_report import CommandFailed, say, wrong_use
+from supervisor.errors import InvalidJob
+from supervisor.model.payload import NOT_AN_OBJECT, JsonText, check_json, syntax_problem
+
+_IN_MEMORY_BYTES: Final = 32 * 1024 * 1024
+_CHUNK_BYTES: Final = 256 * 1024
+_LINE_END: Final = re.compile(r"\r*\n|\r")  # splitlines would also split inside of strings
+
+
+class PayloadFile:
+    """The payloads of the lines that are not empty, by their position from 0.
+
+    Attributes:
+        lines: The line number of each payload.
+    """
+
+    def __init__(self) -> None:
+        self.lines = array("q")
+        self._offsets = array("q", [0])
+        self._file: IO[bytes] | None = None
+        self._in_file = 0  # the bytes before this offset are in the file, and the others in _recent
+        self._recent = bytearray()
+        self._can_write = True
+
+    def __len__(self) -> int:
+        return len(self.lines)
+
+    def __getitem__(self, position: int) -> JsonText:
+        start, end = self._offsets[position], self._offsets[position + 1]
+        if self._file is None or start >= self._in_file:
+            return JsonText(self._recent[start - self._in_file : end - self._in_file], "utf-8")
+        self._file.seek(start)
+        return JsonText(self._file.read(end - start), "utf-8")
+
+    def size(self, position: int) -> int:
+        """The bytes of a payload."""
+        return self._offsets[position + 1] - self._offsets[position]
+
+    def append(self, number: int, line: str) -> None:
+        """Validate and keep the payload of a line."""
+        try:
+            data = check_json(line).encode()
+        except InvalidJob as error:
+            raise bad_line(number, error.field, _format_problem(line) or error.reason) from None
+        self._recent += data
+        self._offsets.append(self._in_file + len(self._recent))
+        self.lines.append(number)
+        if len(self._recent) > _IN_MEMORY_BYTES and self._can_write:
+            self._move_to_file()
+
+    def close(self) -> None:
+        """Delete the temporary file."""
+        if self._file is not None:
+            self._file.close()
+
+    def _move_to_file(self) -> None:
+        try:
+            self._file = self._file or TemporaryFile(buffering=0)  # noqa: SIM115 - see close
+            written = self._file.write(self._recent)
+            while written < len(self._recent):
+                written += self._file.write(self._recent[written:])
+        except OSError as error:  # containers often have a small or read-only temporary directory
+            self._can_write = False
+            if self._file is not None:
+                self._file.truncate(self._in_file)
+            say(f"cannot write a temporary file ({error.strerror}), so the lines stay in memory. TMPDIR sets its place")
+        else:
+            self._in_file += written
+            self._recent.clear()
+
+
+@contextmanager
+def read_payloads(path: str, progress: Callable[[int], None]) -> Iterator[PayloadFile]:
+    """Read *path*, or the standard input for -. *progress* gets the number of payloads so far."""
+    with closing(PayloadFile()) as payloads:
+        for first, lines in _lines(path):
+            for number, line in enumerate(lines, first):
+                if line.removeprefix("\ufeff").strip():
+                    payloads.append(number, line)
+            progress(len(payloads))
+        yield payloads
+
+
+def bad_line(number: int, field: str, reason: str) -> CommandFailed:
+    """The error for a line that cannot become a job."""
+    return wrong_use(f"line {number}:", f"{field}: {reason}. No job was enqueued")
+
+
+def _chunks(path: str) -> Iterator[bytes]:
+    """Yield the content of *path*, and then an empty chunk."""
+    try:
+        with nullcontext(sys.stdin.buffer) if path == "-" else open(path, "rb") as file:
+            while len(chunk := file.read(_CHUNK_BYTES)) == _CHUNK_BYTES:
+                yield chunk
+    except OSError as error:
+        raise wrong_use("--lines", f"{path} cannot be read: {error.strerror}") from None
+    yield from (chunk, b"") if chunk else (b"",)
+
+
+def _lines(path: str) -> Iterator[tuple[int, list[str]]]:
+    """Yield consecutive lines of UTF-8, UTF-16 or UTF-32 text, with the number of the first."""
+    chunks = _chunks(path)
+    start = next(chunks)
+    encoding = json.detect_encoding(start)
+    decoder = codecs.getincrementaldecoder(encoding)()
+    number, unfinished = 1, list[str]()
+    for chunk in chain([start], chunks):
+        try:
+            text = decoder.decode(chunk, final=not chunk)
+        except UnicodeDecodeError as error:
+            before = "".join(unfinished) + error.object[: error.start].decode(error.encoding)
+            found = f"byte 0x{error.object[error.start]:02x} in line {number + len(_LINE_END.findall(before))}"
+            reason = f"is not {encoding.upper().removesuffix('-SIG')} text ({found}): write it in UTF-8"
+            raise wrong_use("--lines", f"{reason}. No job was enqueued") from None
+        end = max(text.rfind("\n"), text.rstrip("\r").rfind("\r")) + 1  # a last \r may be half of a line end
+        if end:
+            lines = _LINE_END.split("".join(unfinished) + text[:end])[:-1]
+            yield number, lines
+            number, unfinished = number + len(lines), []
+        unfinished.append(text[end:])
+    yield number, _LINE_END.split("".join(unfinished))
+
+
+def _format_problem(line: str) -> str | None:
+    """Why *line* is not a JSON object, and what to do. None if its format is not the problem."""
+    try:
+        if isinstance(json.loads(line.removeprefix("\ufeff"), parse_int=str), dict):  # `int` rejects long numbers
+            return None
+        reason = NOT_AN_OBJECT
+    except json.JSONDecodeError as error:
+        reason = syntax_problem(error, f"column {error.colno}")
+    except RecursionError:
+        return None
+    return f"{reason}. Write one JSON object on each line"
