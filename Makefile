@@ -55,7 +55,7 @@ Tools and releases
   make deploy-tools   install helm, kubectl and the linters for tests/deploy
   make manifests      regenerate the kustomize files from the Helm chart
   make lock           regenerate constraints.txt
-  make release        build the commit, tag, wheel, images and chart of VERSION=1.4.0; publishes nothing
+  make release        test, then build the commit, tag, wheel, images and chart of VERSION=1.4.0; publishes nothing
   make clean          remove the virtual environments, build output and caches
 endef
 

@@ -1,6 +1,6 @@
 """Makes a release: a commit, a tag, a wheel, a source archive, images and a chart, all with one version.
 
-    check --> in a temporary clone: write the version, commit, build, try --> take the commit, tag it, fill dist/
+    check --> in a temporary clone: write the version, commit, test, build, try --> take the commit, tag it, fill dist/
 
 Always true: this repository changes only after everything has been built and tried. Only committed files go into a
 release. Nothing is published.
@@ -41,6 +41,8 @@ PLACES: Final = {
     "docs/install.md": r"pg_supervisor-|@v",
 }
 """The files that contain the version, each with the text that precedes it."""
+NOT_INHERITED: Final = ("SUPERVISOR_", "PG", "PYTHON", "PYTEST_", "TEST_", "MAKEFLAGS")
+"""Prefixes of the variables that could point a trial at a real database, or change which tests run."""
 UNRELEASED: Final = "## Unreleased\n"
 
 
@@ -51,7 +53,7 @@ class Refused(Exception):
 def run(*words: str | Path, cwd: Path = ROOT) -> str:
     """The output of a program. It gets no setting of the service, so that no trial reaches a real database."""
     command = list(map(str, words))
-    env = {name: value for name, value in os.environ.items() if not name.startswith(("SUPERVISOR_", "PG", "PYTHON"))}
+    env = {name: value for name, value in os.environ.items() if not name.startswith(NOT_INHERITED)}
     try:
         done = subprocess.run(command, cwd=cwd, env=env, capture_output=True, text=True, check=False)
     except FileNotFoundError:
@@ -117,6 +119,12 @@ def commit_version(clone: Path, version: str) -> str:
     return run("git", "rev-parse", "HEAD", cwd=clone)
 
 
+def run_tests(clone: Path, place: Path) -> None:
+    """Run `make test` on the commit of *clone*, in the new directory *place*, which keeps the build clean."""
+    run("git", "clone", clone, place)
+    run("make", "test", "ARGS=", f"PYTHON={sys.executable}", cwd=place)
+
+
 @contextmanager
 def local_index(folder: Path) -> Iterator[str]:
     """Serve *folder* on loopback, and give its address. The listing of a directory is all that installers need."""
@@ -174,6 +182,8 @@ def release(version: str, helm: str, work: Path) -> None:
     clone, made, notes = work / "clone", work / "made", changes()
     run("git", "clone", ROOT, clone)
     commit = commit_version(clone, version)
+    print("running `make test`", flush=True)
+    run_tests(clone, work / "tested")
     print("building the chart, the source archive and the wheel", flush=True)
     build_chart(clone, made, version, helm)
     run(*UV, "build", "--no-create-gitignore", "--out-dir", made / "simple" / NAME, clone)

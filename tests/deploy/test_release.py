@@ -20,6 +20,7 @@ VERSION: Final = "97.1.0"
 def clone(tmp_path: Path) -> Path:
     made = repository(tmp_path / "clone")
     (made / "CHANGELOG.md").write_text("# Changes\n\n## Unreleased\n\n### New\n\n* Faster.\n\n## 96.0.0 (2020-01-01)\n")
+    (made / "Makefile").write_text("test:\n\ttrue\n")
     run("git", "commit", "-am", "Changes", cwd=made)
     return made
 
@@ -45,6 +46,17 @@ def test_a_refusal_names_its_cause_and_changes_nothing(clone: Path) -> None:
     assert "forgotten.py" in refusal(clone, VERSION)
     (clone / "CHANGELOG.md").write_text("## Unreleased\n\n## 0.1.0 (2020-01-01)\n\n* Old.\n")
     assert "has nothing under" in refusal(clone, VERSION)
+
+
+def test_a_tree_that_fails_its_tests_is_refused(clone: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "docker").symlink_to("/bin/true")
+    monkeypatch.setenv("PATH", str(tmp_path), prepend=":")
+    monkeypatch.setenv("MAKEFLAGS", "--ignore-errors")
+    (clone / "Makefile").write_text("test:\n\t@grep ^version pyproject.toml; false\n")
+    run("git", "commit", "-am", "Break a test", cwd=clone)
+    said = refusal(clone, VERSION, "--helm=true")
+    assert "no release: `make test" in said
+    assert f'version = "{VERSION}"' in said
 
 
 def test_no_shipped_file_keeps_the_old_version(clone: Path, tmp_path: Path) -> None:
