@@ -8,6 +8,13 @@
 #   docker compose --profile broker up --build --wait                     NATS JetStream, and a relay to it
 #   docker compose stop                                                   graceful shutdown (drain)
 #
+# To deploy new code, first check it against the waiting jobs. The check is a separate command, because `up` stops the
+# old supervisors before it starts any dependency of the new ones:
+#
+#   docker compose build &&
+#   docker compose run --rm --no-deps supervisor check --if-migrated --fail-on problem &&
+#   docker compose up --wait
+#
 # .env.example lists the settings. Put your handlers in handlers/, which is built into the image. With PROJECT=../shop,
 # the image gets the handlers/ of that project, and its requirements.txt is installed.
 # To reach PostgreSQL and /metrics from the host, add deploy/compose/ports.yaml.

@@ -162,3 +162,8 @@ def test_grafana_is_given_the_prometheus_and_the_dashboards_that_compose_mounts(
     assert config["rule_files"] == ["/etc/prometheus/rules/*.rules.yml"]
     rules = dict(mount.removesuffix(":ro").rsplit(":", 1)[::-1] for mount in services["prometheus"]["volumes"])
     assert list((ROOT / rules["/etc/prometheus/rules"]).glob("*.rules.yml"))
+
+
+def test_compose_and_the_chart_run_the_same_check_before_a_deploy() -> None:
+    words = yaml.safe_load((shipped.CHART / "values.yaml").read_text())["check"]["args"]
+    assert f"docker compose run --rm --no-deps supervisor {' '.join(words)} &&" in COMPOSE

@@ -87,6 +87,12 @@ def test_hadolint_finds_nothing() -> None:
     shipped.run(shipped.tool("hadolint"), ROOT / "Dockerfile")
 
 
+def test_a_failed_container_shows_its_last_log_lines(manifests: list[Manifest]) -> None:
+    pods = [one["spec"]["template"]["spec"] for one in manifests if one["kind"] in ("Deployment", "Job")]
+    containers = [one for pod in pods for one in (*pod["containers"], *pod.get("initContainers", ()))]
+    assert {one.get("terminationMessagePolicy") for one in containers} == {"FallbackToLogsOnError"}
+
+
 def test_no_secret_is_part_of_what_is_applied(manifests: list[Manifest]) -> None:
     assert not [one["metadata"]["name"] for one in manifests if one["kind"] == "Secret"]
 

@@ -69,6 +69,7 @@ spec:
         - name: supervisor
           image: pg-supervisor
           imagePullPolicy: IfNotPresent
+          terminationMessagePolicy: FallbackToLogsOnError
           args: ["run"]
           resources:
             limits:

@@ -44,6 +44,7 @@ spec:
         - name: migrate
           image: pg-supervisor
           imagePullPolicy: IfNotPresent
+          terminationMessagePolicy: FallbackToLogsOnError
           args: ["migrate"]
           resources:
             limits:

@@ -62,6 +62,7 @@ spec:
         - name: relay
           image: pg-supervisor
           imagePullPolicy: IfNotPresent
+          terminationMessagePolicy: FallbackToLogsOnError
           args: ["relay"]
           resources:
             limits:

@@ -50,6 +50,7 @@ topologySpreadConstraints:
 {{- $image := list $values.image.repository $tag | compact | join ":" -}}
 image: {{ list $image $values.image.digest | compact | join "@" | toYaml }}
 imagePullPolicy: {{ $values.image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
 args: {{ concat (.own.args | default (list .component)) (list .flag | compact) | toJson }}
 resources:
   {{- toYaml .own.resources | nindent 2 }}

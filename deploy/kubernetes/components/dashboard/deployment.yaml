@@ -42,6 +42,7 @@ spec:
         - name: dashboard
           image: pg-supervisor
           imagePullPolicy: IfNotPresent
+          terminationMessagePolicy: FallbackToLogsOnError
           args: ["dashboard"]
           resources:
             limits:
