@@ -14,7 +14,7 @@ The public names, by purpose:
 * Manage jobs: cancel_jobs, retry_jobs, reschedule_jobs, delete_jobs.
 * Outbox and inbox: publish, publish_many, NewEvent, Published, inbox.
 * Keep a subprocess running after its job: outlive.
-* Find a tenant's Citus node: node_of, CitusNode.
+* Find a tenant's Citus node: node_connection, node_of, CitusNode.
 * Run a supervisor together with an application: supervisor_service.
 
 Every producer imports this package, so it must stay quick to import. It does not load the supervisor's main loop,

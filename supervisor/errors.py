@@ -686,7 +686,7 @@ class CitusUnsupported(SupervisorError):
 
 
 class NodeUnknown(SupervisorError, LookupError):
-    """`node_of` could not find a single Citus node that stores the requested rows.
+    """`node_of` or `node_connection` could not find a single Citus node that stores the requested rows.
 
     Attributes:
         table, reason: The table's name, and why the lookup failed.

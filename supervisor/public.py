@@ -11,7 +11,7 @@ from supervisor.client.enqueueing import Enqueued, EnqueuedBatch, NewJob, enqueu
 from supervisor.client.event_response import EventResponse, event_response
 from supervisor.client.inbox import inbox
 from supervisor.client.messages import hand_on_messages, send, send_or_start
-from supervisor.client.nodes import CitusNode, node_of
+from supervisor.client.nodes import CitusNode, node_connection, node_of
 from supervisor.client.publish import NewEvent, Published, publish, publish_many
 from supervisor.client.signals import remove_signal, signal, signal_many
 from supervisor.client.streams import server_sent_events, stream_of
@@ -98,6 +98,7 @@ __all__ = [
     "job_stack",
     "list_jobs",
     "middleware",
+    "node_connection",
     "node_of",
     "on_enqueue",
     "on_error",

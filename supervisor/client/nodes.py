@@ -1,16 +1,17 @@
 """Find the Citus node that stores a tenant's rows, so that the tenant's jobs can be enqueued on that node.
 
-    node = node_of(conn, "orders", tenant_id)       # on any server of the cluster
-    with pools[node.host, node.port].connection() as conn: ...
+    node_of(conn, "orders", tenant_id)                            asks any server of the cluster
+    with node_connection(conn, nodes, "orders", tenant_id): ...   also connects, and verifies that it reached that node
 
 Elsewhere: the page for users (docs/shards.md).
 """
 
 from __future__ import annotations
 
-from collections.abc import Coroutine
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
+from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar, overload
 from uuid import UUID
 
 from supervisor import adapters
@@ -21,7 +22,9 @@ from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
 
-__all__ = ["CitusNode", "node_of"]
+__all__ = ["CitusNode", "node_connection", "node_of"]
+
+T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +57,91 @@ def node_of(
         NodeUnknown: Citus is not installed in the database, or the rows are not on exactly one node.
     """
     return adapters.of(conn).run(_look_up(table, None if tenant is None else str(tenant)))
+
+
+@overload
+def node_connection(
+    conn: UserConn,
+    nodes: Mapping[tuple[str, int], Callable[[], AbstractContextManager[T]]],
+    table: str,
+    tenant: int | str | UUID | None = None,
+) -> AbstractContextManager[T]: ...
+@overload
+def node_connection(
+    conn: AsyncUserConn,
+    nodes: Mapping[tuple[str, int], Callable[[], AbstractAsyncContextManager[T]]],
+    table: str,
+    tenant: int | str | UUID | None = None,
+) -> AbstractAsyncContextManager[T]: ...
+def node_connection(
+    conn: UserConn | AsyncUserConn,
+    nodes: Mapping[tuple[str, int], Callable[[], Any]],
+    table: str,
+    tenant: int | str | UUID | None = None,
+) -> AbstractContextManager[Any] | AbstractAsyncContextManager[Any]:
+    """Connect to the Citus node that stores a tenant's rows, so that the rows and their jobs commit on one server.
+
+        nodes = {("node1", 5432): pool1.connection, ("node2", 5432): pool2.connection}
+
+        with node_connection(coordinator, nodes, "orders", tenant_id) as conn:
+            conn.execute("insert into orders (tenant_id) values (%s)", [tenant_id])
+            ship.enqueue(conn, tenant_id=tenant_id)
+
+    Citus forwards queries from a wrong node without an error. This function therefore repeats the lookup on the new
+    connection, and raises an error if the rows are not there. With async connections, use `async with`.
+
+    Args:
+        conn: A connection to any server of the cluster, which is used only to look up the node.
+        nodes: For the host and port of each node, as `pg_dist_node` lists them, a function that returns a context
+            manager for a connection. That context manager is responsible for the transaction: psycopg's
+            `pool.connection` and SQLAlchemy's `engine.begin` commit at the end of the block. With asyncpg's
+            `pool.acquire`, or in autocommit mode, open a transaction inside the block.
+        table: As for `node_of`.
+        tenant: As for `node_of`.
+
+    Raises:
+        NodeUnknown: `node_of` fails, the node is missing from `nodes`, or its entry leads to another server. The block
+            has not run.
+    """
+    routed = _routed_async if adapters.of(conn).is_async else _routed
+    return routed(conn, nodes, table, tenant)
+
+
+@contextmanager
+def _routed(conn: Any, nodes: Mapping[tuple[str, int], Any], table: str, tenant: Any) -> Iterator[Any]:
+    node = node_of(conn, table, tenant)
+    with _entry(nodes, node, table)() as opened:
+        _require_here(node_of(opened, table, tenant), node, table)
+        yield opened
+
+
+@asynccontextmanager
+async def _routed_async(
+    conn: AsyncUserConn, nodes: Mapping[tuple[str, int], Any], table: str, tenant: Any
+) -> AsyncIterator[Any]:
+    node = await node_of(conn, table, tenant)
+    connecting: AbstractAsyncContextManager[AsyncUserConn] = _entry(nodes, node, table)()
+    async with connecting as opened:
+        _require_here(await node_of(opened, table, tenant), node, table)
+        yield opened
+
+
+def _entry(nodes: Mapping[tuple[str, int], Any], node: CitusNode, table: str) -> Callable[[], Any]:
+    try:
+        connect: Callable[[], Any] = nodes[node.host, node.port]
+    except KeyError:
+        raise NodeUnknown(table, f"the rows are on {(node.host, node.port)}. Add this key to `nodes`") from None
+    return connect
+
+
+def _require_here(found: CitusNode, expected: CitusNode, table: str) -> None:
+    if found.is_here:
+        return
+    if (found.host, found.port) != (expected.host, expected.port):
+        raise NodeUnknown(table, "the tenant's shard has just moved. Try again")
+    raise NodeUnknown(
+        table, f"the entry {(found.host, found.port)} of `nodes` leads to another server. Correct its URL"
+    )
 
 
 def _look_up(table: str, tenant: str | None) -> Operation[CitusNode]:

@@ -6,14 +6,16 @@ import os
 import subprocess
 import sys
 from collections.abc import Callable
+from functools import partial
 
 import asyncpg
 import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
+from psycopg_pool import AsyncConnectionPool
 
 from bench.tools.citus import Member
-from supervisor import CitusNode, enqueue, node_of
+from supervisor import CitusNode, enqueue, node_connection, node_of
 from supervisor.db.schema import roles
 from supervisor.db.schema.citus import removal
 from supervisor.db.schema.migrate import migrate
@@ -218,6 +220,43 @@ def test_the_node_of_a_tenant_has_its_rows(members: list[Member]) -> None:
             for asked in members:
                 with psycopg.connect(asked.url) as conn:
                     assert node_of(conn, "orders", tenant) == CitusNode(*holder.place, asked is holder)
+
+
+def test_node_connection_puts_each_job_beside_its_row(members: list[Member], schema: str) -> None:
+    coordinator, *workers = members
+    nodes = {one.place: partial(psycopg.connect, one.url) for one in workers}
+    coordinator.run("delete from orders")
+    with psycopg.connect(coordinator.url, autocommit=True) as asked:
+        for one in workers:
+            migrate(one.url, schema, database_name=f"node{one.place[1]}")
+            tenant = next(one.tenants())
+            with node_connection(asked, nodes, "orders", tenant) as conn:
+                conn.execute("insert into orders values (%s, '')", [tenant])
+                added = enqueue(conn, "k", schema=schema)
+            assert one.run(f"select id from {schema}.job") == [(added.id,)]
+            assert one.run(f"select count(*) from orders where tenant = {tenant}") == [(1,)]
+
+
+def test_node_connection_rejects_a_missing_or_wrong_entry(members: list[Member], node: Member, tenant: int) -> None:
+    wrong = [{node.place: partial(psycopg.connect, one.url)} for one in members if one is not node]
+    with psycopg.connect(node.url, autocommit=True) as asked:
+        for nodes in ({}, *wrong):
+            cause = "leads to another server" if nodes else "Add this key"
+            with pytest.raises(NodeUnknown, match=cause), node_connection(asked, nodes, "orders", tenant):
+                pytest.fail("the block ran")
+
+
+async def test_node_connection_takes_async_pools(coordinator: Member, node: Member, tenant: int) -> None:
+    async with (
+        AsyncConnectionPool(node.url, open=False) as right,
+        AsyncConnectionPool(coordinator.url, open=False) as wrong,
+        wrong.connection() as asked,
+    ):
+        async with node_connection(asked, {node.place: right.connection}, "orders", tenant) as conn:
+            assert conn.info.port == node.place[1]
+        with pytest.raises(NodeUnknown, match="leads to another server"):
+            async with node_connection(asked, {node.place: wrong.connection}, "orders", tenant):
+                pytest.fail("the block ran")
 
 
 def test_node_of_takes_async_connections(node: Member, tenant: int) -> None:

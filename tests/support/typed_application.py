@@ -58,6 +58,7 @@ from supervisor import (
     job_stack,
     list_jobs,
     middleware,
+    node_connection,
     node_of,
     on_enqueue,
     on_error,
@@ -281,6 +282,8 @@ def start_a_server() -> None:
 async def find_nodes(sync: Connection[Any], aio: AsyncConnection[Any]) -> None:
     assert_type(node_of(sync, "orders", 7), CitusNode)
     assert_type((await node_of(aio, "acme.orders")).port, int)
+    with node_connection(sync, {("node1", 5432): lambda: sync}, "orders", 7) as routed:
+        assert_type(routed.closed, bool)
 
 
 @handler("orders.charge", replay="strict", version=2)
