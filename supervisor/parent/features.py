@@ -83,3 +83,7 @@ class ParentFeatures:
     async def stop(self) -> None:
         """Stop the background tasks."""
         await self._background.stop()
+
+    async def left(self) -> None:
+        """Send the last statements, after the supervisor's heartbeat row was deleted. Raises what Link.call does."""
+        await self._cron.withdraw()

@@ -123,7 +123,8 @@ class Parent:
             return exit_codes.CONFIG
         finally:
             code = await self._shut()
-        log.info("supervisor.stopped", code=code, ran_s=round(time.monotonic() - started, 1))
+        cause = {} if self.refusal is None else {"reason": str(self.refusal)}  # platforms show only the last lines
+        log.info("supervisor.stopped", code=code, ran_s=round(time.monotonic() - started, 1), **cause)
         return code
 
     async def _serve(self, started: float) -> None:
@@ -187,7 +188,7 @@ class Parent:
         )
         if self._dispatch.heartbeat.written:
             await asyncio.gather(
-                stopping.send("parent.row_left", self._dispatch.heartbeat.gone, "left it to expire"),
+                stopping.send("parent.row_left", self._deregister, "left it to expire"),
                 stopping.send(
                     "tally.unwritten",
                     self._reporting.write_last_counts,
@@ -201,6 +202,10 @@ class Parent:
         if self._requests.failed is not None:
             return self._requests.failed
         return exit_codes.CUT if workers.fleet.cut or not whole else exit_codes.OK
+
+    async def _deregister(self) -> None:
+        await self._dispatch.heartbeat.gone()
+        await self._features.left()
 
     def _drain_asked(self) -> None:
         self._reporting.say_state(ServiceState.DRAINING)  # at once, so that readiness checks fail

@@ -262,6 +262,24 @@ def test_after_all_were_away_a_removed_handlers_entry_is_not_fired_once_more(db:
     assert stored(db, "k", "retired_at") is not None
 
 
+@pytest.mark.parametrize("rolling", [False, True])
+def test_a_removed_schedule_stops_when_its_last_supervisor_exits(db: Database, service: Start, rolling: bool) -> None:
+    settings = {**QUICK, "lease_s": 900, "renew_every_s": 300}
+    first, last = (service(**settings, env=entries(k=[EACH], other=[EACH])) for _ in range(2))
+    db.wait_for("select count(detail ->> 'handlers') from supervisor.parent", 2)
+    if rolling:
+        service(**settings, env=entries(other=[EACH]))
+        db.wait_for("select count(detail ->> 'handlers') from supervisor.parent", 3)
+    assert first.stop() == 0
+    wait_ticks(db, "k", len(ticks(db, "k")) + 2)
+    assert last.stop() == 0
+    exited = now(db)
+    if not rolling:
+        service(**settings, env=entries(other=[EACH]))
+    db.wait_for("select last_tick > %s from supervisor.schedule where name = 'other'", True, 30, [exited + 2 * SECOND])
+    assert stored(db, "k", "last_tick") <= exited
+
+
 def test_a_wrong_host_clock_fires_no_tick_twice_early_or_late(db: Database, service: Start, tmp_path: Path) -> None:
     """B33: one host is 90 s behind, the other jumps by an hour; ticks are those of the database's clock."""
     if not FAKETIME.exists():

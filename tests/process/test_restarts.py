@@ -79,6 +79,7 @@ def test_handlers_that_do_not_import_stop_the_service_with_the_traceback(module:
         assert one.wait_exit(20) == exit_codes.CONFIG
         assert time.monotonic() - began < 15
         [failed] = one.events("handlers.failed")
+        assert one.wait_event("supervisor.stopped")["reason"] == failed["reason"]
         assert "ModuleNotFoundError" in failed["traceback"]
         assert one.events("supervisor.ready") == []
 

@@ -73,6 +73,7 @@ class CronRunner:
         self._idle = idle
         self._kinds: tuple[str, ...] = ()
         self._entries: tuple[CronEntry, ...] = ()
+        self._declared: set[str] = set()
         self._declare_at = 0.0
         self._now = asyncio.Event()
         self._wait_s = _LOOK_WITHOUT_ENTRIES_S
@@ -90,6 +91,11 @@ class CronRunner:
         """Stop declaring schedules, because the workers no longer claim jobs."""
         self._kinds, self._entries = (), ()
 
+    async def withdraw(self) -> None:
+        """End this supervisor's declarations before they expire, so that its successor does not fire them."""
+        if self._declared:
+            await self._link.call(lambda conn: schedules_sql.withdraw(conn, self._schema, sorted(self._declared)))
+
     async def run(self) -> None:
         """Poll and fire schedules until cancelled."""
         await self._kinds_stored.wait()  # schedules added at run time take their job options from the stored kinds
@@ -106,6 +112,9 @@ class CronRunner:
             await self._periodic.run(self._fill_all_keys, "cron")
         found = await self._link.call(lambda conn: schedules_sql.open_entries(conn, self._schema))
         self._any = bool(found)
+        if found and self._kinds and not self._declared:  # its handlers may no longer have these schedules
+            self._look_in(_LEAST_S)
+            return
         self._without_entries = not (found or self._entries)
         self._wait_s = _LOOK_WITHOUT_ENTRIES_S if self._without_entries else _LOOK_S
         mine = [entry for entry in found if entry.defined]  # otherwise the handler is gone, or not declared yet
@@ -125,6 +134,7 @@ class CronRunner:
         self._wait_s = max(_LEAST_S, min(self._wait_s, seconds))
 
     async def _declare(self) -> None:
+        self._declared.update(self._kinds)
         changed = await self._link.call(
             lambda conn: schedules_sql.declare(conn, self._schema, self._kinds, self._entries, ttl_s=self._ttl_s)
         )

@@ -152,6 +152,11 @@ async def declare(
     return changed
 
 
+async def withdraw(conn: AsyncConnection, schema: str, kinds: Sequence[str]) -> None:
+    """Stop the declared schedules of those *kinds* that no running supervisor has."""
+    await rows(conn, schema, "withdraw_schedules", kinds=list(kinds))
+
+
 async def open_entries(conn: AsyncConnection, schema: str, *, most: int = MOST_OPEN) -> list[Open]:
     """Return up to *most* due schedules, up to *most* unplanned ones, and the one that is due next."""
     return [Open(*row) for row in await rows(conn, schema, "open_schedules", most=most)]

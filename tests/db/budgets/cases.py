@@ -262,6 +262,7 @@ CASES = [
     case("parent_beat", id=1, state="running"),
     case("publish_marks", mark_at="{now}", lower=False),
     case("declare_kinds", kinds='{"k": {"queue": "q", "unique_key": "k"}}'),
+    case("withdraw_schedules"),
     case("declare_schedules", entries="[]", grows=ROWS),  # it compares all schedules with the declared ones
     case("plan_schedules", "fire_schedules", plans='[{"name": "daily", "revision": 1, "next_at": "2020-01-01"}]',
          due='[{"name": "daily", "revision": 1, "at": "2020-01-01", "ticks": ["2020-01-01"], "skipped": 0}]'),

@@ -87,6 +87,24 @@ begin
 end
 $fn$;
 
+-- withdraw_schedules: end the declarations of a supervisor that exits, unless another supervisor has the same kinds.
+--
+-- Call it after deleting the supervisor's row in `parent`, so that of several that exit together, the last sees no other.
+-- Locks    that of declare_schedules, which updates the same rows in another order.
+create or replace function {schema}.withdraw_schedules(p_kinds text[]) returns void
+language plpgsql as $fn$
+begin
+    perform pg_advisory_xact_lock(hashtextextended('pg-supervisor schedules ' || {schema_literal}, 0));
+    update {schema}.schedule_version v set expires_at = clock_timestamp()
+     where v.kind = any (p_kinds) and v.expires_at > clock_timestamp()
+       and not exists (select from {schema}.parent p
+                        where p.expires_at > clock_timestamp()
+                          and (not p.detail ? 'handlers'  -- an earlier release, which may have any kind
+                               or exists (select from {schema}.handler_version h
+                                           where h.digest = p.detail ->> 'handlers' and h.kinds ? v.kind)));
+end
+$fn$;
+
 -- plan_schedule: store when a schedule is next due, or why that cannot be computed. Internal.
 --
 -- Returns  whether the row changed.
