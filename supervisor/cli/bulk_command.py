@@ -14,6 +14,7 @@ Elsewhere: the commands (control/job_commands.py); their own options and output 
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from inspect import Parameter, Signature, signature
@@ -124,12 +125,14 @@ def _give(form: CommandForm, jobs: Selection | list[int], how: How) -> None:
     if how.as_json:
         output.print_json({**form.document(answer), "missing": missing, **consequences})
     else:
+        if how.dry_run and sys.stdout.isatty():  # scripts may parse the summary, so in a pipe it has no prefix
+            output.console().print("a real run would report: ", style="yellow", end="")
         form.tell(output.console(), answer)
         if answer.left:
             say(f"skipped: {_some(answer.left)}: {given.why_left}")
         if unfit := sorted(set(missing).difference(form.refused)):
             say(f"{given.unfit}{', or not in the plan' if unplanned else ''}: {_some(unfit)}{form.unfit_hint}")
-        if how.dry_run and answer.done + answer.asked:  # scripts may parse the summary, so it reads as in a real run
+        if how.dry_run and answer.done + answer.asked:
             say("DRY RUN: the lines above show what would happen. To do it, run the command without --dry-run")
     if answer.added:
         say(

@@ -11,7 +11,7 @@ import os
 import sys
 import tempfile
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any
 
@@ -158,4 +158,15 @@ def leave(code: int) -> None:
     sys.stdout.flush()
     sys.stderr.flush()
     before_leaving()
+    _remove_socket_directory()
     os._exit(code)
+
+
+def _remove_socket_directory() -> None:
+    """Remove the directory of the fork server's socket, as an exit function of `multiprocessing` would."""
+    import multiprocessing.util
+    import shutil
+
+    if multiprocessing.parent_process() is None:  # a child shares the directory with its parent
+        with suppress(OSError):  # there is no temporary directory
+            shutil.rmtree(multiprocessing.util.get_temp_dir())

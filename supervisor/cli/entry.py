@@ -7,6 +7,7 @@ import os
 import sys
 
 from supervisor.cli.addresses import hide_addresses
+from supervisor.runtime import exit_codes
 from supervisor.runtime.lasting_imports import lasting_imports
 from supervisor.runtime.platform import has_proc
 from supervisor.runtime.platform.this_process import open_standard_streams
@@ -16,6 +17,13 @@ from supervisor.runtime.this_command import starts_workers
 
 def main() -> None:
     """Run the command of this process, and exit."""
+    try:
+        _run()
+    except KeyboardInterrupt:  # during the imports, before the command handles it
+        sys.exit(exit_codes.INTERRUPTED)
+
+
+def _run() -> None:
     if open_standard_streams() and not is_windows():
         os.execv(sys.executable, sys.orig_argv)  # noqa: S606 - it starts only itself, so that Python opens the streams
     hide_addresses()  # early, because it may start this program again
@@ -36,7 +44,7 @@ def _run_with_head_start() -> None:
             import supervisor.parent.service  # noqa: F401
             from supervisor.cli import root, service
             from supervisor.cli.common import before_leaving
-        before_leaving.add(head_start.cancel_without_exit_functions)
+        before_leaving.add(head_start.cancel)
         app = root.new_app()
         app.command()(service.run)  # importing and building the other commands would delay the first job
         root.complete(app)

@@ -44,7 +44,7 @@ def failures(
     table = output.table("", columns, right=("dead", "retried", "last hour"), fold=("error",))
     for one in found:
         text = one.text + ("…" if len(one.message) >= _STORED_CHARS else "")
-        trend = "" if one.last_hour == 1 and one.trend == "rising" else f" {one.trend}"  # one job is no trend
+        trend = "" if one.last_hour == 1 and not one.hour_before else f" {one.trend}"  # one job is no trend
         table.add_row(
             one.id,
             output.cell(failures_sql.counted(one.dead), "bold red" if one.dead else ""),

@@ -45,7 +45,7 @@ def logs(
     with db.connect() as conn:
         found = job_logs(conn, db.schema, job_id, decrypt=decrypt)[-(runs or MOST_RUNS) :]
         if not found and operator_sql.show_job(conn, db.schema, job_id, most=0) is None:
-            raise no_such_job(job_id, db.schema)
+            raise no_such_job(job_id, db)
     if as_json:
         documents = [run._asdict() | {"lines": [line._asdict() for line in run.lines]} for run in found]
         output.print_json({"id": job_id, "runs": documents})
@@ -72,7 +72,7 @@ def _show(out: Console, run: RunLog) -> None:
             out.print(f"  ... {count(line.left_out)} of {count(run.logged)} lines left out", style="dim")
         first, *more = line.message.splitlines() or [""]
         text = Text.assemble(
-            (f"  {line.at.astimezone().isoformat(' ', 'milliseconds')[:23]} ", "dim"),
+            (f"  {line.at.astimezone().isoformat(' ', 'milliseconds')} ", "dim"),
             (f"{clean(line.level):<8} ", _STYLES.get(line.level, "")),
             (line.logger and f"{clean(line.logger)}: ", "dim"),
             clean(first),

@@ -85,12 +85,15 @@ def list_(
         out.print(f"more: --before {following}", style="dim")
 
 
-def no_such_job(job_id: int, schema: str) -> CommandFailed:
+def no_such_job(job_id: int, db: DatabaseOptions) -> CommandFailed:
     """The error for an id that the schema does not have."""
     from supervisor.cli.error_report import CommandFailed
+    from supervisor.runtime.id_ranges import other_database
 
+    if elsewhere := other_database(job_id, db.load().database_name):
+        return CommandFailed(f"job {job_id} is not in this database: {elsewhere}. Select that one with --database")
     return CommandFailed(
-        f"job {job_id} is not in schema {schema!r}: it never existed, or it was deleted after "
+        f"job {job_id} is not in schema {db.schema!r}: it never existed, or it was deleted after "
         "SUPERVISOR_KEEP_HISTORY_DAYS (done) or SUPERVISOR_KEEP_DEAD_DAYS (dead)"
     )
 
@@ -109,7 +112,7 @@ def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: 
     with db.connect() as conn:
         job = describe(conn, db.schema, job_id, max_chars=None if as_json or decrypt else _MOST_OF_VALUE)
         if job is None:
-            raise no_such_job(job_id, db.schema)
+            raise no_such_job(job_id, db)
         row, steps, mailbox = job.row, job.steps, job.mailbox
         gate = gates_sql.of_job(conn, db.schema, job_id)
         will_run = forecast_sql.forecast_of(conn, db.schema, job_id) if job.is_unfinished else None

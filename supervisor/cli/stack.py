@@ -33,7 +33,7 @@ def stack(
     with db.connect() as conn:
         found = job_stack(conn, job_id, timeout=timeout, schema=db.schema)
     if found is None:
-        raise no_such_job(job_id, db.schema)
+        raise no_such_job(job_id, db)
     if not found.stacks:
         raise CommandFailed(f"no stack of job {job_id}. {found.note}")
     if as_json:

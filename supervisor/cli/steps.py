@@ -151,7 +151,7 @@ def answer(
             answered = answer_step(conn, job_id, step, given, schema=db.schema)
         row = None if answered else operator_sql.show_job(conn, db.schema, job_id)
     if not answered and row is None:
-        raise no_such_job(job_id, db.schema)
+        raise no_such_job(job_id, db)
     if as_json:
         output.print_json({"id": job_id, "retried": answered})
     elif answered:

@@ -33,7 +33,7 @@ def story(db: DatabaseOptions, job_id: JobId, as_json: Json = False) -> None:
         job = describe(conn, db.schema, job_id, max_bytes=0, max_chars=_MOST_OF_VALUE)
         now = operator_sql.now(conn, db.schema)
     if job is None:
-        raise no_such_job(job_id, db.schema)
+        raise no_such_job(job_id, db)
     made = job.story(now)
     if as_json:
         output.print_json(made.document())
@@ -53,7 +53,7 @@ def _show(out: Console, story: Story, status: str) -> None:
     out.print(title)
     table = output.table("", ("at", "after", "what happened"), right=("after",), fold=("what happened",))
     for step in story.steps:
-        at = "-" if step.at is None else step.at.astimezone().isoformat(" ", "milliseconds")[:23]
+        at = "-" if step.at is None else step.at.astimezone().isoformat(" ", "milliseconds")
         after = "" if step.after_s is None else f"+{length(step.after_s)}"
         text = Text(clean(step.text), style=output.STYLES.get(step.what, ""))
         if step.to_come and step.at is not None:

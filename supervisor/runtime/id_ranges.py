@@ -42,6 +42,13 @@ def ids_of(name: str) -> range:
     return range(first, first + SIZE)
 
 
+def other_database(job_id: int, name: str | None) -> str | None:
+    """Explain why *job_id* is not from the database *name*. None if it may be, as ids from before its naming are."""
+    if name is None or job_id < SIZE or job_id in ids_of(name):
+        return None
+    return f"its id is outside the range of {name}, so it belongs to another database"
+
+
 def check_ranges(names: Iterable[str]) -> None:
     """Raise ValueError if two of these names have the same range."""
     owners: dict[range, str] = {}

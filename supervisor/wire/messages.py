@@ -187,9 +187,10 @@ class Fence:
 
 @dataclass(frozen=True, slots=True)
 class Stop:
-    """Drain and exit. With *now*, do not wait for running jobs."""
+    """Drain and exit. With *now*, do not wait for running jobs. *fenced*: its lease is about to expire."""
 
     now: bool = False
+    fenced: bool = False
     t: Literal["stop"] = "stop"
 
     @property

@@ -46,6 +46,8 @@ class WorkerDrain:
         self._deadline_moved = asyncio.Event()
         self.is_shutdown = False
         """Whether the whole supervisor may be stopping. Otherwise only this worker is being replaced."""
+        self.fenced = False
+        """Whether the jobs must stop because their lease could not be renewed."""
         self._orphaned = False
         self.begun = asyncio.Event()
 
@@ -114,8 +116,15 @@ class WorkerDrain:
             did="interrupted them; they are requeued when their lease expires"
             if self._orphaned
             else "interrupted them; they are requeued without using an attempt",
-            remedy="raise SUPERVISOR_DRAIN_TIMEOUT_S, and the platform's grace period above it",
+            remedy=self._remedy(),
         )
+
+    def _remedy(self) -> str:
+        if self.fenced:
+            return "the lease could not be renewed: raise SUPERVISOR_LEASE_S to survive longer database outages"
+        if self._orphaned:
+            return "find out why the parent process died"
+        return "raise SUPERVISOR_DRAIN_TIMEOUT_S, and the platform's grace period above it"
 
     async def _wait_while(self, busy: Callable[[], bool]) -> None:
         """Wait until *busy* returns false or the deadline passes. The deadline may change meanwhile."""

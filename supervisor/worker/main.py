@@ -399,6 +399,7 @@ class Worker:
             case Drain():
                 self._drain(message.reason, message.deadline)
             case Stop():
+                self._draining.fenced |= message.fenced
                 self._drain("stop", time.monotonic() if message.now else None)
             case _:
                 self._features.on_message(message)

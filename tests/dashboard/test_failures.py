@@ -63,6 +63,7 @@ def test_many_dead_jobs_are_a_short_page_and_one_press(
         browser.screenshot(f"{look}-failures")
         wide, window = browser.script("return [document.documentElement.scrollWidth, window.innerWidth]")
         assert wide <= window, f"it is {wide} pixels wide in a window of {window}"
+    assert browser.script("return document.querySelector('.failures tbody th').offsetWidth") > window / 3
     browser.one(f"#failure-{large['id']} button[value=retry]").click()
     browser.wait_text(f"{DEAD // 2:,} jobs requeued", ".notice.good")
     assert db.value("select count(*)::int from supervisor.job") == DEAD // 2

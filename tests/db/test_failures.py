@@ -1,6 +1,6 @@
 """Failures by what went wrong: which errors are alike, which jobs are counted, and how all jobs of one are retried."""
 
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import pytest
 
@@ -126,3 +126,9 @@ def test_a_long_error_keeps_its_start_and_its_end_in_the_list_of_attempts(db: Da
     [job] = fail(db, text, dead=True)
     [(stored,)] = db.rows("select errors -> 0 ->> 'error' from supervisor.jobs where id = %s", [job])
     assert stored == f"{text[:1000]}\n[... {len(text) - 2000} characters left out ...]\n{text[-1000:]}"
+
+
+@pytest.mark.parametrize(("jobs", "quiet_min", "trend"), [(500, 0, "rising"), (500, 3, "falling"), (6, 3, "rising")])
+def test_a_failure_that_has_stopped_is_not_rising(jobs: int, quiet_min: int, trend: str) -> None:
+    last = datetime.now(UTC) - timedelta(minutes=quiet_min)
+    assert Failure("", "", "", "", "k", 1, last - timedelta(minutes=30), last, jobs, 0, jobs, 0, 1).trend == trend

@@ -1,8 +1,12 @@
 """Failures in the shell: each once, with its dead jobs, and one command that retries all of them."""
 
+from pathlib import Path
+
 from supervisor.runtime import exit_codes
+from supervisor.runtime.id_ranges import ids_of
 from tests.e2e.test_cli import Cli, bury, cli  # noqa: F401
 from tests.support.database import Database
+from tests.support.terminal import Terminal
 
 
 def test_failures_are_listed_and_retried(cli: Cli, db: Database) -> None:  # noqa: F811
@@ -31,3 +35,19 @@ def test_a_long_error_is_marked_as_cut_and_one_job_is_no_trend(cli: Cli, db: Dat
     shown = cli("jobs", "failures").out
     assert "…" in shown
     assert "rising" not in shown
+
+
+def test_a_dry_run_on_a_terminal_claims_no_change(db: Database, tmp_path: Path) -> None:
+    words = ["jobs", "retry", str(*bury(db, 1)), "--dry-run"]
+    with Terminal(words, tmp_path, {"SUPERVISOR_DATABASE_URL": db.conninfo}) as terminal:
+        terminal.shows("a real run would report: 1 queued again")
+
+
+def test_an_id_of_another_database_is_not_called_deleted(cli: Cli) -> None:  # noqa: F811
+    for name, said in {"us": "belongs to another database", "eu": "never existed"}.items():
+        assert said in cli("jobs", "show", str(ids_of(name)[7]), SUPERVISOR_DATABASE_NAME="eu").err
+
+
+def test_the_event_history_shows_the_offset_of_local_times(cli: Cli, db: Database, tmp_path: Path) -> None:  # noqa: F811
+    with Terminal(["jobs", "story", str(*bury(db, 1))], tmp_path, {**cli.env, "TZ": "JST-9"}) as terminal:
+        terminal.shows("+09:00")

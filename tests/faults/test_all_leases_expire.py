@@ -114,3 +114,13 @@ def test_what_runs_is_stopped_before_its_lease_passes_to_others(
     assert len(first.events("lease.fencing")) == 1
     first.send(signal.SIGKILL)
     second.send(signal.SIGKILL)
+
+
+@pytest.mark.release
+def test_jobs_that_an_outage_cuts_get_advice_on_the_lease(db: Database, service: Start, proxy: Proxy) -> None:
+    one = service(processes=1, lease_s=20.0, env={"SUPERVISOR_DATABASE_URL": proxy.conninfo})
+    enqueue(db.connect(), "t.stubborn_sync", {"seconds": 600})
+    db.wait_for(STARTED, 1)
+    proxy.close()
+    assert "SUPERVISOR_LEASE_S" in one.wait_event("drain.cut", 60)["remedy"]
+    one.send(signal.SIGKILL)

@@ -214,3 +214,19 @@ def test_the_imports_before_the_first_job_stay_within_their_budget(code, budget,
 
     assert not modules & (unwanted | NEVER)
     assert len([name for name in modules if name.startswith("supervisor.")]) <= budget
+
+
+def test_a_supervisor_that_has_run_leaves_no_socket_directory(db, tmp_path):
+    with recording(db, tmp_path) as one:
+        one.wait_ready()
+        assert list(Path(one.env["TMPDIR"]).glob("pymp-*"))
+        assert one.stop() == exit_codes.OK
+        assert not list(Path(one.env["TMPDIR"]).glob("pymp-*"))
+
+
+@pytest.mark.parametrize("command", ["run", "status"])
+def test_ctrl_c_during_the_imports_prints_no_traceback(tmp_path, command):
+    (tmp_path / "typer.py").write_text("raise KeyboardInterrupt")
+    words = [sys.executable, "-m", "supervisor", command]
+    ran = subprocess.run(words, cwd=ROOT, env={"PYTHONPATH": str(tmp_path)}, capture_output=True, check=False)
+    assert (ran.returncode, ran.stderr) == (exit_codes.INTERRUPTED, b"")

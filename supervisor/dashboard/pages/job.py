@@ -34,6 +34,7 @@ from supervisor.features.job_logs import queries as logs_sql
 from supervisor.features.stacks import queries as stacks_sql
 from supervisor.features.stacks.api import LOOK_EVERY_S, JobStack, described
 from supervisor.model.steps import SKIPPED_PREFIX
+from supervisor.runtime import id_ranges
 from supervisor.runtime.encryption import key_of
 from supervisor.runtime.tracebacks import shorten_traceback
 
@@ -127,7 +128,8 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
         raise RequestRefused(
             404,
             f"There is no job {job_id}. It never existed, or it was deleted after SUPERVISOR_KEEP_HISTORY_DAYS (done) "
-            "or SUPERVISOR_KEEP_DEAD_DAYS (dead).",
+            "or SUPERVISOR_KEEP_DEAD_DAYS (dead)."
+            + (" It may also belong to another database." if job_id >= id_ranges.SIZE else ""),
         )
     row, found, mailbox = job.row, job.steps, job.mailbox
     held = await answers.pool.look(dashboard_sql.holder, job_id) if row["status"] == "running" else None

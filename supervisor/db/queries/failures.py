@@ -12,7 +12,7 @@ Elsewhere: which errors are alike, and how they are stored (functions/058_failur
 
 import re
 from collections.abc import Sequence
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
 from psycopg import AsyncConnection, Connection
@@ -24,6 +24,8 @@ from supervisor.runtime.formatting import count
 
 MOST_COUNTED: Final = 10_000
 """The most jobs that are counted per failure."""
+_QUIET_S: Final = 120
+_QUIET_GAPS: Final = 5
 _MOST_KINDS: Final = 10_000
 _NUMBERS: Final = "[[:alnum:]_]*[0-9][[:alnum:]_.:+-]*"  # as in failure_of
 _ID: Final = re.compile("[0-9a-f]{12}")
@@ -65,9 +67,15 @@ class Failure(NamedTuple):
 
     @property
     def trend(self) -> str:
-        """Compare the last hour with the hour before: the failure is rising, falling, steady, or over."""
+        """Compare the last hour with the hour before: the failure is rising, falling, steady, or over.
+
+        A failure that has paused for much longer than usual is falling, whatever the counts say.
+        """
         if not self.last_hour:
             return "over"
+        usual_gap_s = min(3600, (self.last_at - self.first_at).total_seconds()) / self.last_hour
+        if (datetime.now(UTC) - self.last_at).total_seconds() > max(_QUIET_S, _QUIET_GAPS * usual_gap_s):
+            return "falling"
         if self.last_hour > 1.5 * self.hour_before:
             return "rising"
         return "falling" if self.last_hour < self.hour_before / 1.5 else "steady"

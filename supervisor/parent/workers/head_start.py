@@ -11,9 +11,7 @@ Elsewhere: which commands get one (cli/entry.py); the waiting side (worker/start
 """
 
 import contextlib
-import multiprocessing.util
 import os
-import shutil
 import signal
 import socket
 import sys
@@ -119,10 +117,3 @@ def cancel() -> None:
         if (pid := fork_server_pid()) is not None:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
-
-
-def cancel_without_exit_functions() -> None:
-    """Like `cancel`, and remove the directory of the fork server's socket, which an exit function would remove."""
-    if _waiting is not None:
-        cancel()
-        shutil.rmtree(multiprocessing.util.get_temp_dir(), ignore_errors=True)

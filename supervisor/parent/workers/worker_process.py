@@ -203,7 +203,7 @@ class WorkerProcess:
         """Ask it to interrupt its jobs and exit."""
         self.happened(Happened.DRAIN)
         self.caused = self.caused or reason
-        self.channel.send(Stop(now=True))
+        self.channel.send(Stop(now=True, fenced=reason == "fence"))
 
     def fence(self) -> None:
         """Ask it to interrupt the jobs that others may take when its lease has expired."""
