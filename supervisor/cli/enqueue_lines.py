@@ -133,7 +133,7 @@ class _Jobs:
         relinks = self._on_conflict == "replace" and "after" in self._like.more
         with self._explained(schema, ()):
             plan = adapter.run(bulk_parts.plan(schema, self._keys, relinks=relinks))
-        for positions, reserved in plan.parts(sizes, enqueue_sql.PART_BYTES):
+        for positions, reserved in plan.parts(sizes, enqueue_sql.PART_BYTES, self._on_conflict):
             with self._explained(schema, positions):
                 answers = adapter.run(adding_part(adapter, schema, self._at(positions), self._on_conflict, reserved))
             for position, answer in zip(positions, answers, strict=True):

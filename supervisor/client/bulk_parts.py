@@ -26,6 +26,7 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
     from supervisor.db.queries.enqueue import Reservation
 
+_REPLACE_COST: Final = 5  # jobs are replaced one at a time, which takes at least this many times as long
 _OPTION_BYTES: Final = 50  # about what the kind and the basic options take
 
 
@@ -41,12 +42,15 @@ class Plan:
     order: Sequence[int]
     reservation: Reservation | None
 
-    def parts(self, sizes: Sequence[int], most_bytes: int) -> Iterator[tuple[list[int], Reservation | None]]:
+    def parts(
+        self, sizes: Sequence[int], most_bytes: int, on_conflict: str
+    ) -> Iterator[tuple[list[int], Reservation | None]]:
         """Yield the positions and the reserved ids of each part. *sizes* has the bytes of each job."""
+        most_jobs = enqueue_sql.PART_JOBS // (_REPLACE_COST if on_conflict == "replace" else 1)
         part: list[int] = []
         total = 0
         for position in self.order:
-            if part and (len(part) == enqueue_sql.PART_JOBS or total + sizes[position] > most_bytes):
+            if part and (len(part) == most_jobs or total + sizes[position] > most_bytes):
                 yield self._part(part)
                 part, total = [], 0
             part.append(position)

@@ -316,7 +316,7 @@ def _in_parts(
     declared = (yield from enqueue_sql.declared(schema, kinds)) if kinds else {}
     plan = yield from bulk_parts.plan(schema, bulk_parts.unique_keys(jobs, declared), relinks=relinks)
     answers = [(0, False)] * len(jobs)
-    for positions, reserved in plan.parts(bulk_parts.sizes(jobs), most):
+    for positions, reserved in plan.parts(bulk_parts.sizes(jobs), most, asked):
         added = yield from enqueue_sql.many(schema, _document(bulk_parts.selected(jobs, positions), asked), reserved)
         for position, answer in zip(positions, added, strict=True):
             answers[position] = answer
