@@ -2,6 +2,7 @@
 
 Each exception exposes its details as attributes. Its message is one line that says what happened and what to do.
 Messages never contain secrets or payload values, because they are logged, stored and displayed.
+A workflow can pass a message to a step, so messages are stored data and must not be reworded.
 
     SupervisorError
       InvalidJob, InvalidEvent, InvalidQueue,

@@ -26,6 +26,7 @@ from supervisor.durable.branches.interruptions import Interrupted, Interruption
 from supervisor.durable.branches.tree import Branch, follow, running
 from supervisor.durable.calls.caller import StepCaller
 from supervisor.durable.journal.call import BRANCH_END, Call, Hold, OrderedEvent, Procedure
+from supervisor.durable.journal.wordings import is_reworded
 from supervisor.errors import BranchCancelled
 from supervisor.runtime.causes import drop_tracebacks
 
@@ -186,6 +187,8 @@ class _Join(Hold):
     def _results(self) -> list[Any]:
         for one in self.members:
             one.branch.joins |= {self}
+            if one.is_cancelled and is_reworded(one.branch.error):
+                one.of.steps.conductor.journal.has_reworded_error = True
         for one in sorted(self.members, key=lambda one: one.ended_at):
             if one.branch.error is not None and self._raises(one.branch.error):
                 one.branch.told += ((self.branch, self.branch.last_place),)

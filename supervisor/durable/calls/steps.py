@@ -26,6 +26,7 @@ from supervisor.durable.calls.step import StepFunction
 from supervisor.durable.calls.stream import StreamPart
 from supervisor.durable.journal.call import Call, Procedure, label_of
 from supervisor.durable.journal.origin import digest_of_jobs, hash_of, places_in
+from supervisor.durable.journal.wordings import is_reworded
 from supervisor.durable.values.forms import ANYTHING, advice_for_uncallable, form_of
 from supervisor.durable.values.losses import PLAIN_DATA
 from supervisor.errors import InvalidStep, MessageTimeout, SignalTimeout, StepTimeout
@@ -305,6 +306,8 @@ class WorkerSteps(Branching, Chance):
             yield self.conductor.stop_at(call, error)
         except Exception as error:
             call.error = error
+            if is_reworded(error):
+                self.conductor.journal.has_reworded_error = True
             raise
 
 

@@ -15,6 +15,7 @@ from supervisor.durable.branches.interruptions import Interrupted, Interruption,
 from supervisor.durable.branches.tree import Branch
 from supervisor.durable.calls.spawn import Spawns
 from supervisor.durable.journal.call import Timer
+from supervisor.durable.journal.wordings import timeout_text
 
 
 class _Limit(Timer):
@@ -81,5 +82,6 @@ class LimitedBlock:
         self._spawns.cancel_children(limit.branch, self._spawned_before)
         if not isinstance(error, asyncio.CancelledError | Interrupted):
             return None
-        late = limit.error = TimeoutError(f"job.timeout({self._seconds:g}) expired")
+        conductor.journal.has_reworded_error = True
+        late = limit.error = TimeoutError(timeout_text(self._seconds, limit.step))
         return late

@@ -158,7 +158,7 @@ class InferredJournal(Journal):
         if best is None:
             return False
         if not likeness(best.digest, origin.digest) or self._is_one_of_several(best, entry, named):
-            if best is own and self.keeps("changed_arguments"):
+            if best is own and (self.keeps("changed_arguments") or self._accepts_wording(best, entry.step)):
                 return self._take(best, entry)
             raise Unsure(
                 entry.step,

@@ -34,6 +34,7 @@ from supervisor.durable.journal.origin import (
 )
 from supervisor.durable.journal.outdated import has_other_arguments, is_shared, may_depend_on
 from supervisor.durable.journal.versions import is_version
+from supervisor.durable.journal.wordings import may_explain
 from supervisor.durable.queries.steps import Identity, StoredStep
 from supervisor.durable.values.stored_errors import ONLY_TEXT
 from supervisor.model.items import wholes_of
@@ -96,6 +97,8 @@ class Journal:
     """The job's kind."""
     past: Sequence[StoredStep] = ()
     """The steps that a compensation or an operator removed from the journal so that they run again."""
+    has_reworded_error = False
+    """Whether the handler has received an error whose message differs between releases (wordings.py)."""
     _without_entry: tuple[str | None, ...] = (FORGOTTEN,)
 
     def __init__(self, tree: Tree, steps: Sequence[StoredStep], code: str) -> None:
@@ -262,6 +265,8 @@ class Journal:
         bound = call.bound and (step.identity or {}).get("bound", call.bound)
         differs = origin.digest != call.digest or bound != call.bound
         if differs and call.is_action and origin.code == self._code and not is_retried:
+            if self._accepts_wording(call, step):
+                return True
             raise Unsure(
                 step,
                 "the replay calls this step with different arguments than the recorded call. In a loop, pass "
@@ -269,6 +274,18 @@ class Journal:
                 "`version`. If the job was edited, restore its arguments, or preview a retry from this step with "
                 "`--dry-run --from`",
             )
+        return True
+
+    def _accepts_wording(self, call: Call, step: StoredStep) -> bool:
+        """Return whether *call* may have other arguments than *step*, because of the message of an error."""
+        if not (self.has_reworded_error and may_explain(call, step, (one.step for one in self._entries))):
+            return False
+        log.warning(
+            "step.other_arguments",
+            step=label_of(step),
+            reason="an earlier release recorded this step after an error that it may have worded differently",
+            did="continues with the recorded step",
+        )
         return True
 
     def match_any(self, loose: list[Call]) -> bool:
@@ -350,6 +367,8 @@ class Journal:
             identity["compensation"] = True
         if call.bound is not None:
             identity["bound"] = call.bound
+        if self.has_reworded_error:
+            identity["worded"] = True
         if call.job_digests:
             identity["jobs"] = list(call.job_digests)
         call.step = step_of(name, number, self.count, call.kind, "begun", None, 0, origin, None, None, identity)

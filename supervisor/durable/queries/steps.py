@@ -43,6 +43,7 @@ class Identity(TypedDict, total=False):
         result: The job result that its function set, as JSON text.
         hidden: The digest and branch of its origin, whose argument-derived parts are masked by asterisks in the row.
         in_clear: Nothing is masked, because release 0.3.0 has stored steps of the job and may have to resume it.
+        worded: Its arguments can only contain the current texts of errors (journal/wordings.py).
     """
 
     key: str
@@ -59,6 +60,7 @@ class Identity(TypedDict, total=False):
     result: str
     hidden: list[str]
     in_clear: bool
+    worded: bool
 
 
 class StoredStep(NamedTuple):

@@ -140,7 +140,8 @@ begin
            (case when s.state in ('waiting', 'woken') then e.value else s.value end)::text, s.failures, s.origin, s.seen, s.again, s.took_s::float8,
            extract(epoch from s.until - v_now)::float8, e.state,
            extract(epoch from v_now - coalesce(e.at, case when s.origin is null then s.ended_at end))::float8,
-           case when s.state = 'begun' and (s.origin is null or s.again = 'answer') then s.last_error end, s.identity::text
+           case when s.state = 'begun' and (s.origin is null or s.again = 'answer')
+                  or s.state = 'failed' and s.kind = 'sleep' then s.last_error end, s.identity::text
       from {schema}.step s
       left join lateral (select * from {schema}.wait_end(s, v_now) where s.state in ('waiting', 'woken') offset 0) e on true
      where s.job_id = any (p_ids)

@@ -33,6 +33,7 @@ from supervisor.durable.values.stored_classes import (
     state_of,
 )
 from supervisor.durable.values.stored_values import Full, ValueReader, ValueWriter
+from supervisor.errors import SupervisorError
 from supervisor.model.steps import FROM_TEXT
 
 MAX_BYTES: Final = 64 * 1024
@@ -247,6 +248,9 @@ class _Decoder:
         whole = [(self._blank(number), stored) for number, stored in enumerate(self._stored) if "class" in stored]
         for error, stored in whole:
             self._fill(error, stored)
+        for error, stored in whole:
+            if type(error).__module__ == SupervisorError.__module__ and not _says(error, stored):
+                _keep_message(error, _stored_message(stored))
         for error, stored in whole:  # only now: a message may quote other errors
             if not _says(error, stored):
                 raise NotKept(f"the message of the step's {type(error).__name__}, which now reads differently,")
@@ -367,6 +371,14 @@ def _is_inert(mixin: type) -> bool:
 def _stored_message(stored: dict[str, Any]) -> str | None:
     message: str | None = stored["message"] if "message" in stored else stored["args"][0]
     return message
+
+
+def _keep_message(error: BaseException, message: str | None) -> None:
+    """Give one of this package's errors the *message* that another release has recorded for it."""
+    if message is not None:
+        kind = type(error)
+        names = {"__module__": kind.__module__, MADE_UP: True, "__str__": lambda _: message}
+        error.__class__ = type(kind.__name__, (kind,), names)
 
 
 def _says(error: BaseException, stored: dict[str, Any]) -> bool:
