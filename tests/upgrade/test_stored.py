@@ -16,6 +16,7 @@ import psycopg
 import pytest
 
 from supervisor import get_job
+from supervisor.db.schema import roles
 from supervisor.db.schema.migrate import known_version, migrate
 from supervisor.db.schema.rights import SEQUENCES, TABLES
 from supervisor.db.schema.script import script
@@ -26,6 +27,7 @@ from tests.support.gates import bring_notes, look
 from tests.support.jobs import end_sleep
 from tests.support.servers import ROLE
 from tests.support.service import ROOT, Service
+from tests.upgrade import releases
 from tests.upgrade.releases import SCHEMAS, restore
 
 pytestmark = pytest.mark.pg("18")  # the server that wrote the dumps
@@ -127,6 +129,33 @@ def test_a_right_on_everything_of_a_kind_covers_what_is_new(stored, release, as_
         *((form, "EXECUTE", False) for (form,) in stored.rows(FORMS)),
         ("job", "UPDATE", False),
     }
+
+
+@pytest.mark.parametrize("as_script", [False, True])
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0", "0.5.0"])
+def test_a_custom_role_with_the_rights_of_a_worker_has_exactly_those_after_the_upgrade(stored, release, as_script):
+    groups = roles.names(stored.name)
+    stored.server.execute(" ".join(roles.creations(groups.values())))
+    assert releases.of(release).command(stored, "migrate", "--roles", "--role-prefix", stored.name).returncode == 0
+    for name, right, _ in held_by(stored, groups["worker"]):
+        stored.execute(f"grant {right} on {'function ' if right == 'EXECUTE' else 'supervisor.'}{name} to pg_monitor")
+
+    upgrade(stored, release, as_script)
+
+    difference = held_by(stored, "pg_monitor") ^ held_by(stored, groups["worker"])
+    assert {one for one in difference if one[1] != "MAINTAIN"} == set()
+
+
+@pytest.mark.parametrize("release", ["0.4.0"])
+def test_any_other_role_gets_only_the_new_functions_that_its_own_ones_call(stored):
+    stored.execute("revoke all on all functions in schema supervisor from public")
+    for (form,) in stored.rows(f"{FORMS} and proname in ('store_steps', 'enqueue')"):
+        stored.execute(f"grant execute on function {form} to pg_monitor")
+
+    migrate(stored.conninfo)
+
+    held = {name.split("(")[0].removeprefix("supervisor.") for name, _, _ in held_by(stored, "pg_monitor")}
+    assert held == {"enqueue", "store_steps", "lock_runs"}
 
 
 @pytest.mark.parametrize("as_script", [False, True])

@@ -7,10 +7,14 @@ A new object gets
 * each privilege that a role had on all of the queue's objects of that type, as after `grant ... on all tables in
   schema`. The four group roles are excluded here, because rights.py defines their privileges.
 
+A custom role keeps working, although the functions that it calls now use new objects:
+* it may call each new function that one of its functions calls on its behalf;
+* if it may run jobs (call `work`, and delete from `job`), it gets the worker's privileges on all new objects.
+
 Any role that may read the view `jobs` may also call a new function of LOOKUPS. That includes `pg_read_all_data`.
 
-PostgreSQL grants new functions to PUBLIC. Unless one of the two rules does so too, that grant is revoked if a function
-of the same name existed, if the schema has the group roles, or if PUBLIC could call none of the earlier functions.
+PostgreSQL grants new functions to PUBLIC. Unless one of the first two rules does so too, that grant is revoked if a
+function of the same name existed, if the schema has the group roles, or if PUBLIC could call no earlier function.
 
 Always true: the privileges on existing objects are not changed.
 
@@ -18,8 +22,10 @@ Elsewhere: the privileges of the group roles (roles.py).
 """
 
 from collections.abc import Iterable
+from functools import cache
 from typing import Final
 
+from supervisor.db.schema import call_graph, function_files
 from supervisor.db.schema.rights import FUNCTIONS, LOOKUPS, PURPOSES, SEQUENCES, TABLES
 
 # One row for each right; an object without any has a row of nulls.
@@ -48,20 +54,44 @@ _CARRY: Final = """
                                   where to_jsonb(m) ->> 'roles' is not null order by m.version desc limit 1);
     begin
         for statement in
-            with earlier as (
+            with recursive earlier as (
                 select * from json_to_recordset(current_setting('pg_supervisor.rights')::json)
                     as e (kind text, id oid, name name, grantee oid, privilege text, grantable boolean)),
             ours as (select * from earlier e where e.name = any ({ours})),
+            group_roles as (select r.oid from pg_catalog.pg_roles r, unnest({purposes}) as purpose
+                             where r.rolname = prefix || '_' || purpose),
+            custom as (select * from ours o where o.grantee <> 0 and o.grantee not in (select * from group_roles)),
             on_all as (
                 select o.kind, o.grantee, o.privilege, bool_and(o.grantable) as grantable from ours o
-                 where o.grantee not in (select r.oid from pg_catalog.pg_roles r, unnest({purposes}) as purpose
-                                          where r.rolname = prefix || '_' || purpose)
+                 where o.grantee not in (select * from group_roles)
                  group by 1, 2, 3
                 having count(distinct o.id) = (select count(distinct x.id) from ours x where x.kind = o.kind)),
             made as (select * from ({rights}) r where (r.kind, r.id) not in (select e.kind, e.id from earlier e)),
+            new_calls as materialized (
+                select split_part(c, ' ', 1)::name as caller, split_part(c, ' ', 2)::name as called
+                  from unnest({calls}) as c
+                 where split_part(c, ' ', 2) not in (select e.name::text from earlier e where e.kind = 'function')),
+            reached as (
+                select c.name, c.grantee from custom c where c.kind = 'function'
+                 union
+                select n.called, r.grantee from reached r join new_calls n on n.caller = r.name),
+            workers as (
+                select distinct c.grantee from custom c
+                 where (c.name, c.privilege) in (('work', 'EXECUTE'), ('job', 'DELETE'))
+                   and has_table_privilege(c.grantee, '{{schema}}.job', 'delete')
+                   and exists (select from ours o where o.name = 'work'
+                                  and case o.grantee when 0 then true
+                                                     else pg_has_role(c.grantee, o.grantee, 'usage') end)),
             carried as (
                 select m.kind, m.identity, e.grantee, e.privilege, e.grantable
                   from made m join earlier e using (kind, name) where e.grantee is not null
+                 union
+                select m.kind, m.identity, r.grantee, 'EXECUTE', false
+                  from made m join reached r using (name) where m.kind = 'function'
+                 union
+                select m.kind, m.identity, w.grantee, split_part(needed, ' ', 3), false
+                  from made m, workers w, unnest({of_worker}) as needed
+                 where (m.kind, m.name::text) = (split_part(needed, ' ', 1), split_part(needed, ' ', 2))
                  union
                 select m.kind, m.identity, e.grantee, 'EXECUTE', false from made m, earlier e
                  where m.name = any ({lookups}) and e.name = 'jobs' and e.privilege = 'SELECT'
@@ -95,10 +125,24 @@ def note() -> str:
     return _NOTE.format(rights=_RIGHTS)
 
 
+@cache
 def carry() -> str:
     """Return PL/pgSQL that grants privileges on objects created since `note`, with unfilled placeholders."""
     ours = _array([*TABLES, *SEQUENCES, *FUNCTIONS])
-    return _CARRY.format(rights=_RIGHTS, ours=ours, purposes=_array(PURPOSES), lookups=_array(LOOKUPS))
+    invokers = (one for one in call_graph.parse(function_files.in_order()) if not one.security_definer)
+    calls = sorted({f"{one.name} {called}" for one in invokers for called in one.calls})
+    of_worker = [
+        *(f"table {name} {right.upper()}" for name, access in TABLES.items() for right in access.of("worker")),
+        *(f"function {name} EXECUTE" for name, purposes in FUNCTIONS.items() if "worker" in purposes),
+    ]
+    return _CARRY.format(
+        rights=_RIGHTS,
+        ours=ours,
+        calls=_array(calls),
+        of_worker=_array(of_worker),
+        purposes=_array(PURPOSES),
+        lookups=_array(LOOKUPS),
+    )
 
 
 def _array(names: Iterable[str]) -> str:
