@@ -17,6 +17,7 @@ from supervisor.db.queries.last_statement import send_last, send_last_sync
 from supervisor.runtime.log import LogThrottle
 from supervisor.worker.run import Run
 from tests.db.test_pooled_connections import claimed, ending, of_one
+from tests.faults.test_pooled_sessions import POOL, left_behind
 from tests.support.pgbouncer import PgBouncer
 
 STATE = """
@@ -101,6 +102,39 @@ async def test_a_pooler_gets_its_session_back_as_it_was(db):
                 assert other.execute(STATE).fetchone() == opened
         await pools.close()
     assert db.statuses() == {"done": 3, "running": 1}
+
+
+FAILS_AT_COMMIT = """
+create table entry (n int);
+create function refuse() returns trigger language plpgsql as $$ begin
+    raise 'locks: %', (select count(*) from pg_locks where locktype = 'advisory' and pid = pg_backend_pid()
+                                                       and objid::int in (-5, 6));
+end $$;
+create constraint trigger refuse after insert on entry initially deferred for each row execute function refuse()
+"""
+
+
+@pytest.mark.parametrize("last", ["none", "plain", "with result"])
+async def test_a_failed_commit_holds_its_locks_to_the_end_and_leaves_nothing_in_the_pooler(db, last):
+    db.connect().execute(FAILS_AT_COMMIT)
+    holder, [job] = claimed(db, 1)
+
+    async def book(pools):
+        async with pools.connection() as conn:
+            await conn.execute("select pg_advisory_lock(-5), pg_advisory_lock(-5), pg_advisory_lock_shared(-1, 6)")
+            await conn.execute("prepare booking as insert into entry values (1); execute booking")
+            if last != "none":
+                await send_last(conn, db.schema, ending(holder, job, None if last == "plain" else "7"))
+
+    with PgBouncer(db.server, pool=POOL, rotates=True) as pooler:
+        pooled = pooler.conninfo(db.name)
+        assert left_behind(pooled) == []  # this opens all sessions
+        pools = HandlerPools(pooled, name="t", size=1, timeout_s=30, connect_timeout_s=30)
+        with pytest.raises(psycopg.errors.RaiseException, match="locks: 2"):
+            await book(pools)
+        await pools.close()
+        assert left_behind(pooled) == []
+    assert db.statuses() == {"running": 1}
 
 
 @pytest.mark.parametrize(("release", "second"), [("0.2", "other"), ("0.3", '"$user", public')])

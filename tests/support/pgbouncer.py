@@ -33,13 +33,17 @@ max_client_conn = 500
 ignore_startup_parameters = extra_float_digits
 logfile = {dir}/pgbouncer.log
 pidfile =
+server_round_robin = {rotates:d}
 """
 
 
 class PgBouncer:
     """`with PgBouncer(server) as pooler: ... pooler.conninfo("db")`."""
 
-    def __init__(self, server: Server, *, pool: int = 10, mode: str = "transaction", of_database: str = "") -> None:
+    def __init__(
+        self, server: Server, *, pool: int = 10, mode: str = "transaction", of_database: str = "", rotates: bool = False
+    ) -> None:
+        self._rotates = rotates
         self._of_database = of_database
         self._server = server
         self._pool = pool
@@ -65,6 +69,7 @@ class PgBouncer:
                 dir=self._dir,
                 pool=self._pool,
                 mode=self._mode,
+                rotates=self._rotates,
                 of_database=self._of_database,
             )
         )

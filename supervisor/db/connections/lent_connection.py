@@ -89,6 +89,7 @@ class _Loans:
         self._lasts = lasting.lasts_for_run()
         self._deallocates = not lasting.keeps_prepared()
         self._let_go = session_state.let_go(deallocate=self._deallocates)
+        self._before_commit = (session_state.before_commit(deallocate=self._deallocates),) if self._is_pooled else ()
         self._resets: dict[str, str] = {}  # by schema
         [sources] = yield from self._asking(session_state.setters(always=self._is_pooled))
         self._custom = {name for source in self._column(sources, 0) for name in custom_settings(source)}
@@ -241,14 +242,15 @@ class _Loans:
             # The reset follows the commit, at which deferred triggers may still read and change the session.
             then = ("commit and chain", self._resets[schema], "commit", *(_BEGINNING if ahead else ()))
         else:
-            then = ("commit", *self._closing())
+            then = (*self._before_commit, "commit", *self._closing())
+        decisive = 3 if self._before_commit else 2  # the statements up to the commit
         if last.parameters:
-            results = yield from self._with_parameters(last, parameters, then)
+            results = yield from self._with_parameters(last, parameters, then, decisive)
         else:
             session.send_query(b"%s; %s" % (last.text, "; ".join(then).encode()))
             results = yield from execute(session)
-        raise_first(self, results[:2])
-        self._closed_by(results[2:])
+        raise_first(self, results[:decisive])
+        self._closed_by(results[decisive:])
         self._is_reset = resets
         if ahead and _accepts_writes(results):
             self.begun_ahead = True
@@ -256,7 +258,7 @@ class _Loans:
             session.finish()
 
     def _with_parameters(
-        self, last: Prepared, parameters: Mapping[str, object], then: Sequence[str]
+        self, last: Prepared, parameters: Mapping[str, object], then: Sequence[str], decisive: int
     ) -> PQGen[_Results]:
         """Send *last* and, unless it fails, the statements *then*. Return one result for each statement."""
         session, encoding = self.pgconn, self.info.encoding
@@ -279,13 +281,16 @@ class _Loans:
                 results += yield from fetch_many(session)
             session.exit_pipeline_mode()
         finally:
-            raise_first(self, results[:2])  # it says why the server has closed the connection
+            raise_first(self, results[:decisive])  # it says why the server has closed the connection
         return results[:-1]
 
     def _ending(self, how: str) -> PQGen[None]:
-        results = yield from self._sending(how, *self._closing())
-        raise_first(self, results[:1])
-        self._closed_by(results[1:])
+        commits = how == "commit" and self.pgconn.transaction_status == _IN_TRANSACTION
+        first = self._before_commit if commits else ()
+        results = yield from self._sending(*first, how, *self._closing())
+        decisive = 2 if first else 1
+        raise_first(self, results[:decisive])
+        self._closed_by(results[decisive:])
 
     def _ends(self, *, commit: bool) -> list[Callable[[], Any]]:
         """End the loan. Return the functions to call in order, whose results an async connection must await."""

@@ -24,7 +24,8 @@ DEALLOCATIONS: Final = (
     "select 'deallocate ' || pg_catalog.quote_ident(name) from pg_catalog.pg_prepared_statement() where from_sql"
 )
 """A query that generates a DEALLOCATE for each PREPARE. `deallocate all` would also remove psycopg's statements."""
-_DEALLOCATE: Final = f"do $$ declare one text; begin for one in {DEALLOCATIONS} loop execute one; end loop; end $$"
+_DEALLOCATE_EACH: Final = f"for one in {DEALLOCATIONS} loop execute one; end loop;"
+_DEALLOCATE: Final = f"do $$ declare one text; begin {_DEALLOCATE_EACH} end $$"
 DISCARD: Final = ("close all", "discard temp")
 
 LEFTOVERS: Final = """
@@ -41,12 +42,13 @@ select 'drop ' || o.type || ' if exists ' || o.identity || ' cascade'
 """
 """A query that generates the statements to remove each cursor, LISTEN and temporary object."""
 
-UNLOCKS: Final = """
-select 'select pg_advisory_unlock' || case l.mode when 'ShareLock' then '_shared(' else '(' end
+_FOR_EACH_LOCK: Final = """
+select 'select {function}' || case l.mode when 'ShareLock' then '_shared(' else '(' end
        || case l.objsubid when 1 then (l.classid::bigint << 32 | l.objid::bigint)::text
                           else l.classid::integer || ', ' || l.objid::integer end || ')'
   from pg_catalog.pg_locks l where l.locktype = 'advisory' and l.pid = pg_backend_pid()
 """
+UNLOCKS: Final = _FOR_EACH_LOCK.format(function="pg_advisory_unlock")
 """A query that generates the statements to release each advisory lock."""
 
 _USER: Final = "session_authorization"
@@ -60,6 +62,18 @@ where source = 'session' and (context = 'user' or has_parameter_privilege(sessio
 def let_go(*, deallocate: bool) -> list[str]:
     """Return the statements that end advisory locks, LISTEN and optionally PREPARE. The first answers as HAD_TABLES."""
     return [f"{HAD_TABLES}, pg_advisory_unlock_all()", "unlisten *", *([_DEALLOCATE] if deallocate else [])]
+
+
+def before_commit(*, deallocate: bool) -> str:
+    """Return a statement that removes what would survive a failed COMMIT, after which a pooler takes the session back.
+
+    Advisory locks of the session become locks of the transaction, so they still protect its writes until it has ended.
+    """
+    locks = _FOR_EACH_LOCK.format(function="pg_advisory_xact_lock")
+    return (
+        f"do $$ declare one text; begin for one in {locks} loop execute one; end loop; "
+        f"perform pg_advisory_unlock_all(); {_DEALLOCATE_EACH if deallocate else ''} end $$"
+    )
 
 
 def setters(*, always: bool) -> str:
