@@ -148,3 +148,21 @@ def enqueue(conn: Connection[Any]) -> list[NewJob]:
     jobs.append(notify.new_job("a"))
     jobs.append(handlers[0].new_job("a"))
     return jobs
+
+
+@handler("typed.render")
+def render(order: int) -> str:
+    return str(order)
+
+
+@handler("typed.remind")
+async def remind(order: int) -> None: ...
+
+
+def handlers_with_different_results_share_a_variable(urgent: bool) -> list[NewJob]:
+    chosen: Handler[...] = render
+    if urgent:
+        chosen = remind
+    jobs: list[NewJob] = [render.new_job(7)]
+    jobs.append(remind.new_job(7))
+    return [*jobs, chosen.new_job(7)]
