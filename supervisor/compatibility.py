@@ -246,6 +246,17 @@ def difference(name: str) -> str:
     return f"if {point.case}, {point.before}. With the behaviour of release {point.since}, {point.now}"
 
 
+def changed_meaning(release: str | None, stored: str) -> str | None:
+    """Explain what *release* does differently than under 0.4.0, if the *stored* release shows that 0.4.0 was in use."""
+    if release not in RELEASES[: RELEASES.index("0.4")] or not (stored == "0.4" or stored.endswith(VIA_0_4)):
+        return None
+    points = ", ".join(name for name in kept_by(release) if POINTS[name].forced_by_0_4)
+    return (
+        f"release 0.4.0 has migrated this database, and the value {release} now restores more old behaviour than it "
+        f"did in 0.4.0: {points}, and a job is no longer retried if it fails after a transaction in a step"
+    )
+
+
 def chosen() -> str | None:
     """The release that the environment names, if it does. Raises SettingsInvalid."""
     text = os.environ.get(VARIABLE, "").strip().strip("'\"")

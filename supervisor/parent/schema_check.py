@@ -6,6 +6,7 @@ Elsewhere: which schema versions are compatible (db/schema/migrate.py).
 import asyncio
 from typing import Final
 
+from supervisor import compatibility
 from supervisor.db.connections.link import DatabaseError, first_line
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import citus as citus_sql
@@ -78,3 +79,15 @@ async def schema_ready(
         health.tick()
         await wait_at_most(until, pauses.next_s())
     return None
+
+
+def release_to_expect(chosen: str | None, stored: str) -> str:
+    """Return the release whose behaviour the workers get, and warn if the *chosen* one may not be what was meant."""
+    if reason := compatibility.changed_meaning(chosen, stored):
+        log.warning(
+            "compatibility.ambiguous",
+            reason=reason,
+            remedy=f"to keep the behaviour of 0.4.0, set {compatibility.VARIABLE}={chosen}{compatibility.VIA_0_4}. If "
+            f"you want that of {chosen}.0, `supervisor migrate --as-release {chosen}` turns this warning off",
+        )
+    return chosen or stored

@@ -32,7 +32,7 @@ from supervisor.parent.health import Degraded, ServiceState
 from supervisor.parent.maintenance.maintenance import Maintenance
 from supervisor.parent.reporting.reporting import Reporting
 from supervisor.parent.reporting.startup_banner import greet
-from supervisor.parent.schema_check import schema_ready
+from supervisor.parent.schema_check import release_to_expect, schema_ready
 from supervisor.parent.shutdown_cleanup import ShutdownCleanup
 from supervisor.parent.shutdown_signals import ShutdownSignals
 from supervisor.parent.until_idle import UntilIdle
@@ -115,7 +115,7 @@ class Parent:
                 until=self._requests.exit,
             )
             if stored is not None and not self._requests.exit.is_set():
-                self._workers.as_release = self._settings.as_release or stored
+                self._workers.as_release = release_to_expect(self._settings.as_release, stored)
                 await self._serve(started)
         except (SchemaMissing, CitusUnsupported, SettingsInvalid) as error:
             log.error("supervisor.refused", reason=str(error))

@@ -27,6 +27,8 @@ from supervisor.model.hooks import hooks
 from supervisor.testing import drain
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, shared_dbs, stage  # noqa: F401
+from tests.support.logins import OWNER
+from tests.support.service import Service
 from tests.upgrade.releases import restore
 
 pytestmark = shares_db
@@ -81,6 +83,21 @@ def test_a_database_that_0_4_has_migrated_keeps_its_behaviour_until_the_owner_ch
     assert blank_db.rows("select max(as_release) from supervisor.migration") == [("0.3",)], "what 0.4.0 reads"
     assert migrate(blank_db.conninfo, as_release="0.3-via-0.4").as_release == "0.3-via-0.4"
     assert kept() == (False, False, True)
+
+
+@pytest.mark.parametrize(
+    ("stored", "chosen", "warns"),
+    [("0.4", "0.3", True), ("0.2-via-0.4", "0.2", True), ("0.4", "0.3-via-0.4", False), ("0.3", "0.3", False)],
+)
+def test_a_value_that_meant_something_else_in_0_4_gets_a_warning(blank_db, stored, chosen, warns):
+    said = []
+    migrate(blank_db.conninfo, as_release=stored, say=said.append)
+    with Service(blank_db, roles=OWNER, processes=1, as_release=chosen) as service:
+        service.wait_event("supervisor.ready")
+        remedies = [line["remedy"] for line in service.events("compatibility.ambiguous")]
+        assert service.stop() == 0
+    migrate(blank_db.conninfo, as_release=chosen, say=said.append)
+    assert [f"{chosen}-via-0.4" in text for text in remedies + said] == [True, True] * warns
 
 
 @pytest.mark.parametrize("option", ["ordering_key", "unique_key"])

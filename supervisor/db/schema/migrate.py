@@ -28,7 +28,7 @@ import psycopg
 from psycopg import sql
 from psycopg.rows import tuple_row
 
-from supervisor.compatibility import VIA_0_4, kept_by
+from supervisor.compatibility import VIA_0_4, changed_meaning, kept_by
 from supervisor.db import statements
 from supervisor.db.connections.link import connect_sync, first_line, service_conninfo
 from supervisor.db.schema import (
@@ -161,7 +161,7 @@ def migrate(
         database_name: Give the database this name, and the range of job ids that belongs to it (naming.py). None
             leaves both as they are.
         as_release: Store that the programs of this database expect the behaviour of this release.
-        say: Takes a line about each long transaction that the migration waits for.
+        say: Takes a line about each long transaction that the migration waits for, or an ambiguous *as_release*.
 
     Raises:
         SchemaTooNew: The schema is newer than this code. Nothing was changed.
@@ -189,6 +189,7 @@ def migrate(
             try:
                 with _behind_doors(conn, schema) as cur:
                     report = _migrate(cur, schema, until, role_prefix, database_name)
+                    found = expected_release.read(conn, schema)
                     _run_block(cur, schema, store_release)
                     release = expected_release.read(conn, schema)
                     unfinished = late_indexes.missing(conn, schema)
@@ -210,6 +211,9 @@ def migrate(
                 if error.sqlstate == citus.REFUSED:
                     raise CitusUnsupported(first_line(error)) from error
                 raise
+        if reason := changed_meaning(release, found):
+            remedy = f"To keep the behaviour of 0.4.0, run `supervisor migrate --as-release {release}{VIA_0_4}`"
+            say(f"changing the behaviour of your handlers: {reason}. {remedy}")
         if unfinished:
             _build_indexes(conn, made, schema, lock_timeout_s)
     if as_release or (report.applied and kept_by(release)):
