@@ -19,8 +19,13 @@ Celery, but does not replace any.
 To turn patches off, set `SUPERVISOR_PATCHES_OFF` to a comma-separated list of their names, or to `all`. Jobs still run,
 time out and survive crashes. `supervisor doctor` shows which patches are on.
 
-Another library may patch the same function, so each worker tests its patches after the start hooks have run and before
-it claims a job. If a patch does not work, the worker logs the error `patch.broken` with its name, and continues.
+A new release of a library can break a patch, and so can another library that patches the same function. Each worker
+therefore tests its patches after the start hooks have run and before it claims a job. If a patch does not work, the
+worker logs the error `patch.broken` with its name, turns the patch off, and continues. If a library has only replaced
+one of the functions that `programs` wraps, the other wrappers stay in use.
+
+Claiming jobs relies on a few undocumented functions of psycopg. If a release of psycopg changes those, `supervisor run`
+exits with code 78, and names the versions that work.
 """
 
 

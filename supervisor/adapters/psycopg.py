@@ -11,13 +11,12 @@ PgBouncer in transaction mode, the next statement may run in another session, wh
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator, Generator, Iterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
 from psycopg import AsyncConnection, AsyncCursor, AsyncTransaction, Connection, Cursor, ProgrammingError, pq
-from psycopg.abc import PQGen
 from psycopg.conninfo import make_conninfo
 from psycopg.errors import error_from_result
 from psycopg.generators import execute
@@ -92,7 +91,7 @@ def raise_first(conn: Any, results: list[pq.abc.PGresult]) -> None:
             raise error_from_result(result, encoding="utf-8" if conn.closed else conn.info.encoding)
 
 
-def noting(conn: Any, names: set[str], settings: dict[str, str]) -> PQGen[None]:
+def noting(conn: Any, names: set[str], settings: dict[str, str]) -> Generator[Any, Any, None]:
     """Read each of *names* that *settings* lacks from the server. The value is empty if unset, or if *conn* is busy."""
     session = conn.pgconn
     for name in names - settings.keys():

@@ -49,5 +49,9 @@ def _run_with_head_start() -> None:
         app.command()(service.run)  # importing and building the other commands would delay the first job
         root.complete(app)
         root.main(app)
+    except ImportError:
+        from supervisor.cli.error_report import report_fault
+
+        sys.exit(report_fault())
     finally:
         head_start.cancel()

@@ -25,7 +25,7 @@ from supervisor.errors import (
     SettingsInvalid,
     SupervisorError,
 )
-from supervisor.runtime import exit_codes
+from supervisor.runtime import driver_support, exit_codes
 from supervisor.runtime.address_setting import address_setting
 from supervisor.runtime.formatting import clean
 from supervisor.runtime.secrets import mask
@@ -58,6 +58,7 @@ _CODES: dict[type[SupervisorError], int] = {
     BrokerRefused: exit_codes.CONFIG,
     SchemaMissing: exit_codes.CONFIG,
     CitusUnsupported: exit_codes.CONFIG,
+    driver_support.DriverUnsupported: exit_codes.CONFIG,
     SchemaTooNew: exit_codes.CONFIG,
     HandlersFailed: exit_codes.CONFIG,
     InvalidHandler: exit_codes.CONFIG,
@@ -89,6 +90,8 @@ def report(error: SupervisorError) -> int:
 
 def report_fault() -> int:
     """Print the unexpected exception that is being handled, with its traceback, and return the exit code."""
+    if unsupported := driver_support.of_import(sys.exception()):
+        return report(unsupported)
     sys.stderr.write(mask(traceback.format_exc()))
     say("this is a bug in the program: please report it with the lines above")
     return exit_codes.SOFTWARE

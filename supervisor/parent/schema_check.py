@@ -7,6 +7,7 @@ import asyncio
 from typing import Final
 
 from supervisor import compatibility
+from supervisor.db.connections.driver_check import check_driver
 from supervisor.db.connections.link import DatabaseError, first_line
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import citus as citus_sql
@@ -35,12 +36,14 @@ async def schema_ready(
 
     Raises:
         SchemaMissing: the schema does not exist or is too old.
+        DriverUnsupported: no job can run with the installed psycopg.
         CitusUnsupported: Citus manages tables of the queue.
         SettingsInvalid: the database has another name than *name*.
     """
     pauses = Pauses(0.1, 2.0)
     while not until.is_set():
         try:
+            await check_driver(link)
             found = await link.call(lambda conn: parent_sql.version(conn, schema))
             release = await link.call(lambda conn: expected_release.read_async(conn, schema))
             citus = await link.call(lambda conn: citus_sql.facts(conn, schema))

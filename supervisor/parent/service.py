@@ -39,6 +39,7 @@ from supervisor.parent.until_idle import UntilIdle
 from supervisor.parent.workers.workers import Workers
 from supervisor.runtime import exit_codes, stop_budget
 from supervisor.runtime.callbacks import Callbacks
+from supervisor.runtime.driver_support import DriverUnsupported
 from supervisor.runtime.log import get_logger, is_short
 from supervisor.runtime.pauses import wait_at_most
 from supervisor.runtime.systemd import Systemd
@@ -117,7 +118,7 @@ class Parent:
             if stored is not None and not self._requests.exit.is_set():
                 self._workers.as_release = release_to_expect(self._settings.as_release, stored)
                 await self._serve(started)
-        except (SchemaMissing, CitusUnsupported, SettingsInvalid) as error:
+        except (SchemaMissing, CitusUnsupported, DriverUnsupported, SettingsInvalid) as error:
             log.error("supervisor.refused", reason=str(error))
             self.refusal = error
             return exit_codes.CONFIG

@@ -3,7 +3,7 @@
     patch = Patch(__name__)
     if patch.on: ...          its switch, SUPERVISOR_PATCHES_OFF
     if patch.apply(): ...     the same, but true only once; around code that replaces something
-    @patch.probe              tries an applied patch in each worker, after the start hooks
+    @patch.probe              tries an applied patch in each worker, after the start hooks; a failure turns it off
 
 A module's docstring has the paragraphs "Changes:", "For:", "Why:" and "Without it:". docs/patches.md is made of them.
 
@@ -35,6 +35,8 @@ _OF_ENGINE: Final = tuple(
 Probe = Callable[[], bool | Awaitable[bool]]
 
 applied: Final[list["Patch"]] = []
+on_late_use: Final[list[Callable[["Patch"], None]]] = []
+"""What probes a patch that comes into use after the worker has probed the others."""
 _off: tuple[str, ...] = ()
 
 
@@ -44,12 +46,14 @@ class Patch:
     def __init__(self, module: str) -> None:
         self.name: Final = module.rpartition(".")[2]
         self.works: Probe = self._in_place
+        self.broken = False
+        """Whether it has failed in this process. A wrapper that stays installed must then only call the original."""
         self._replaced: list[tuple[object, str, object, object]] = []
 
     @property
     def on(self) -> bool:
-        """Whether the user has left it on."""
-        return {self.name, "all"}.isdisjoint(switched_off())
+        """Whether the user has left it on, and it has not failed."""
+        return not self.broken and {self.name, "all"}.isdisjoint(switched_off())
 
     def apply(self) -> bool:
         """Whether the caller must install it now: it is on, and this process does not have it yet."""
@@ -58,8 +62,24 @@ class Patch:
         applied.append(self)
         return True
 
+    def use(self) -> None:
+        """Apply a patch that installs nothing and has a synchronous probe. A job may be the first to need it."""
+        if self.apply():
+            for probe in on_late_use:
+                probe(self)
+
+    def turn_off(self) -> None:
+        """Stop using a patch whose probe has failed. If a wrapper was only displaced, the others still work."""
+        self.broken = self.works != self._in_place
+
     def wrap(self, owner: object, name: str, wrapper: Callable[..., Any]) -> None:
         """Replace a function of a module or a class. *wrapper* gets that function, and then all of its arguments."""
+        if not hasattr(owner, name):
+            self.probe_now(lambda: getattr(owner, name))
+            self.broken = True
+            self.unwrap()
+        if self.broken:
+            return
         plain = getattr(owner, name)
 
         @functools.wraps(plain)

@@ -52,9 +52,14 @@ def write_as(writer: str, directory: str) -> None:
 
 def observe_all(child: Histogram, bounds: tuple[float, ...], amounts: list[float]) -> None:
     """Observe *amounts*, with one write for each bucket."""
-    child._sum.inc(sum(amounts))
+    try:
+        buckets: list[Any] = child._buckets
+        child._sum.inc(sum(amounts))
+    except AttributeError:  # the library has changed; its public method is only slower
+        for amount in amounts:
+            child.observe(amount)
+        return
     amounts.sort()
-    buckets: list[Any] = child._buckets
     below, count, last = 0, len(amounts), len(bounds)
     while below < count:
         place = bisect_left(bounds, amounts[below])

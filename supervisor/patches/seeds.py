@@ -75,8 +75,7 @@ def renew(*, even_if_given: bool = False) -> bool:
     for bits in _unseeded_of_numpy:
         type(bits).__init__(bits)
     numpy = sys.modules.get("numpy.random")
-    # `seed(number)` removes the sequence.
-    numpy_keeps = numpy and not even_if_given and numpy.mtrand._rand._bit_generator._seed_seq is None
+    numpy_keeps = numpy and not even_if_given and _was_seeded(numpy)
     if numpy and not numpy_keeps:
         numpy.seed()
     of_torch = getattr(sys.modules.get("torch"), "default_generator", None)
@@ -85,6 +84,14 @@ def renew(*, even_if_given: bool = False) -> bool:
     if of_torch is not None and not torch_keeps:
         of_torch.seed()
     return bool(numpy_keeps or torch_keeps)
+
+
+def _was_seeded(numpy: Any) -> bool:
+    """Whether `seed(number)` has removed the sequence of numpy's global generator. False if numpy does not show it."""
+    try:
+        return numpy.mtrand._rand._bit_generator._seed_seq is None
+    except AttributeError:
+        return False
 
 
 def _begins_with(bits: Any, seeds: set[int]) -> bool:

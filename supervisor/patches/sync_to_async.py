@@ -24,7 +24,7 @@ patch = Patch(__name__)
 
 def surrounded(function: Callable[..., Any], around: Callable[..., Any]) -> Callable[..., Any] | None:
     """If *function* is `sync_to_async(plain)`: one like it that calls `around(plain)`."""
-    if type(function).__name__ != "SyncToAsync" or not patch.on:
+    if type(function).__name__ != "SyncToAsync" or not hasattr(function, "func") or not patch.on:
         return None
     patch.apply()
     like: Any = copy(function)

@@ -75,6 +75,7 @@ def _check(asked: dict[str, Any], answers: IO[str]) -> None:
         asked["url"], schema, statement_timeout_s=asked["statement_timeout_s"], connect_timeout_s=10.0
     ) as conn:
         compatibility.expect(expected_release.read(conn, schema))
+        threads = ThreadPoolExecutor(10 * _AT_ONCE)  # before the import, in which gevent may replace its queue
         uses_django = bool(os.environ.get("DJANGO_SETTINGS_MODULE"))
         unshared = _import(asked["handlers"])
         used, _ = read_only(conn, with_django=uses_django)
@@ -93,7 +94,7 @@ def _check(asked: dict[str, Any], answers: IO[str]) -> None:
         # Django gives each thread a connection of its own, so its handlers run one at a time, in this thread.
         with loops.runner() if used is conn else nullcontext() as runner:
             if runner is not None:
-                runner.get_loop().set_default_executor(ThreadPoolExecutor(10 * _AT_ONCE))
+                runner.get_loop().set_default_executor(threads)
             for page in preflight_sql.pages(conn, schema, share):
                 if cannot_replay is not None and any(steps for _, steps in page):
                     raise cannot_replay

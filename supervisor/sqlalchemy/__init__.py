@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
 __all__ = ["JobSession", "job_session"]
 
-sqlalchemy_session.patch.apply()
+sqlalchemy_session.patch.use()
 
 S = TypeVar("S", bound=Session)
 A = TypeVar("A", bound="AsyncSession")

@@ -219,7 +219,7 @@ class Worker:
         loop = asyncio.get_running_loop()
         self._heed_sigterm()
         self._channel = Channel(self._sock, on_message=self._on_message, on_eof=self._parent_gone)
-        with workflow_engine.around_start_hooks(self._handlers):
+        with gevent_check.around_start_hooks(), workflow_engine.around_start_hooks(self._handlers):
             leaves = await self._start_hooks.call(self._channel.send)
         if leaves is not None:
             self._drain(leaves)
@@ -227,8 +227,7 @@ class Worker:
             self._executor.adopt_context()
             legacy_overrides.adopt_logging(settings, after_start_hooks=True)
         self._features.start(self._stack_socket, self._executor.running)
-        if not self._is_extra:  # the regular workers have the same patches
-            await probe_patches()
+        await probe_patches(quietly=self._is_extra)  # the regular workers report the same failures
         await celery_companion.wait_until_ready(config.metrics_dir, self._channel.send, self._draining.begun)
         ticker = loop.create_task(self._tick())
         claim_loop = loop.create_task(self._claim_loop.run())

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from supervisor.runtime import exit_codes
+from supervisor.worker.starting.gevent_check import ADVICE
 from tests.process.test_subprocesses import notes, until
 from tests.support import proc, warm
 from tests.support.database import Database
@@ -168,6 +169,39 @@ def test_the_other_patches_of_gevent_work(db: Database, service: Start, tmp_path
     """
     one = service(processes=1, **application(tmp_path, code))
     assert run(db, "green") == run(db, "green") == ["6"]
+    assert one.stop() == exit_codes.OK
+
+
+@pytest.mark.parametrize(
+    "call",
+    [ADVICE, "monkey.patch_all(thread=False)", "@on_worker_start\n        def green(): monkey.patch_all(thread=False)"],
+    ids=["advised", "at import", "in a hook"],
+)
+def test_workflows_run_with_gevent_and_its_harmful_patches_are_named(
+    db: Database, service: Start, tmp_path: Path, call: str
+) -> None:
+    code = f"""
+        from gevent import monkey
+        {call}
+        import subprocess
+
+        @handler("order", replay="strict")
+        async def order(job: Job) -> None:
+            for number in range(5):
+                await job.step("positive", abs, number)
+
+        @handler("convert")
+        def convert() -> None:
+            subprocess.run(["true"], check=True)
+    """
+    one = service(processes=1, **application(tmp_path, code))
+    for job_id in [enqueue(db, "order")[0] for _ in range(10)]:
+        until(db, job_id, "done")
+    if call == ADVICE:
+        run(db, "convert")
+        assert one.events("gevent.patched") == one.events("patch.broken") == []
+    else:
+        assert ADVICE in one.wait_event("gevent.patched")["remedy"]
     assert one.stop() == exit_codes.OK
 
 

@@ -151,3 +151,12 @@ sys.monitoring.set_events(4, 0) if hasattr(sys, "monitoring") else sys.settrace(
 assert not patch.works()
 """
     subprocess.run([sys.executable, "-c", code], check=True)
+
+
+def test_a_patch_whose_function_is_gone_wraps_nothing_and_says_why():
+    patch, library = patches.Patch("example"), types.SimpleNamespace(first=abs, last=abs)
+    for name in ("first", "renamed", "last"):
+        patch.wrap(library, name, print)
+    assert (vars(library), patch.on) == ({"first": abs, "last": abs}, False)
+    with pytest.raises(AttributeError, match="renamed"):
+        patch.works()

@@ -17,14 +17,14 @@ different for programs of release 0.2.0 (lasting.py).
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence, Sized
+import threading
+from collections.abc import Callable, Generator, Mapping, Sequence, Sized
 from functools import partial
 from typing import Any, Final, Self
 
 import psycopg
 from psycopg import AsyncConnection, Connection, IsolationLevel, pq
-from psycopg.abc import PQGen
-from psycopg.generators import execute, fetch_many, send
+from psycopg.generators import execute, fetch_many
 
 from supervisor.adapters.exactly_once import may_end_early
 from supervisor.adapters.psycopg import noting, raise_first
@@ -78,7 +78,7 @@ class _Loans:
     begun_ahead = False
     """Whether the next loan's transaction is already open. If so, the connection must be lent at once, or roll back."""
 
-    def _noting(self) -> PQGen[None]:
+    def _noting(self) -> Generator[Any, Any, None]:
         """Record the initial state of the connection, which each loan restores."""
         self._is_pooled = self.prepare_threshold is None
         self._factories = [getattr(self, name) for name in _FACTORIES]
@@ -122,7 +122,7 @@ class _Loans:
         self._own, self._borrower = id(self), id(lent)
         return lent
 
-    def _check(self, statement: Any, parameters: object) -> PQGen[None] | None:
+    def _check(self, statement: Any, parameters: object) -> Generator[Any, Any, None] | None:
         if statement is None:
             return None
         if ends_transaction(text := text_of(statement, self)) and not self._may_end_early():
@@ -167,12 +167,12 @@ class _Loans:
         if self._own in (0, id(self)):  # the driver warns of a connection that is left open
             super().__del__()  # type: ignore[misc]
 
-    def _sending(self, *statements: str) -> PQGen[_Results]:
+    def _sending(self, *statements: str) -> Generator[Any, Any, _Results]:
         self.pgconn.send_query("; ".join(statements).encode())
         results: _Results = yield from execute(self.pgconn)
         return results
 
-    def _asking(self, *statements: str) -> PQGen[_Results]:
+    def _asking(self, *statements: str) -> Generator[Any, Any, _Results]:
         results = yield from self._sending(*statements)
         raise_first(self, results)
         return results
@@ -180,7 +180,7 @@ class _Loans:
     def _column(self, result: pq.abc.PGresult, column: int) -> list[str]:
         return [bytes(result.get_value(row, column) or b"").decode() for row in range(result.ntuples)]
 
-    def _beginning(self, run: Borrower | None) -> PQGen[None]:
+    def _beginning(self, run: Borrower | None) -> Generator[Any, Any, None]:
         if self._is_pooled:
             # Use a separate transaction, because the handler may need SET TRANSACTION as its first statement.
             results = yield from self._asking("begin", session_state.settings(self._custom), "commit", _BEGIN)
@@ -192,10 +192,10 @@ class _Loans:
         if not _accepts_writes(results):
             raise DatabaseUnavailable("the server no longer accepts writes", unsure=False)
 
-    def _undoing(self) -> PQGen[None]:
+    def _undoing(self) -> Generator[Any, Any, None]:
         yield from self._asking("rollback")
 
-    def _resuming(self, run: Borrower | None) -> PQGen[_Results]:
+    def _resuming(self, run: Borrower | None) -> Generator[Any, Any, _Results]:
         """Begin a loan in a session that still has state from earlier blocks (lasting.py)."""
         left = self._left = lasting.going_on(self._left)
         if not left:
@@ -226,7 +226,7 @@ class _Loans:
         elif results[0].get_value(0, 0) == b"t":  # prepared plans may not fit a later temporary table
             self._threshold = None
 
-    def _committing(self, last: Prepared, parameters: Mapping[str, object], schema: str) -> PQGen[None]:
+    def _committing(self, last: Prepared, parameters: Mapping[str, object], schema: str) -> Generator[Any, Any, None]:
         session = self.pgconn
         if session.pipeline_status or connection_twin.open_blocks(self):
             raise psycopg.ProgrammingError("the transaction cannot end: a savepoint or a pipeline in it is still open")
@@ -259,7 +259,7 @@ class _Loans:
 
     def _with_parameters(
         self, last: Prepared, parameters: Mapping[str, object], then: Sequence[str], decisive: int
-    ) -> PQGen[_Results]:
+    ) -> Generator[Any, Any, _Results]:
         """Send *last* and, unless it fails, the statements *then*. Return one result for each statement."""
         session, encoding = self.pgconn, self.info.encoding
         values = [None if (one := parameters[name]) is None else str(one).encode(encoding) for name in last.parameters]
@@ -275,16 +275,16 @@ class _Loans:
         for text in then:
             session.send_query_params(text.encode(), None)
         session.pipeline_sync()
-        yield from send(session)
         try:
-            for _ in ("statement", *then, "sync"):
+            results += yield from execute(session)
+            for _ in (*then, "sync"):
                 results += yield from fetch_many(session)
             session.exit_pipeline_mode()
         finally:
             raise_first(self, results[:decisive])  # it says why the server has closed the connection
         return results[:-1]
 
-    def _ending(self, how: str) -> PQGen[None]:
+    def _ending(self, how: str) -> Generator[Any, Any, None]:
         commits = how == "commit" and self.pgconn.transaction_status == _IN_TRANSACTION
         first = self._before_commit if commits else ()
         results = yield from self._sending(*first, how, *self._closing())
@@ -326,14 +326,15 @@ class AsyncLentConnection(_Loans, AsyncServerConnection):
 
     async def configure(self) -> None:
         """Set up a new connection."""
+        self._turn = getattr(self, "lock", None) or asyncio.Lock()  # psycopg does not document its lock
         await self.set_autocommit(True)
         await set_up(self, "0")
         await self._run(self._noting())
         await self.set_autocommit(False)
         await self.set_isolation_level(IsolationLevel.READ_COMMITTED)
 
-    async def _run(self, gen: PQGen[None]) -> None:
-        async with self.lock:
+    async def _run(self, gen: Generator[Any, Any, None]) -> None:
+        async with self._turn:
             await wait_or_close(self, gen)
 
     async def begin_loan(self, patience_s: float, run: Borrower | None) -> Self:
@@ -363,7 +364,7 @@ class AsyncLentConnection(_Loans, AsyncServerConnection):
 
     async def commit_after(self, last: Prepared, parameters: Mapping[str, object], schema: str) -> None:
         """Run *last*, and commit unless it fails. Parameters are sent as in `ServiceConnection.fetch`."""
-        async with self.lock:
+        async with self._turn:
             await self.wait(self._committing(last, parameters, schema), of_cursor=False)
 
     async def end_loan(self, *, commit: bool) -> None:
@@ -395,14 +396,15 @@ class LentConnection(_Loans, ServerConnection):
 
     def configure(self) -> None:
         """Set up a new connection."""
+        self._turn = getattr(self, "lock", None) or threading.Lock()
         self.autocommit = True
         set_up_sync(self, "0")
         self._run(self._noting())
         self.autocommit = False
         self.isolation_level = IsolationLevel.READ_COMMITTED
 
-    def _run(self, gen: PQGen[None]) -> None:
-        with self.lock:
+    def _run(self, gen: Generator[Any, Any, None]) -> None:
+        with self._turn:
             self.wait(gen)
 
     def begin_loan(self, run: Borrower | None) -> Self:

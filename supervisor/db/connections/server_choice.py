@@ -17,13 +17,12 @@ import asyncio
 import os
 import time
 import weakref
-from collections.abc import Iterable, Mapping
+from collections.abc import Generator, Iterable, Mapping
 from functools import cache
 from typing import Any, Final, NamedTuple, Self
 
 import psycopg
 from psycopg import AsyncConnection, Connection, pq
-from psycopg.abc import PQGen
 from psycopg.conninfo import conninfo_attempts, conninfo_attempts_async, conninfo_to_dict, make_conninfo
 from psycopg.rows import tuple_row
 
@@ -114,7 +113,7 @@ class AsyncServerConnection(AsyncConnection[tuple[Any, ...]]):
 
     if DRIVER_LOSES_CANCELLATIONS:
 
-        async def wait(self, gen: PQGen[Any], *limits: Any, **named: Any) -> Any:
+        async def wait(self, gen: Generator[Any, Any, Any], *limits: Any, **named: Any) -> Any:
             """Wait as the driver does, but lose no cancellation."""
             return await super().wait(cancellable(gen), *limits, **named)
 

@@ -15,14 +15,13 @@ Elsewhere: choosing the server (server_choice.py); opening and replacing connect
 import asyncio
 import re
 import socket
-from collections.abc import Mapping
+from collections.abc import Generator, Mapping
 from contextlib import suppress
 from functools import cache
 from typing import Any, Final, NamedTuple, TypeVar
 
 import psycopg
 from psycopg import AsyncConnection, Connection, pq, waiting
-from psycopg.abc import Buffer, PQGen
 from psycopg.adapt import Loader, Transformer
 from psycopg.errors import error_from_result
 from psycopg.generators import execute, fetch_many
@@ -48,7 +47,7 @@ def hang_up(conn: AsyncConnection | Connection) -> None:
 
 
 async def wait_or_close(
-    conn: AsyncConnection, gen: PQGen[T], interval: float = _WAKES_S, timeout: float | None = None
+    conn: AsyncConnection, gen: Generator[Any, Any, T], interval: float = _WAKES_S, timeout: float | None = None
 ) -> T:
     """Run the driver's generator *gen* on *conn*. If this is cancelled, close *conn* without a message."""
     if DRIVER_LOSES_CANCELLATIONS:
@@ -68,7 +67,7 @@ class _AnyText(Loader):
 
     format = pq.Format.BINARY
 
-    def load(self, data: Buffer) -> str:
+    def load(self, data: bytes | bytearray | memoryview) -> str:
         return bytes(data).decode("utf-8", "backslashreplace")
 
 
@@ -99,7 +98,7 @@ class ServiceConnection(AsyncServerConnection):
         self._made = 0
         self._transformer = Transformer(self)
 
-    async def wait(self, gen: PQGen[T], interval: float = _WAKES_S, timeout: float | None = None) -> T:
+    async def wait(self, gen: Generator[Any, Any, T], interval: float = _WAKES_S, timeout: float | None = None) -> T:
         """Wait as the driver does. But if this is cancelled, close the connection and do not cancel the statement.
 
         The driver limits a wait for notifications by *timeout*. Before release 3.3.6 it does so by *interval*.
@@ -179,7 +178,7 @@ class ServiceConnection(AsyncServerConnection):
             raise psycopg.InternalError("the server's answer has no result")
         return results[-1]
 
-    async def _read(self, gen: PQGen[T]) -> T:
+    async def _read(self, gen: Generator[Any, Any, T]) -> T:
         """Do what `wait` does, for a generator that only reads. This needs neither a timer nor a writer."""
         loop, descriptor = asyncio.get_running_loop(), self.pgconn.socket
         try:

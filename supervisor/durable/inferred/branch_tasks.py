@@ -115,7 +115,7 @@ class _Tasks:
 
     def __call__(self, loop: asyncio.AbstractEventLoop, coro: Any, **options: Any) -> asyncio.Future[Any]:
         parent = outside_of_steps()
-        if parent is None or not asyncio.iscoroutine(coro):
+        if parent is None or patch.broken or not asyncio.iscoroutine(coro):
             return self._make(loop, coro, options)
         if parent.starts is not None:  # a library's factory is sandwiched between two instances of this one
             return self._make(loop, coro, options, parent.starts)

@@ -51,7 +51,7 @@ def watch_threads() -> None:
 
     @wraps(submit)
     def watched_submit(pool: ThreadPoolExecutor, function: Any, /, *args: Any, **options: Any) -> Any:
-        if not running or not callable(function):
+        if not running or patch.broken or not callable(function):
             return submit(pool, function, *args, **options)
         if isinstance(step := inside_step.get(), Call) and type(step.branch) is WatchedBranch:
             future = submit(pool, _in_step, step, partial(function, *args, **options))
@@ -78,7 +78,7 @@ def watch_threads() -> None:
     def watched_start(thread: threading.Thread) -> None:
         parent = outside_of_steps()
         # Threads that a library starts, such as those of a pool, serve other jobs too.
-        if parent is None or thread.ident is not None or starts_for_library(parent.tree.package):
+        if parent is None or patch.broken or thread.ident is not None or starts_for_library(parent.tree.package):
             return start(thread)
         target, args = getattr(thread, "_target", None), getattr(thread, "_args", ())
         args = args if type(args) in (tuple, list) else ()  # an iterator can be read only once
@@ -101,14 +101,17 @@ def watch_threads() -> None:
 async def _notices_threads() -> bool:
     found: list[bool] = []
 
-    def look(wanted: bool) -> None:
-        found.append(wanted and outside_of_steps() is not None)
+    def look(after: Callable[[], object]) -> None:
+        after()
+        found.append(outside_of_steps() is not None)
 
-    with ThreadPoolExecutor(1) as pool:
-        with as_handler():
-            (thread := threading.Thread(target=look, args=[True])).start()
-            pool.submit(look, True)
-        await asyncio.wrap_future(pool.submit(thread.join))
+    # One submission, and no wait for the pool: with gevent's queues, nothing can wake its idle thread.
+    pool = ThreadPoolExecutor(1)
+    with as_handler():
+        (thread := threading.Thread(target=look, args=[object])).start()
+        looked = pool.submit(look, thread.join)
+    pool.shutdown(wait=False)
+    await asyncio.wrap_future(looked)
     return found == [True, True]
 
 

@@ -79,7 +79,7 @@ def _for_threads(acquire: Callable[..., bool]) -> Callable[..., bool]:
 def _asking() -> WatchedBranch | None:
     """Return the calling branch if application code is acquiring the lock, and may have to wait for other branches."""
     branch = outside_of_steps()
-    if branch is None or branch.tree.earlier is None or not branch.own or branch.tree.alone:
+    if patch.broken or branch is None or branch.tree.earlier is None or not branch.own or branch.tree.alone:
         return None
     frame: FrameType | None = sys._getframe(2)
     while frame is not None and frame.f_globals.get("__name__") in _BETWEEN:

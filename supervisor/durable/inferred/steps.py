@@ -125,7 +125,8 @@ class InferredSteps(WorkerSteps):
 
     def _stranger(self, name: str, key: object) -> Branch:
         tree = self._tree
-        if not (branch_threads if isinstance(key, int) else branch_tasks).patch.on:
+        patch = (branch_threads if isinstance(key, int) else branch_tasks).patch
+        if not (patch.on or patch.broken):  # only the user's switch makes it an error
             return super()._stranger(name, key)
         if self._watched_late:  # the next run notices it
             self.conductor.leave(AT_ONCE)

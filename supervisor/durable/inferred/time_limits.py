@@ -76,7 +76,7 @@ class _Timers:
     def __call__(self, *given: Any, **options: Any) -> Any:
         if len(given) < 2 or (type(given[1]) is FunctionType and given[1].__module__ in _OF_STATEMENTS):
             return self._before(*given, **options)
-        if (branch := outside_of_steps()) is None or not isinstance(given[0], int | float):
+        if (branch := outside_of_steps()) is None or patch.broken or not isinstance(given[0], int | float):
             return self._before(*given, **options)
         when, callback, *args = given
         tree, seconds, now = branch.tree, max(0.0, when - self._zero()), time.monotonic()
@@ -112,7 +112,7 @@ def _watch_passed_limits() -> None:
     @wraps(reschedule)
     def watched(limit: Any, when: float | None) -> None:
         reschedule(limit, when)
-        if when is None or isinstance(limit._timeout_handler, LoopTimer):
+        if when is None or patch.broken or isinstance(limit._timeout_handler, LoopTimer):
             return
         if (branch := outside_of_steps()) is not None:
             kind = LoopTimer if by_application(branch) else LibraryTimer
@@ -139,8 +139,9 @@ def _watch_wait_for() -> None:
     @wraps(before)
     def watched(fut: Any, timeout: float | None) -> Coroutine[Any, Any, Any]:
         """Not a coroutine function, so that all other calls keep the stack that they would have unpatched."""
-        if timeout is not None and timeout <= 0 and (branch := outside_of_steps()) and by_application(branch):
-            return without_time(fut, timeout)
+        has_passed = timeout is not None and timeout <= 0 and not patch.broken
+        if has_passed and (branch := outside_of_steps()) and by_application(branch):
+            return without_time(fut, timeout or 0)
         return before(fut, timeout)
 
     _mark_as_async(watched)
@@ -196,7 +197,7 @@ def _watch_ends() -> None:
 
     @wraps(leave)
     async def in_turn(limit: Any, kind: Any, error: Any, trace: Any) -> None:
-        timer = limit._timeout_handler
+        timer = None if patch.broken else limit._timeout_handler
         if isinstance(timer, LoopTimer) and timer.is_awake and error is None and not timer.delivered:
             try:
                 await _until_decided(timer)

@@ -1,10 +1,24 @@
-"""Detects gevent's patch of `threading`. A worker needs real threads for synchronous handlers and for logging."""
+"""Detects the patches of gevent that conflict with real threads, which a worker needs for handlers and for logging."""
 
+import asyncio
 import sys
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from importlib import import_module
 from importlib.util import find_spec
+from typing import Final
+
+from supervisor.runtime.log import get_logger
+
+ADVICE: Final = "monkey.patch_all(thread=False, queue=False, subprocess=False, os=False, signal=False)"
+_HARM: Final = {
+    "queue": "a thread pool or a queue between threads can hang",
+    "subprocess": "a synchronous handler cannot start a subprocess",
+    "os": "a synchronous handler cannot fork",
+}
+_EARLY_POOL: Final = ThreadPoolExecutor()
+"""Created before the handlers are imported, so it has a real queue. It has no threads until it is used."""
 
 
 def problem() -> str | None:
@@ -14,8 +28,31 @@ def problem() -> str | None:
         return None
     return (
         "gevent has patched threading, but a worker needs real threads: call monkey.patch_all() only where your web "
-        "server starts, or pass thread=False"
+        f"server starts, or call {ADVICE}"
     )
+
+
+@contextmanager
+def around_start_hooks() -> Iterator[None]:
+    """Keep the event loop's thread pool working, which runs `def` steps, and warn of what else gevent has broken."""
+    loop, at_import = asyncio.get_running_loop(), _harmful()
+    if "queue" in at_import:
+        loop.set_default_executor(_EARLY_POOL)
+    yield
+    patched = _harmful()
+    if "queue" in patched and "queue" not in at_import:
+        loop.set_default_executor(_EARLY_POOL)
+    if patched:
+        get_logger("worker").warning(
+            "gevent.patched",
+            reason=f"gevent has patched {', '.join(patched)}: {'; '.join(_HARM[name] for name in patched)}",
+            remedy=f"call {ADVICE}",
+        )
+
+
+def _harmful() -> list[str]:
+    monkey = sys.modules.get("gevent.monkey")
+    return [name for name in _HARM if monkey is not None and monkey.is_module_patched(name)]
 
 
 @contextmanager

@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+from collections.abc import Awaitable
 from typing import Final
 
 from supervisor import patches
@@ -9,40 +10,56 @@ from supervisor.patches import namesake, worker_processes
 from supervisor.runtime.log import get_logger
 
 _PATIENCE_S: Final = 10.0
+_TURNS: Final = 20
 
 log = get_logger("worker")
 
 
-async def probe_patches() -> None:
-    """Log each applied patch that does not work. The worker continues, because most jobs need none of them."""
+async def probe_patches(*, quietly: bool) -> None:
+    """Turn off each applied patch that does not work. The worker continues, because jobs can run without any."""
     for earlier in (namesake, worker_processes):  # these took effect before the settings were loaded
         earlier.patch.apply()
     for patch in patches.applied:
         try:
-            async with asyncio.timeout(_PATIENCE_S):
-                works = patch.works()
-                if not (await works if inspect.isawaitable(works) else works):
-                    _report(patch)
+            works = patch.works()
+            if not (await _answer(works) if inspect.isawaitable(works) else works):
+                _turn_off(patch, quietly=quietly)
         except Exception as error:
-            _report(patch, error)
+            _turn_off(patch, error, quietly=quietly)
+    patches.on_late_use[:] = [probe]
+
+
+async def _answer(works: Awaitable[bool]) -> bool:
+    """Wait in short turns, so that a pause of the whole process does not count against the patch."""
+    task = asyncio.ensure_future(works)
+    for _ in range(_TURNS):
+        await asyncio.wait([task], timeout=_PATIENCE_S / _TURNS)
+        if task.done():
+            return task.result()
+    task.cancel()
+    raise TimeoutError(f"its test did not finish within {_PATIENCE_S:g} s")
 
 
 def probe(patch: patches.Patch) -> None:
-    """Check one patch, for a command that runs handlers without a worker. Its probe must be synchronous."""
+    """Check one patch, outside the start of a worker. Its probe must be synchronous."""
     try:
         if patch.on and not patch.works():
-            _report(patch)
+            _turn_off(patch)
     except Exception as error:
-        _report(patch, error)
+        _turn_off(patch, error)
 
 
-def _report(patch: patches.Patch, failure: Exception | None = None) -> None:
-    log.error(
-        "patch.broken",
-        patch=patch.name,
-        reason=repr(failure)
-        if failure
-        else ("another library has replaced or changed something that this patch relies on"),
-        remedy=f"see docs/patches.md for what is lost; {patches.VARIABLE}={patch.name} switches it off",
-        exc_info=failure,
-    )
+def _turn_off(patch: patches.Patch, failure: Exception | None = None, *, quietly: bool = False) -> None:
+    patch.turn_off()
+    if not quietly:
+        log.error(
+            "patch.broken",
+            patch=patch.name,
+            reason=repr(failure)
+            if failure
+            else "a library has replaced or changed something that this patch relies on",
+            did="turned the patch off, and continues" if patch.broken else "continues with the rest of the patch",
+            remedy="see docs/patches.md for what is lost. If you have just upgraded a library, go back to its previous "
+            f"version. To do without the patch, set {patches.VARIABLE}={patch.name}",
+            exc_info=failure,
+        )
