@@ -149,13 +149,13 @@ def test_a_custom_role_with_the_rights_of_a_worker_has_exactly_those_after_the_u
 @pytest.mark.parametrize("release", ["0.4.0"])
 def test_any_other_role_gets_only_the_new_functions_that_its_own_ones_call(stored):
     stored.execute("revoke all on all functions in schema supervisor from public")
-    for (form,) in stored.rows(f"{FORMS} and proname in ('store_steps', 'enqueue')"):
+    for (form,) in stored.rows(f"{FORMS} and proname in ('start_afresh', 'cancel_job')"):
         stored.execute(f"grant execute on function {form} to pg_monitor")
 
     migrate(stored.conninfo)
 
     held = {name.split("(")[0].removeprefix("supervisor.") for name, _, _ in held_by(stored, "pg_monitor")}
-    assert held == {"enqueue", "store_steps", "lock_runs"}
+    assert held == {"cancel_job", "start_afresh", "lock_runs"}, "cancel_job makes its calls as the owner"
 
 
 @pytest.mark.parametrize("as_script", [False, True])
