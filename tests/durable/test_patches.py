@@ -174,9 +174,18 @@ async def test_the_probes_name_what_a_neighbour_has_broken(monkeypatch):
     monkeypatch.setattr(
         patches, "applied", [one for one in patches.applied if "inferred" in patches.declared()[one.name]]
     )
+    monkeypatch.setattr(patches, "on_late_use", [])
+    for one in patches.applied:
+        monkeypatch.setattr(one, "broken", False)  # so that later tests get it back
     await patch_probes.probe_patches()
     assert broken == []
     loop.set_task_factory(None)
     monkeypatch.setattr(threading.Thread, "start", threading.Thread.start.__wrapped__)
     await patch_probes.probe_patches()
     assert sorted(broken) == ["branch_tasks", "branch_threads"]
+    assert [one.name for one in patches.applied if not one.on] == broken
+
+    late = patches.Patch("imported_by_a_job")
+    late.probe(lambda: False)
+    late.use()
+    assert (late.on, broken[-1]) == (False, late.name)

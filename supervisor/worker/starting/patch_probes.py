@@ -15,7 +15,7 @@ _TURNS: Final = 20
 log = get_logger("worker")
 
 
-async def probe_patches(*, quietly: bool) -> None:
+async def probe_patches(*, quietly: bool = False) -> None:
     """Turn off each applied patch that does not work. The worker continues, because jobs can run without any."""
     for earlier in (namesake, worker_processes):  # these took effect before the settings were loaded
         earlier.patch.apply()
