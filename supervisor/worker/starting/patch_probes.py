@@ -31,7 +31,11 @@ async def probe_patches(*, quietly: bool = False) -> None:
 
 async def _answer(works: Awaitable[bool]) -> bool:
     """Wait in short turns, so that a pause of the whole process does not count against the patch."""
-    task = asyncio.ensure_future(works)
+
+    async def call() -> bool:  # some patches ignore what a library, such as asyncio, calls directly
+        return await works
+
+    task = asyncio.create_task(call())
     for _ in range(_TURNS):
         await asyncio.wait([task], timeout=_PATIENCE_S / _TURNS)
         if task.done():
