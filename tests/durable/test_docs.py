@@ -132,11 +132,12 @@ def test_from_the_first_step_to_a_signal(db: Database, terminals: Terminals) -> 
 
 def test_a_signal_with_a_wrong_value_is_repaired(db: Database, terminals: Terminals) -> None:
     page = blocks("durable.md", terminals.place)
+    repair = blocks("workflow-reference.md", terminals.place)["repair"]
     terminals.start(words(page["service"]))
     terminals.command(page["commands"].splitlines()[0])
     terminals.command("""supervisor signal approval:7 '"yes"'""")
     db.wait_for("select last_error like 'TypeError%%' from supervisor.jobs", True, 20)
-    *replace, cancel, retry = page["repair"].splitlines()
+    *replace, cancel, retry = repair.splitlines()
     for line in (*replace, cancel):
         terminals.command(line)
     wait_until(lambda: db.statuses() == {"cancelled": 1}, 20, "the job is cancelled")
@@ -193,7 +194,8 @@ def test_a_failure_handler_deletes_the_download(stage: Stage, tmp_path: Path) ->
 
 
 def test_a_conversation(db: Database, terminals: Terminals) -> None:
-    page = blocks("messages.md", terminals.place)
+    blocks("durable.md", terminals.place)
+    page = blocks("workflow-reference.md", terminals.place)
     enqueue, no, _, yes, show = page["commands"].splitlines()
     tried = terminals.command("""supervisor try draft.review '{"draft": 1}' --handlers review"""
                               """ --message 'verdict="no"' --message 'verdict="yes"'""")  # fmt: skip
@@ -229,20 +231,20 @@ def test_an_order_that_is_cancelled_is_undone(db: Database, terminals: Terminals
 
 
 def test_a_reminder_beside_a_wait(db, tmp_path):
-    blocks("durable.md", tmp_path)
+    blocks("workflow-reference.md", tmp_path)
     script = [sys.executable, "-c", SIGNED_LATE, db.conninfo]
     done = warm.run(script, cwd=tmp_path, env=environment(tmp_path), text=True, timeout=60)
     assert done.stdout.splitlines() == ["please sign contract 7"] * 2 + ["contract 7 is filed", "done"], done.stderr
 
 
 def test_an_agent_with_a_model_that_does_not_think(db: Database, terminals: Terminals) -> None:
-    page = blocks("agents.md", terminals.place)
+    page = blocks("streams.md", terminals.place)
     parrot = terminals.place / "parrot.py"
     port = str(free_port())
     parrot.write_text((ROOT / "docs/examples/parrot.py").read_text().replace("8400", port))
-    settings, service = page["service"].replace("8400", port).splitlines()
+    settings, service = page["agent_service"].replace("8400", port).splitlines()
     terminals.env |= dict(setting.split("=", 1) for setting in settings.removeprefix("export ").split())
-    enqueue, show, signal, show_again = page["commands"].splitlines()
+    enqueue, show, signal, show_again = page["agent_commands"].splitlines()
     terminals.start([sys.executable, "parrot.py"])
     terminals.start(words(service))
     terminals.command(enqueue)
@@ -255,7 +257,7 @@ def test_an_agent_with_a_model_that_does_not_think(db: Database, terminals: Term
 
 def test_an_agent_of_pydantic_ai_and_its_approval(db: Database, terminals: Terminals) -> None:
     """The command that it prints for the person is the one that lets it go on."""
-    blocks("agents.md", terminals.place)
+    blocks("streams.md", terminals.place)
     terminals.start(words("supervisor run --handlers shop"))
     terminals.command("""supervisor enqueue shop.answer '{"question": "May I send it back?"}'""")
     wait_until(lambda: db.value(WAITING) == 1, 20, "the job waits")
