@@ -141,7 +141,7 @@ def test_a_replica_has_the_connections_that_the_operations_page_counts(stack: St
         "select (select count(*)::int from pg_stat_activity where application_name like 'pg-supervisor%' "
         "and application_name not like '%dashboard%'), (select count(*)::int from supervisor.parent)"
     )
-    page = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "service.md").read_text(encoding="utf-8")
     told = re.search(r"`(\d+) \+ processes` connections, and an idle supervisor uses `(\d+) \+ processes`", page)
     assert told
     assert int(told[1]) == MOST_LINKS + 3, "the shared ones, that of renewals, LISTEN, a vacuum"
@@ -276,7 +276,7 @@ async def test_events_go_to_the_broker_and_come_back_as_jobs(stack: Stack, prome
 
 
 def test_an_image_derived_as_the_containers_page_says_has_its_handlers(stack: Stack, tmp_path: Path) -> None:
-    [recipe] = examples("containers.md", __file__)
+    [recipe] = examples("operations-reference.md", __file__)
     (tmp_path / "Dockerfile").write_text(recipe.code)
     (tmp_path / "requirements.txt").write_text("iniconfig==2.0.0\n")  # our own tests pin another version
     (tmp_path / "handlers").mkdir()

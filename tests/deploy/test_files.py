@@ -18,6 +18,7 @@ COMPOSE = (ROOT / "compose.yaml").read_text(encoding="utf-8")
 EXAMPLE = (ROOT / ".env.example").read_text(encoding="utf-8")
 DOCKERFILE = (ROOT / "Dockerfile").read_text(encoding="utf-8")
 OPERATIONS = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8")
+SERVICE = (ROOT / "docs" / "service.md").read_text(encoding="utf-8")
 PAGES = [ROOT / "README.md", *sorted((ROOT / "docs").glob("*.md"))]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
 
@@ -137,7 +138,7 @@ def test_the_pages_sum_of_the_grace_is_the_services() -> None:
 
     numbers = [stop_budget.HOOK_START_S, stop_budget.KILL_AFTER_DRAIN_S, stop_budget.SETTLE_S, stop_budget.END_S]
     assert f"{sum(numbers):g} s longer" in EXAMPLE
-    told = re.search(r"^grace >= (.*)$", OPERATIONS, re.MULTILINE)
+    told = re.search(r"^grace >= (.*)$", SERVICE, re.MULTILINE)
     assert told
     assert [float(number) for number in re.findall(r"(?<!\w)\d+(?:\.\d+)?", told[1])] == numbers
 
