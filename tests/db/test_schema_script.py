@@ -194,7 +194,7 @@ def test_the_command_prints_it_without_a_database() -> None:
 
 
 def test_the_filter_of_the_manual_keeps_autogenerate_from_dropping_the_queue(db: Database) -> None:
-    [example] = examples("migrations.md", __file__)
+    [example] = examples("upgrades.md", __file__)
     dropped = []
 
     def configure(connection: sqlalchemy.Connection, target_metadata: sqlalchemy.MetaData, **options: object) -> None:

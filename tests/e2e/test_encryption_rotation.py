@@ -1,4 +1,4 @@
-"""A change of the key, as docs/encryption.md describes it, loses nothing."""
+"""A change of the key, as docs/roles.md describes it, loses nothing."""
 
 import json
 from collections.abc import Callable
