@@ -8,7 +8,7 @@
 # PIP_INDEX_URL where pip finds packages, if not in its default index. An address with a password does not
 #               belong in an argument: give the build a secret, --secret id=pip.conf,src=$HOME/.config/pip/pip.conf
 #
-# How to add your own handlers: docs/containers.md.
+# How to add your own handlers: docs/kubernetes.md.
 
 FROM python:3.13-slim AS build
 ARG EXTRAS="dashboard,nats,webhook"

@@ -24,7 +24,7 @@ Settings, from the environment:
     AGENT_MODEL    the name of the model there
     AGENT_KEY      the API key, if one is needed. Or set AGENT_KEY_FILE to a file that contains it
 
-The page for users: docs/agents.md, with a model to try it.
+The page for users: docs/streams.md#ai-agents, with a model to try it.
 
 Always true: the API key never appears in a payload, step, error or log, and is sent only to AGENT_URL.
 """
@@ -41,9 +41,10 @@ from urllib.error import HTTPError
 from urllib.request import HTTPRedirectHandler, Request, build_opener
 
 from pydantic import BaseModel, Field, TypeAdapter, ValidationError, model_validator
+from pydantic_core import to_jsonable_python
 
 from handlers.webhook import retry_after
-from supervisor import Backoff, Cancel, Job, Retry, handler
+from supervisor import Backoff, Cancel, Retry, SyncJob, workflow
 
 MOST_TURNS: Final = 20
 SILENCE_S: Final = 120.0
@@ -63,7 +64,7 @@ def days_until(day: date) -> int:
 
 def ask_person(question: str) -> str:
     """Ask a person who knows more than you, or who must permit something."""
-    return question  # the handler waits for the answer. Here you can send the question by mail or chat
+    return question  # the workflow waits for the answer. Here you can send the question by mail or chat
 
 
 TOOLS: Final[dict[str, Callable[..., Any]]] = {tool.__name__: tool for tool in (days_until, ask_person)}
@@ -100,8 +101,8 @@ class Message(BaseModel, extra="allow"):
         return self
 
 
-@handler("agent.ask", queue="agents", max_attempts=10, backoff=Backoff(base=2, cap=300), result_for=30 * 86_400)
-def ask(job: Job, question: str) -> str:
+@workflow("agent.ask", queue="agents", max_attempts=10, backoff=Backoff(base=2, cap=300), result_for=30 * 86_400)
+def ask(job: SyncJob, question: str) -> str:
     """Return the model's answer to *question*."""
     messages: list[dict[str, Any]] = [{"role": "user", "content": question}]
     asked = 0
@@ -126,7 +127,7 @@ def use_tool(wanted: Function) -> dict[str, Any]:
     if tool is None:
         return {"error": f"there is no such tool; there are {', '.join(TOOLS)}"}
     try:
-        return {"result": _form(tool).validate_json(wanted.arguments)}
+        return {"result": to_jsonable_python(_form(tool).validate_json(wanted.arguments))}
     except ValidationError as error:
         return {"error": str(error)}
 

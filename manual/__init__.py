@@ -2,8 +2,9 @@
 
     python -m manual reference    writes the pages that are generated from the source (`make docs`)
     python -m manual site         builds the site into build/site (`make site`)
-    python -m manual words        prints the word count of each written page (`make words`)
+    python -m manual words        prints the word counts of the guides and the reference (`make words`)
 
+    moved.py      the new addresses of moved pages and sections
     pages.py      the pages and their parts
     reference/    makes the pages of the reference from the source
     site/         builds the site

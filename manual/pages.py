@@ -6,6 +6,8 @@ from functools import cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from manual.moved import POINTERS
+
 ROOT: Final = Path(__file__).resolve().parents[1]
 DOCS: Final = ROOT / "docs"
 README: Final = ROOT / "README.md"
@@ -52,9 +54,14 @@ class Block(NamedTuple):
         return next((word.removeprefix("test=") for word in self.words if word.startswith("test=")), None)
 
 
+def all_pages() -> list[Path]:
+    """The pages of docs/, without the files that only point to a new address."""
+    return [page for page in sorted(DOCS.glob("*.md")) if page.name not in POINTERS]
+
+
 def written() -> list[Path]:
     """The README and the pages of docs/ that people write."""
-    return [README, *(page for page in sorted(DOCS.glob("*.md")) if page.name not in GENERATED)]
+    return [README, *(page for page in all_pages() if page.name not in GENERATED)]
 
 
 def blocks(page: Path) -> list[Block]:

@@ -14,7 +14,7 @@ Each run of an agent begins with a step that stores its id. Its other steps have
 side by side never get each other's steps. Within one run, tools run one after the other. An agent that a tool runs is
 part of the step of that tool.
 
-Elsewhere: steps (durable/, above all series.py); the page for users (docs/agents.md). Needs the extra
+Elsewhere: steps (durable/, above all series.py); the page for users (docs/streams.md#ai-agents). Needs the extra
 `pydantic-ai`.
 """
 

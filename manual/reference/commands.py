@@ -19,7 +19,8 @@ from supervisor.cli.help_page import EXAMPLES
 
 _INTRODUCTION: Final = """\
 This page lists every command with its arguments and options. `supervisor COMMAND --help` prints the same text. For
-common tasks and the meaning of exit codes, see [Commands](commands.md)."""
+common tasks, see [Troubleshooting](debugging.md). The operations reference explains the
+[exit codes](operations-reference.md#exit-codes)."""
 _EVERYWHERE: Final = ("--database", "--env-file")
 
 

@@ -11,10 +11,12 @@ The repository has no public address, so the site brings along every file that i
 """
 
 import os
+import posixpath
 import re
 from pathlib import Path
 from typing import Final
 
+from manual.moved import POINTERS
 from manual.pages import FENCE
 
 _PICTURES: Final = (".svg", ".png", ".jpg", ".webp", ".gif")
@@ -28,6 +30,12 @@ _TARGET: Final = re.compile(
 
 class DeadLink(Exception):
     """A page links to a file or an anchor that does not exist."""
+
+
+def _name(relative: str) -> str:
+    if re.fullmatch(r"(docs/)?[^/]+\.md", relative):
+        return {"README.md": "index.md", "docs/index.md": "pages.md"}.get(relative, relative.removeprefix("docs/"))
+    return f"file-{relative.replace('/', '-').removesuffix('.md')}.md"
 
 
 class Folder:
@@ -44,10 +52,15 @@ class Folder:
         self.pages: dict[str, str] = {}
         self.pictures: dict[str, Path] = {}
         for path in (self._root / "README.md", *sorted(self._root.glob("docs/*.md"))):
-            self._add(path)
+            if path.name not in POINTERS:
+                self._add(path)
         while waiting := [name for name in self._sources if name not in self.pages]:
             for name in waiting:
                 self.pages[name] = self._relinked(self._sources[name])
+
+    def name(self, page: str) -> str:
+        """The name in the site of *page*, which is a path relative to docs/."""
+        return _name(posixpath.normpath(f"docs/{page}"))
 
     def _add(self, path: Path) -> str:
         """Take *path* into the site, and return its name there."""
@@ -55,10 +68,7 @@ class Folder:
         if path.suffix in _PICTURES:
             self.pictures[relative.removeprefix("docs/")] = path
             return relative.removeprefix("docs/")
-        if re.fullmatch(r"(docs/)?[^/]+\.md", relative):
-            name = {"README.md": "index.md", "docs/index.md": "pages.md"}.get(relative, path.name)
-        else:
-            name = f"file-{relative.replace('/', '-').removesuffix('.md')}.md"
+        name = _name(relative)
         if self._sources.setdefault(name, path) != path:
             raise DeadLink(f"{relative} and {self._sources[name]} would both be {name} in the site: rename one")
         return name
@@ -72,6 +82,8 @@ class Folder:
             target = Path(os.path.normpath(base / found["path"]))
             if not target.exists() or not target.is_relative_to(self._root):
                 raise DeadLink(f"{source.relative_to(self._root)} links to {found['path']}, which does not exist")
+            if target.name in POINTERS:
+                raise DeadLink(f"{source.relative_to(self._root)} links to {found['path']}, which has moved")
             return self._add(target)
 
         return _TARGET.sub(moved, self._markdown(source))

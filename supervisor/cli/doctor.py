@@ -60,7 +60,7 @@ def doctor(
     that and continues.
 
     The checks cannot detect that RDS Proxy is saving few connections, or that a server which should sleep when idle is
-    being kept awake (see docs/managed.md).
+    being kept awake (see docs/postgresql.md#managed-databases).
 
     A pooler that numbers its sessions from 1, such as Supavisor, is occasionally mistaken for a direct connection. To
     avoid this, connect directly to the server, or use the pooler's session mode and list it in SUPERVISOR_DIRECT_HOSTS.

@@ -1,4 +1,4 @@
-"""`supervisor keys list` and `reencrypt`: what a change of the key of encryption needs (docs/encryption.md).
+"""`supervisor keys list` and `reencrypt`: what a change of the key of encryption needs (docs/roles.md).
 
 Always true: `reencrypt` succeeds only if a count after its last change finds no other key than the first.
 

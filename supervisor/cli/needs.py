@@ -1,4 +1,4 @@
-"""`supervisor needs list`, `close` and `open`: what jobs lack while a provider is unavailable (docs/outages.md)."""
+"""`supervisor needs list`, `close` and `open`: what jobs lack while a provider is unavailable (docs/retries.md)."""
 
 from __future__ import annotations
 

@@ -12,7 +12,7 @@ what the database does not keep: releases of unstarted jobs, snoozes, all but th
 of some earlier runs.
 
 Elsewhere: what is stored (db/schema/functions/060_settle.sql); descriptions of steps (handler_steps.py); where the time
-went (time_spent.py); a job's log lines (docs/logs.md).
+went (time_spent.py); a job's log lines (docs/dashboard.md#logs).
 """
 
 from __future__ import annotations

@@ -21,7 +21,7 @@ workers. You can find alert rules in `deploy/prometheus` and a Grafana dashboard
 * **Your own metrics** are included. Create them with prometheus_client at the top level of a handler module.
 * **Label cardinality is limited.** The `queue` and `kind` labels only use names that appear in your handlers and
   settings, up to {MAX_LABELS} each. All other names are reported as `other`.
-* **A [named database](fleet.md)** adds a `database` label to every series.
+* **A [named database](tenants.md#multiple-databases)** adds a `database` label to every series.
 * **Counters** start at 0 when the supervisor starts, and keep their values when a worker crashes or is recycled. Once a
   worker has stored the result of a run, the run is counted even if the worker is killed at that moment. In that case,
   the step counter can miss one step.

@@ -213,7 +213,7 @@ def handler(
             JSON according to the function's return annotation. By default it is not stored.
         max_result_bytes: The maximum size of the result as JSON. A larger result makes the job dead.
         batch: Process up to this many jobs in one call (at most 1,000). The function then takes a `Batch`. See
-            docs/batches.md.
+            docs/handlers.md#batch-handlers.
         batch_by: The header, or list of headers, that jobs must have in common to share a batch, such as `"tenant"`.
             Other headers, such as a request id, may differ. Jobs that the handler enqueues inherit these headers, and
             any other inherited headers that are equal across the batch. An empty list lets any jobs share a batch. By
@@ -222,9 +222,9 @@ def handler(
             See docs/tenants.md.
         needs: The name of an external dependency, such as `"stripe"`, or a list of names. This acts as a circuit
             breaker: while the dependency is unavailable, the jobs wait without using up attempts. A name can contain
-            placeholders, as in `"smtp:{tenant}"`. See docs/outages.md.
+            placeholders, as in `"smtp:{tenant}"`. See docs/retries.md#outages-of-external-services.
         rehearse: Allow the handler to connect to other systems during a dry run (`--rehearse`). The function must then
-            check `job.rehearsal` and avoid side effects itself. See docs/dead-jobs.md.
+            check `job.rehearsal` and avoid side effects itself. See docs/operations-reference.md#dry-runs.
         when_dead: A failure handler for cleanup or compensation. It is enqueued with an `Ended` whenever a job of this
             kind becomes dead or is cancelled, for any reason. A retry of the failed job, and the next job with the same
             ordering key or unique key, wait for it to finish. The option takes effect when a supervisor first starts
@@ -233,7 +233,7 @@ def handler(
             dead, but not when a job is cancelled. No other job waits for it. See docs/hooks.md.
         replay: How steps are matched to their records in a replay. `"strict"`, which `@workflow` uses, requires
             `job.spawn` for concurrency and `job.timeout` for timeouts, and patches nothing. `"inferred"` allows steps
-            in any task or thread. `None` uses the supervisor's setting. See docs/legacy-steps.md.
+            in any task or thread. `None` uses the supervisor's setting. See docs/legacy.md#steps-in-handlers.
         version: The version of the code, starting at 1. Increase it when you change a workflow's steps, and use
             `job.version` to keep the old path for jobs that have already started. A worker with an older version leaves
             newer jobs to other workers.

@@ -141,7 +141,7 @@ class Job:
         that every block needs, such as `app.tenant`, in the `options` of the connection string. Behind a pooler, a
         custom setting whose name is computed in SQL cannot be reset for you, so set it with `SET LOCAL`. Without a
         pooler, `statement_timeout` and `lock_timeout` are 0, because the job's `timeout` already limits the block.
-        In a database that was upgraded from 0.4.0 or earlier, prepared statements stay (docs/upgrades.md).
+        In a database that was upgraded from 0.4.0 or earlier, prepared statements stay (docs/legacy.md).
 
         Raises:
             LeaseLost: At the end of the block, if this run no longer owns the job. The whole transaction is rolled
@@ -271,7 +271,7 @@ class Job:
         name. If several do, pass `item`. Otherwise their steps are matched by arguments, and the job becomes dead if
         they cannot be matched. If the handler returns before any step has run, the worker waits only for those tasks
         and threads whose code visibly contains a step. Any other that calls a step later is cancelled, and
-        `step.too_late` is logged. See docs/legacy-steps.md.
+        `step.too_late` is logged. See docs/legacy.md#steps-in-handlers.
 
         Args:
             name: The step's name. If you use a name more than once, for example in a loop, each use is a separate step.
@@ -365,7 +365,8 @@ class Job:
 
         When several tasks or threads use the same name, their blocks and waits are matched by the variables of the
         enclosing `for` loops, by values returned from `queue.get()` or `pop()`, and by the strings and numbers that
-        their functions were called with. If none of these identifies the work, pass `item`. See docs/legacy-steps.md.
+        their functions were called with. If none of these identifies the work, pass `item`.
+        See docs/legacy.md#steps-in-handlers.
 
         Args:
             item, formerly: As for `step`.
@@ -457,7 +458,7 @@ class Job:
         branches are waiting on the same topic, the one that has waited longest receives the message.
 
         Unread messages survive `restart` and `on_conflict="replace"`. After `supervisor jobs retry --from`, the
-        repeated steps receive their messages again. See docs/messages.md.
+        repeated steps receive their messages again. See docs/durable.md#messages.
 
         Raises:
             MessageTimeout: No message arrived within `timeout`, which may be zero or negative. If you do not catch

@@ -9,7 +9,7 @@ Always true: options that pass validation here are stored unchanged. Only the da
 exist. A key and its limits are given together or not at all. Validation never uses the database.
 
 Elsewhere: the job (new_job.py); the same rules in SQL (functions/028_options.sql); an option that is a column of the
-job (db/schema/job_columns.py); what the options do (docs/enqueue.md, docs/order.md).
+job (db/schema/job_columns.py); what the options do (docs/enqueue.md, docs/queues.md#order-and-limit-related-jobs).
 """
 
 from __future__ import annotations
@@ -326,7 +326,7 @@ class JobOptions(ScheduledOptions, total=False):
 
     An option that is omitted or `None` takes the handler's value, or else the default. Durations are given in seconds
     or as a `timedelta`. A job that is blocked by a key or by prerequisite jobs does not hold up unrelated jobs. See
-    docs/enqueue.md and docs/order.md.
+    docs/enqueue.md and docs/queues.md#order-and-limit-related-jobs.
 
     **Placeholders.** Keys and tags can contain placeholders for the job's arguments, as in `"tenant:{tenant_id}"`. An
     omitted argument is replaced by its default value, and `None` by an empty string. Braces that do not match an

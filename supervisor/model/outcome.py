@@ -182,7 +182,7 @@ class Unavailable(Exception):
     """Raise this in a handler to report that an external dependency is down.
 
     The job waits until the dependency has recovered, and does not use an attempt. Other jobs that declare the
-    dependency in `needs=` wait too. See docs/outages.md.
+    dependency in `needs=` wait too. See docs/retries.md#outages-of-external-services.
 
     **Recovery in workflows.** A workflow can succeed without contacting the dependency, because a replay uses recorded
     results. So the dependency counts as recovered only when a step that failed during the outage succeeds. Steps are

@@ -1,4 +1,4 @@
-"""Tracks a job's subprocesses, so that they [stop with it](workers.md#programs-that-a-handler-starts).
+"""Tracks a job's subprocesses, so that they [stop with it](hooks.md#run-a-subprocess).
 
 Changes: Wraps `subprocess._fork_exec`, `Popen.wait`, `os.system`, `os.posix_spawn` and the function that
 `multiprocessing` uses to spawn processes. Reads the caller's stack to recognize process pools. On systems other than

@@ -116,7 +116,8 @@ class Fields(BaseSettings):
         says="`SUPERVISOR_DATABASE_URL`",
     )
     databases: SecretStr | None = _setting(
-        "Connection strings of [several named databases](fleet.md), to use instead of `SUPERVISOR_DATABASE_URL`. "
+        "Connection strings of [several named databases](tenants.md#multiple-databases), to use instead of "
+        "`SUPERVISOR_DATABASE_URL`. "
         "Separate the entries with commas or line breaks: `eu=postgresql://db1/shop,us=postgresql://db2/shop`.",
         None,
         says="none",
@@ -148,7 +149,7 @@ class Fields(BaseSettings):
     )
     pool_size: Annotated[int | Literal["auto"], BeforeValidator(read_pool_size)] = _setting(
         "Size of each worker's connection pool for the transactions of handlers: 1 to 10, or `auto`. With `auto`, the "
-        "pool [grows up to the concurrency](operations.md#connections-for-transactions) while the server has "
+        "pool [grows up to the concurrency](service.md#connections-for-transactions) while the server has "
         "connections to spare. A worker also opens up to three other connections: for claiming jobs, for workflow "
         "steps and for log lines.",
         POOL_SIZE,
@@ -192,8 +193,8 @@ class Fields(BaseSettings):
         says="none",
     )
     replay: Literal["inferred", "strict"] = _setting(
-        "Replay mode for [steps in a `@handler`](legacy-steps.md) that does not set `replay=`: `inferred` or `strict`. "
-        "Also applies in tests.",
+        "Replay mode for [steps in a `@handler`](legacy.md#steps-in-handlers) that does not set `replay=`: "
+        "`inferred` or `strict`. Also applies in tests.",
         "inferred",
     )
     queues: Queues = _setting(
@@ -207,7 +208,8 @@ class Fields(BaseSettings):
     concurrency: int = _setting("Number of jobs that each worker runs at the same time.", 10, ge=1, le=1000)
     prefetch: int | None = _setting(
         "Number of jobs that each worker can claim in advance, in addition to the jobs that it is running. With a "
-        "number above 0, computing jobs take longer to [spread over the workers](operations.md#pacing).",
+        "number above 0, computing jobs take longer to "
+        "[spread over the workers](operations-reference.md#jobs-that-compute).",
         None,
         says=f"{PREFETCH}; for short jobs, as many as can start within 50 ms, up to {PREFETCH_SHORT}",
         ge=0,
@@ -267,12 +269,12 @@ class Fields(BaseSettings):
         25.0,
     )
     application_service: bool = _setting(
-        "Whether [`supervisor_service`](fastapi.md#a-supervisor-in-the-lifespan) starts a supervisor inside your "
+        "Whether [`supervisor_service`](fastapi.md#start-workers-with-the-application) starts a supervisor inside your "
         "application. Turn it off in tests, and wherever a separate `supervisor run` runs the jobs.",
         True,
     )
     until_idle_s: SecondsSetting | None = _setting(
-        "Exit with code 0 after being [idle](service.md#run-until-there-is-nothing-to-do) for this long. Idle means "
+        "Exit with code 0 after being [idle](service.md#exit-when-the-queue-is-empty) for this long. Idle means "
         "that no job is running and none can be claimed.",
         None,
         says="never",
@@ -305,7 +307,8 @@ class Fields(BaseSettings):
         le=1027,
     )
     isolated_workers: int = _computed(
-        "Maximum number of jobs with [`isolated=True`](isolation.md#isolated) that run at the same time.",
+        "Maximum number of jobs with [`isolated=True`](isolation.md#give-each-run-its-own-process) that run "
+        "at the same time.",
         lambda data: max(data.get("processes", 1), data.get("concurrency", 10)),
         "the larger of `SUPERVISOR_PROCESSES` and `SUPERVISOR_CONCURRENCY`",
         ge=1,
@@ -358,7 +361,7 @@ class Fields(BaseSettings):
     )
     keep_log_days: int = _setting(
         "Number of days that the log lines of handlers are kept in the database. With `0`, they are not stored. See "
-        "[logs.md](logs.md#lines-kept-with-the-job).",
+        "[dashboard.md](dashboard.md#view-the-logs-of-a-job).",
         7,
         ge=0,
         le=36500,
@@ -366,13 +369,13 @@ class Fields(BaseSettings):
     payload_keys: SecretStr | None = _setting(
         "Comma-separated keys for encrypting payloads, results and steps. The first key is used to encrypt, and any of "
         "the keys can decrypt. Also set this in every application that enqueues jobs or reads results. See "
-        "[encryption.md](encryption.md).",
+        "[roles.md](roles.md#encrypt-payloads).",
         None,
         says="nothing is encrypted",
     )
     as_release: Annotated[str, AfterValidator(release_of)] | None = _setting(
         "Keep the behaviour of an earlier release, such as `0.2`, for handlers that were written for it. Also applies "
-        "in tests. See [upgrades.md](upgrades.md).",
+        "in tests. See [legacy.md](legacy.md).",
         None,
         says="the release stored in the database",
     )
@@ -450,7 +453,7 @@ class Fields(BaseSettings):
         says="none",
     )
     consume_in_order: bool = _setting(
-        "Run the jobs of events with the same key one at a time, [in order](outbox.md#keep-the-order).",
+        "Run the jobs of events with the same key one at a time, [in order](outbox.md#process-events-in-order).",
         False,
     )
     consumer: str = _setting(
@@ -547,7 +550,7 @@ class Fields(BaseSettings):
     traces: str = _setting(
         "Create OpenTelemetry spans for jobs. Requires the `otel` extra. `on` configures a tracer provider from the "
         "`OTEL_*` variables. To configure the provider yourself, set this to `module:function`, and each worker calls "
-        "that function. See [traces.md](traces.md).",
+        "that function. See [dashboard.md](dashboard.md#tracing-with-opentelemetry).",
         "off",
         pattern=r"^(off|on|[A-Za-z_]\w*(\.[A-Za-z_]\w*)*:[A-Za-z_]\w*)$",
     )

@@ -8,7 +8,7 @@
     job.interrupted   The worker is stopping, or the lease was lost. The job is queued again without a charge.
     job.snoozed       (debug) The handler asked to run later.
     job.waiting       (debug) The job waits in a step.
-    job.unavailable   The job waits for an unavailable dependency (docs/outages.md).
+    job.unavailable   The job waits for an unavailable dependency (docs/retries.md#outages-of-external-services).
     job.unknown_kind  This worker has no handler for the job, and put it back for workers that have one.
     job.no_key        This worker lacks the key of the job's payload, and put the job back.
     job.started       (debug) The handler is about to be called.

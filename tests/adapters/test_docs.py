@@ -1,4 +1,4 @@
-"""The examples of docs/adapters.md and docs/testing.md run as they are printed."""
+"""The examples of docs/enqueue.md and docs/testing.md run as they are printed."""
 
 import ast
 import inspect
@@ -63,7 +63,7 @@ def run_sync(text: str, **names: Any) -> None:
 
 def test_each_library_has_its_example(django_conn: Any, engine: Engine, shop: Database) -> None:
     shop.execute("create table customer (id int primary key)")
-    on_django, on_session, *_, on_psycopg2 = printed("adapters.md")
+    on_django, on_session, *_, on_psycopg2 = printed("enqueue.md")
     with closing(psycopg2().connect(shop.conninfo)) as conn:
         run_sync(on_psycopg2, conn=conn)
     run_sync(on_django, Customer=Customer)
@@ -75,7 +75,7 @@ def test_each_library_has_its_example(django_conn: Any, engine: Engine, shop: Da
 @pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
 async def test_the_awaited_ones_too(driver: str, open_async: Async, shop: Database) -> None:
     shop.execute("create table customer (id int primary key)")
-    _, _, on_async_session, on_asyncpg, _ = printed("adapters.md")
+    _, _, on_async_session, on_asyncpg, _ = printed("enqueue.md")
     at = address(shop)
     async with open_async.engine(driver) as engine:
         await execute(on_async_session, Customer=Mapping, async_engine=engine)

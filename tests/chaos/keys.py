@@ -8,7 +8,7 @@ A run counts as one as long as it held its lease: one that began later, or went 
 says nothing of keys. Its end is the last thing that its handler wrote, so each run lasted at least that long; one
 that was killed or has failed counts as long as it began.
 
-Elsewhere: the promises (docs/order.md).
+Elsewhere: the promises (docs/queues.md#order-and-limit-related-jobs).
 """
 
 import random

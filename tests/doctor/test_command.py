@@ -39,6 +39,13 @@ def test_the_page_names_every_check() -> None:
     assert {check.name for check in CHECKS} | {"handlers", "database"} == set(named)
 
 
+def test_a_new_database_hears_nothing_of_earlier_releases(db: Database) -> None:
+    _, report = document(db.conninfo)
+    assert len(found(report, "release", "ok")) == 1
+    past = re.compile(r"(earlier|previous|old|older) release|release 0\.\d(?!\.)|as[-_]release|legacy", re.IGNORECASE)
+    assert [one for one in report["findings"] if past.search(f"{one['what']} {one['remedy']}")] == []
+
+
 def test_exit_codes_for_scripts(sound: Server, db: Database) -> None:
     known = {"SUPERVISOR_HANDLERS": "tests.support.handlers"}
     code, report = document(db.conninfo, **known)

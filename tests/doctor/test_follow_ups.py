@@ -29,6 +29,7 @@ def test_a_failing_follow_up_that_blocks_the_next_job_of_a_key(patient: Patient,
     worker.settle(alert, "failed", error="the chat is down", delay_s=600.0)
     finding = patient.finds("follow-ups", Level.WARNING, f"job {alert.id} (alert)", "keeps failing", limits=SOON)
     assert "on_failure=" in finding.remedy
+    assert "release" not in finding.remedy
     db.rows("select supervisor.cancel_job(%s)", [[alert.id]])
     look(worker.conn)
     assert [job.id for job in worker.claim().jobs] == [blocked]

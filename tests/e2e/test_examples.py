@@ -70,12 +70,11 @@ def test_an_example_passes_its_tests(
 
 #: The example that each block of a page is taken from.
 SHOWN: Final = {
-    "fastapi.md": ["fastapi"] * 4,
-    "flask.md": ["flask"] * 4,
-    "from-arq-rq-dramatiq.md": ["arq_rq_dramatiq"],
-    "from-celery.md": ["celery"] * 2,
-    "from-django-tasks.md": ["django_tasks"],
-    "saga.md": ["saga"] * 10,
+    "fastapi.md": ["fastapi"] * 4 + ["flask"] * 4,
+    "choosing.md": ["arq_rq_dramatiq"],
+    "equivalents.md": ["celery"] * 2,
+    "django.md": ["django_tasks"],
+    "examples/saga/README.md": ["saga"] * 10,
     "tenants.md": ["tenant_schemas", "tenant_databases"],
 }
 
@@ -83,7 +82,8 @@ SHOWN: Final = {
 @pytest.mark.parametrize("page", SHOWN)
 def test_a_page_shows_the_files_that_are_tested(page: str) -> None:
     for block, example in zip(examples(page, __file__), SHOWN[page], strict=True):
-        assert f"](examples/{example})" in (ROOT / "docs" / page).read_text(encoding="utf-8")
+        folder = os.path.relpath(ROOT / "docs/examples" / example, (ROOT / "docs" / page).parent)
+        assert f"]({folder})" in (ROOT / "docs" / page).read_text(encoding="utf-8")
         assert block.code in (ROOT / "docs/examples" / example / block.file).read_text(encoding="utf-8"), block.file
 
 

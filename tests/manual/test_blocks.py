@@ -12,7 +12,7 @@ from typing import NamedTuple
 import psycopg
 import pytest
 
-from manual.pages import ROOT, Block, blocks, prose, written
+from manual.pages import DOCS, ROOT, Block, blocks, prose, written
 from supervisor.db.schema.rights import PURPOSES
 from tests.support import block_checks, jobs, warm
 from tests.support.database import Database
@@ -21,7 +21,8 @@ from tests.support.waiting import wait_until
 RUN_HERE = ("python", "sql", "sh")
 OUTPUT = ("text", "console")
 FOLLOWED = "tutorial.md"  # tests/support/tutorial.py does what each of its blocks says
-PAGES = {page.name: page for page in written()}
+SAGA = "examples/saga/README.md"
+PAGES = {page.name: page for page in written()} | {SAGA: DOCS / SAGA}
 
 
 def unmarked(page: str) -> list[Block]:
@@ -76,7 +77,7 @@ from supervisor.testing import drain
 
 def work():
     with psycopg.connect(url) as own:
-        while not drain(own):
+        while not any(ran.kind == "sum" for ran in drain(own)):
             own.commit()
             time.sleep(0.05)
 
@@ -87,38 +88,43 @@ threading.Thread(target=work, daemon=True).start()
 TOKEN = "the-token-of-the-test-of-the-manual"
 BEARER = {"Authorization": f"Bearer {TOKEN}"}
 WITH_A_CLIENT = "from fastapi.testclient import TestClient\nwith TestClient(app) as client: "
+FOR_THE_JOB_REFERENCE = """
+from dataclasses import make_dataclass
+from unittest.mock import AsyncMock
+from supervisor import Batch, handler
+
+Document = make_dataclass("Document", [("id", int), ("text", str)])
+client = AsyncMock()
+client.summarize.return_value.usage.total_tokens = 1200
+
+@handler("sum", result_for=3600)
+async def add(a: int, b: int) -> int:
+    return a + b
+"""
 STAGES = {
-    "batches.md": Stage(
-        "from supervisor import Batch, handler\nfrom dataclasses import make_dataclass\n"
-        "Document = make_dataclass('Document', [('id', int), ('text', str)])",
-        "create table document (id int, text text)",
-    ),
-    "commands.md": Stage(jobs=job_41),
     "cron.md": Stage(sql="select supervisor.add_schedule('report.daily', 'report.daily', '0 3 * * *')"),
     "dashboard.md": Stage(
         settings={"SUPERVISOR_DASHBOARD_TOKEN": TOKEN},
         afterwards=f"{WITH_A_CLIENT}assert client.get('/ops/jobs/jobs.json', headers={BEARER}).status_code == 200",
     ),
-    "dead-jobs.md": Stage(jobs=a_failure),
-    "debugging.md": Stage(jobs=job_41),
-    "deleting.md": Stage(jobs=job_41),
+    "debugging.md": Stage(jobs=a_failure),
     "doctor.md": Stage(exit_codes=(0, 3)),  # it warns, because the servers of the tests have fsync off
-    "durable.md": Stage(sql="create table orders (id int, approved_by text)"),
+    "durable.md": Stage(
+        "job_id = conn.execute(\"select id from supervisor.enqueue('draft.review')\").fetchone()[0]",
+        "create table orders (id int, approved_by text); create table drafts (id int, approved_by text)",
+    ),
     "enqueue.md": Stage(SEND_WELCOME, "create table customer (id int)"),
     "fastapi.md": Stage(afterwards=WITH_A_CLIENT + "pass"),
-    "handlers.md": Stage("from unittest.mock import Mock\npayments = Mock()", "create table report (id int)"),
-    "messages.md": Stage(
-        "job_id = conn.execute(\"select id from supervisor.enqueue('draft.review')\").fetchone()[0]",
-        "create table drafts (id int, approved_by text)",
+    "handlers.md": Stage(
+        A_POOL_AND_A_WORKER + "from unittest.mock import Mock\npayments = Mock()", "create table report (id int)"
     ),
-    "order.md": Stage(
-        "from unittest.mock import AsyncMock\nclient = AsyncMock()\n"
-        "client.summarize.return_value.usage.total_tokens = 1200"
+    "job-reference.md": Stage(
+        FOR_THE_JOB_REFERENCE, "create table report (id int); create table document (id int, text text)"
     ),
+    "operations-reference.md": Stage(jobs=job_41),
     "outbox.md": Stage(sql="create table orders (id int, total int)"),
-    "results.md": Stage(A_POOL_AND_A_WORKER, "create table report (id int)"),
     "retries.md": Stage("from unittest.mock import AsyncMock, Mock\nbilling, videos = AsyncMock(), Mock()"),
-    "roles.md": Stage(roles=("shop_web", "shop_jobs", *(f"supervisor_{purpose}" for purpose in PURPOSES))),
+    "roles.md": Stage(jobs=job_41, roles=("shop_web", "shop_jobs", *(f"supervisor_{purpose}" for purpose in PURPOSES))),
 }
 
 

@@ -4,13 +4,21 @@ import re
 
 import pytest
 
-from manual.pages import DOCS, GENERATED, INDEX, ROOT, anchor
+from manual.pages import DOCS, GENERATED, INDEX, ROOT, all_pages, anchor, written
 from manual.words import report
 
 
 def test_the_word_count_covers_the_written_pages_only() -> None:
-    counts = {name: int(count.replace(",", "")) for count, name in re.findall(r"([\d,]+) (.+)", report())}
-    assert counts.pop("in total") == sum(counts.values())
+    guides, reference = (
+        {name: int(count.replace(",", "")) for count, name in re.findall(r"([\d,]+) (.+)", part)}
+        for part in report().split("\n\n")
+    )
+    assert guides.pop(f"in {len(guides) - 1} guides") == sum(guides.values())
+    assert reference.pop(f"in {len(reference) - 1} reference pages") == sum(reference.values())
+    assert "durable.md" in guides
+    assert "workflow-reference.md" in reference
+    assert sorted([*guides, *reference]) == sorted(page.name for page in written())
+    counts = guides | reference
     assert counts["README.md"] == len((ROOT / "README.md").read_text(encoding="utf-8").split())
     assert not counts.keys() & set(GENERATED)
 
@@ -29,7 +37,7 @@ def test_the_glossaries_define_no_term_twice() -> None:
 
 
 def test_the_index_lists_each_page_by_its_title() -> None:
-    entries = re.findall(r"(?m)^\* \[(.*)\]\(([\w-]+\.md)\)$", INDEX.read_text(encoding="utf-8"))
+    entries = re.findall(r"(?m)^\* \[(.*)\]\(([\w-]+\.md)\): \S", INDEX.read_text(encoding="utf-8"))
     titles = [(DOCS / page).read_text(encoding="utf-8").partition("\n")[0] for _, page in entries]
-    assert len(entries) > 60
+    assert len(entries) == len(all_pages()) - 1
     assert titles == [f"# {title}" for title, _ in entries]

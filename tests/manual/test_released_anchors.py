@@ -1,22 +1,55 @@
-"""Links into the manual of the last release still work. This needs the git history."""
+"""Links into the manuals of earlier releases still work, directly or by manual/moved.toml. This needs the history."""
 
+import re
 import subprocess
 
-from manual.pages import ROOT, anchors, targets
-from tests.upgrade.releases import COMMITS
+import pytest
+
+from manual.moved import MOVED, POINTERS, current, pointer
+from manual.pages import DOCS, ROOT, anchors, targets
+from tests.upgrade.releases import COMMITS, PUBLISHED
+
+SHIPPED = ("supervisor", "handlers", "deploy", "Dockerfile", "compose.yaml", ".env.example", ":!*.md")
 
 
-def test_links_to_the_sections_of_the_last_release_still_work() -> None:
-    """If you rename a heading, keep its anchor with `<a id="old-name"></a>`."""
+def git(*words: str) -> str:
+    return subprocess.check_output(["git", *words], cwd=ROOT, encoding="utf-8")
 
-    def git(*words: str) -> str:
-        return subprocess.check_output(["git", *words], cwd=ROOT, encoding="utf-8")
 
-    *_, commit = COMMITS.values()
-    pages = [name for name in git("ls-tree", "--name-only", commit, "README.md", "docs/").split() if ".md" in name]
-    lost = []
-    for page in pages:
-        _title, *sections = anchors(git("show", f"{commit}:{page}"))
-        lost += [f"{page}#{one}" for one in set(sections) - targets((ROOT / page).read_text(encoding="utf-8"))]
-    assert "docs/durable.md" in pages
-    assert sorted(lost) == []
+def exists(address: str) -> bool:
+    page, _, anchor = address.partition("#")
+    if page in POINTERS or not (DOCS / page).exists():
+        return False
+    return not anchor or anchor in targets((DOCS / page).read_text(encoding="utf-8"))
+
+
+def test_links_to_the_pages_and_sections_of_the_last_release_still_work() -> None:
+    """If you remove a page or rename a heading, add it to manual/moved.toml."""
+    addresses = []
+    for path in git("ls-tree", "--name-only", PUBLISHED, "README.md", "docs/").split():
+        if path.endswith(".md"):
+            page, text = f"../{path}".removeprefix("../docs/"), git("show", f"{PUBLISHED}:{path}")
+            addresses += [page, *(f"{page}#{one}" for one in targets(text) - {anchors(text)[0]})]
+    assert "durable.md#waiting" in addresses
+    assert sorted(one for one in addresses if not exists(current(one))) == []
+
+
+@pytest.mark.parametrize("release", COMMITS)
+def test_the_links_that_a_release_prints_still_work(release: str) -> None:
+    """Users open a printed path in a clone or in `supervisor files`, where nothing redirects them."""
+    text = git("grep", "-hIF", ".md", COMMITS[release], "--", *SHIPPED)
+    paths = set(re.findall(r"\bdocs/([a-z-]+\.md(?:#[\w-]+)?)", text))
+    assert "operations.md#supervisorabsent" in paths
+    assert sorted(one for one in paths if not exists(current(one) if one in POINTERS else one)) == []
+    links = re.findall(r"\(([a-z-]+\.md(?:#[\w-]+)?)\)", text)  # these become links of the generated pages
+    assert sorted(one for one in links if not exists(current(one))) == []
+
+
+def test_each_move_leads_from_a_place_that_is_gone_to_one_that_exists() -> None:
+    moves = {f"{page}#{anchor}": new for page, found in MOVED.items() for anchor, new in found.items()}
+    assert {old: new for old, new in moves.items() if exists(old) or not exists(new)} == {}
+
+
+def test_the_pointer_pages_are_current() -> None:
+    stale = [page for page in POINTERS if (DOCS / page).read_text(encoding="utf-8") != pointer(page)]
+    assert stale == [], "run `make docs`"

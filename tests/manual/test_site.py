@@ -11,20 +11,21 @@ from pathlib import Path
 
 import pytest
 
-from manual.pages import DOCS, INDEX, README, ROOT, anchors, targets
+from manual.moved import MOVED
+from manual.pages import INDEX, README, ROOT, all_pages, anchors, targets
 from manual.site import DeadLink, build
 from manual.site.dialect import GITHUB
 from manual.site.search import vocabulary
 from tests.manual.questions import HELD_OUT, TUNING
 from tests.support.browser import PHONE, Browser, started
 
-PAGES = {"index": README, "pages": INDEX} | {page.stem: page for page in DOCS.glob("*.md") if page != INDEX}
+PAGES = {"index": README, "pages": INDEX} | {page.stem: page for page in all_pages() if page != INDEX}
 
 
 @pytest.fixture(scope="module")
 def site(tmp_path_factory: pytest.TempPathFactory) -> Path:
     target = tmp_path_factory.mktemp("manual") / "site"
-    build(ROOT, target)
+    build(ROOT, target, MOVED)
     return target
 
 
@@ -116,7 +117,7 @@ def test_each_page_and_anchor_that_any_file_names_exists() -> None:
     lines = subprocess.check_output(["git", "grep", "-oIE", pattern, "--", ":!tests/manual"], cwd=ROOT, text=True)
     named = set(re.findall(r"(?m)^(.*?):.*docs/([a-z-]+\.md)#?(.*)$", lines))
     assert ("deploy/prometheus/supervisor.rules.yml", "operations.md") in {one[:2] for one in named}
-    known = {page.name: {"", *targets(page.read_text(encoding="utf-8"))} for page in DOCS.glob("*.md")}
+    known = {page.name: {"", *targets(page.read_text(encoding="utf-8"))} for page in all_pages()}
     assert sorted(one for one in named if one[2] not in known.get(one[1], ())) == []
 
 
@@ -153,6 +154,25 @@ def test_the_search_finds_a_page_without_another_host(chromium: Browser, address
     assert [line for line in chromium.log() if "Failed to load" in line] == []
 
 
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        ("results.html", "handlers.html#results"),
+        ("results.html#progress", "handlers.html#report-progress"),
+        ("results.html#unknown", "handlers.html#results"),
+        ("saga.html#the-steps", "file-docs-examples-saga-README.html#the-steps"),
+        ("operations.html#sizing", "service.html#sizing"),
+        ("pages.html#durable-jobs", "pages.html#workflows"),
+        ("operations.html#supervisorabsent", "operations.html#supervisorabsent"),
+    ],
+)
+def test_an_old_address_leads_to_its_section(chromium: Browser, address: str, old: str, new: str) -> None:
+    chromium.fresh()
+    chromium.open(address + old)
+    chromium.wait(lambda: chromium.driver.current_url == address + new, 30, new)
+    chromium.one(f"article #{new.partition('#')[2]}")
+
+
 ASK = """
 const [questions, done] = arguments;
 const worker = new Worker(JSON.parse(document.getElementById("__config").textContent).search);
@@ -167,7 +187,11 @@ fetch("search.json").then(async (response) => {
   done(found);
 });
 """
-MISTYPED = [("kuberntes", {"kubernetes"}), ("pgboun", {"postgresql"}), ("<b>Debezium?! (*", {"debezium"})]
+MISTYPED = [
+    ("kuberntes", {"kubernetes"}),
+    ("pgboun", {"postgresql"}),
+    ("<b>Debezium?! (*", {"outbox", "outbox-reference"}),
+]
 
 
 @pytest.mark.parametrize(

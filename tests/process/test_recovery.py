@@ -1,4 +1,4 @@
-"""What happens to each job of a dead worker, and to running jobs while the database is away (docs/crashes.md).
+"""What happens to each job of a dead worker, and to running jobs while the database is away (docs/how-it-works.md).
 
 The leases are long here, so no job is recovered because its lease has expired.
 """

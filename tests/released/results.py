@@ -1,7 +1,7 @@
 """The results of a release's tests, and what they mean. Each mode has a file with a line of JSON for each case.
 
 upgraded   the release has created the test's database, and this code has migrated it
-setting    the same with SUPERVISOR_AS_RELEASE, which docs/upgrades.md advises for code without a database and for new
+setting    the same with SUPERVISOR_AS_RELEASE, which docs/legacy.md advises for code without a database and for new
            databases. Only for cases that fail without it, and it excuses none that has used the upgraded database
 """
 

@@ -1,6 +1,6 @@
-# See docs/helm.md. values.schema.json rejects any key that is not in this file.
+# See docs/kubernetes.md#install-with-helm. values.schema.json rejects any key that is not in this file.
 
-# Your image, which contains pg-supervisor and your handlers (docs/containers.md).
+# Your image, which contains pg-supervisor and your handlers (docs/kubernetes.md).
 image:
   repository: pg-supervisor
   tag: ""  # empty: the chart's appVersion

@@ -3,7 +3,6 @@
 from collections.abc import Iterable
 from typing import Final
 
-from supervisor import compatibility
 from supervisor.doctor.context import Context
 from supervisor.doctor.report import Verdict, note, ok, warning
 from supervisor.runtime.formatting import count, length
@@ -35,8 +34,7 @@ async def blocking(context: Context) -> Iterable[Verdict]:
             f"job {one.id} ({one.kind}), a failure handler or compensation that was enqueued {length(one.age_s)} ago, "
             f"{'keeps failing' if one.is_failing else 'has not finished'} and blocks job {one.blocked}",
             f"`supervisor jobs show {one.id}` says why. Let a compensation finish. If it is a when_dead handler that "
-            "only sends a notification, cancel it, and declare it with on_failure= instead, so that it blocks nothing. "
-            f"For code that was written for release 0.3, {compatibility.VARIABLE}=0.3 does the same",
+            "only sends a notification, cancel it, and declare it with on_failure= instead, so that it blocks nothing",
         )
         for one in found[:_NAMED]
     ]

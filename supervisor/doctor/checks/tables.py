@@ -67,7 +67,7 @@ async def release(context: Context) -> Iterable[Verdict]:
         note(f"{name} is as in release {shown}: {compatibility.difference(name)}", remedy)
         for name in compatibility.kept_by(chosen or stored)
     ]
-    return kept or [ok("no behaviour is kept from an earlier release")]
+    return kept or [ok("the database uses the standard behaviour")]
 
 
 async def rights(context: Context) -> Iterable[Verdict]:

@@ -198,7 +198,7 @@ class WorkerSteps(Branching, Chance):
         self.refuse(
             "agent",
             "an agent runs steps in its own tasks, which strict replay does not support. Declare its handler with "
-            '`replay="inferred"` (see docs/legacy-steps.md)',
+            '`replay="inferred"` (see docs/legacy.md#steps-in-handlers)',
         )
 
     def version(self) -> int:

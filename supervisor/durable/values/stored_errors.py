@@ -39,7 +39,7 @@ from supervisor.model.steps import FROM_TEXT
 MAX_BYTES: Final = 64 * 1024
 ONLY_TEXT: Final = (
     "release 0.2.0 recorded only the text of this step's error, which strict replay cannot restore. Declare the "
-    'handler with `replay="inferred"` (see docs/legacy-steps.md), and retry the job'
+    'handler with `replay="inferred"` (see docs/legacy.md#steps-in-handlers), and retry the job'
 )
 FromText = Callable[[str, Refuse], BaseException]
 

@@ -17,5 +17,5 @@ Always true:
   no attempt.
 * Claims know nothing about needs. While no dependency is failing, a worker only checks that a dict is empty.
 
-Elsewhere: the guide (docs/outages.md); the exception `Unavailable` (model/outcome.py); the commands (cli/needs.py).
+Elsewhere: the guide (docs/retries.md); the exception `Unavailable` (model/outcome.py); the commands (cli/needs.py).
 """

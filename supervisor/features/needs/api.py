@@ -10,7 +10,7 @@ caller's transaction.
 Always true: invalid arguments are rejected before any statement is sent. A closed need never blocks jobs forever,
 because probes begin once `for_` has passed.
 
-Elsewhere: the guide (docs/outages.md); how a need is closed automatically (sql/circuit_breaker.sql).
+Elsewhere: the guide (docs/retries.md); how a need is closed automatically (sql/circuit_breaker.sql).
 """
 
 from __future__ import annotations

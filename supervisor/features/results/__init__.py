@@ -6,6 +6,6 @@
 
 Always true: a caller that stops waiting does not affect the job.
 
-Elsewhere: the guide (docs/results.md); encoding a return value (model/return_values.py); the acknowledgement
+Elsewhere: the guide (docs/handlers.md#results); encoding a return value (model/return_values.py); the acknowledgement
 (worker/result_writer.py).
 """

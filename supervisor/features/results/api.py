@@ -15,7 +15,7 @@ direct address is better. A proxy that preserves sessions must be listed in SUPE
 
 Always true: the result reflects how the job itself finished. A caller that stops waiting does not affect the job.
 
-Elsewhere: storing results (worker/result_writer.py); listening (queries.py); the guide (docs/results.md).
+Elsewhere: storing results (worker/result_writer.py); listening (queries.py); the guide (docs/handlers.md#results).
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def result_of(
     workflow is done or deleted.
 
     Results are stored in the `result` table. Only the run that completes a job stores a result, so a run that has lost
-    its lease never does. See docs/results.md.
+    its lease never does. See docs/handlers.md#results.
 
     Args:
         source: A connection that `enqueue` accepts (but not a SQLAlchemy session), a psycopg pool, a connection string,

@@ -20,7 +20,7 @@ Windows cannot run a supervisor. See windows.py for what is rejected there, and 
 Always true: implementations are chosen by feature detection. No other package uses these facilities directly. Every
 module here can be imported on Windows.
 
-Elsewhere: limitations for users (docs/platforms.md); workers without a fork (parent/workers/spare.py).
+Elsewhere: limitations for users (docs/job-reference.md); workers without a fork (parent/workers/spare.py).
 """
 
 import functools

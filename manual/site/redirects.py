@@ -1,0 +1,47 @@
+"""Redirects the old addresses of the site. A server never sees the anchor of a URL, so a script in the page does it."""
+
+import json
+from pathlib import Path
+from typing import Final
+
+from manual.moved import Moves
+from manual.pages import targets
+from manual.site.links import DeadLink, Folder
+
+_SCRIPT: Final = """<script>{
+  const moved = new Map(Object.entries(%s));
+  const follow = () => {
+    const address = moved.get(location.hash.slice(1)) ?? moved.get("");
+    if (address) location.replace(address);
+  };
+  addEventListener("hashchange", follow);
+  follow();
+}</script>"""
+_REMOVED: Final = """<!doctype html>
+<html lang="en"><head><meta charset="utf-8"><meta name="robots" content="noindex"><title>This page has moved</title>
+<noscript><meta http-equiv="refresh" content="0; url={url}"></noscript></head>
+<body><p>This page has moved to <a href="{url}">{url}</a>.</p></body></html>
+"""
+
+
+def install(site: Path, folder: Folder, moved: Moves) -> None:
+    """Add the redirects to the built *site*. Raises DeadLink if a new address does not exist."""
+    for page, addresses in moved.items():
+        urls = {anchor: _url(folder, address) for anchor, address in addresses.items()}
+        markdown = site / folder.name(page)
+        file = markdown.with_suffix(".html")
+        if "" in urls:
+            html = _REMOVED.format(url=urls[""])
+            new = urls[""].replace(".html", ".md")  # llms.txt links to the Markdown of each page
+            markdown.write_text(f"This page has moved to [{new}]({new}).\n", encoding="utf-8")
+        else:
+            html = file.read_text(encoding="utf-8")
+        file.write_text(html.replace("</head>", _SCRIPT % json.dumps(urls) + "</head>", 1), encoding="utf-8")
+
+
+def _url(folder: Folder, address: str) -> str:
+    page, mark, anchor = address.partition("#")
+    name = folder.name(page)
+    if name not in folder.pages or anchor not in ("", *targets(folder.pages[name])):
+        raise DeadLink(f"manual/moved.toml leads to {address}, which is not in the site")
+    return f"{name.removesuffix('.md')}.html{mark}{anchor}"
