@@ -137,7 +137,7 @@ def enqueue_many(
     The effect is the same as calling `enqueue` for each job in order, but it is much faster, and either all of the jobs
     are enqueued or none are. With `on_conflict="raise"`, a single conflict rejects all of them.
 
-    **Large calls.** The jobs are sent in statements of up to 5,000 jobs or about 1 MiB, so the server's memory does not
+    **Large calls.** The jobs are sent in statements of up to 5,000 jobs or 512 KiB, so the server's memory does not
     grow with the call. If several statements are needed, they run in one savepoint, or in their own transaction if
     none is open. On a plain psycopg connection, more than 2,000 jobs without keys, prerequisite jobs or tags are sent
     with `COPY`, provided that the role may insert into the table directly. If the jobs have both unique keys and fair

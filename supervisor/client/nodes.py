@@ -103,6 +103,7 @@ def node_connection(
         NodeUnknown: `node_of` fails, the node is missing from `nodes`, or its entry leads to another server. The block
             has not run.
     """
+    routed: Callable[..., AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
     routed = _routed_async if adapters.of(conn).is_async else _routed
     return routed(conn, nodes, table, tenant)
 

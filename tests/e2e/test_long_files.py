@@ -3,6 +3,7 @@
 At full size, the first test enqueues a million lines, and prints its times and the peaks of memory.
 """
 
+import re
 import subprocess
 import sys
 import time
@@ -17,6 +18,7 @@ from tests.support.logins import as_documented
 from tests.support.service import ROOT
 from tests.support.sizes import FULL
 from tests.support.terminal import CTRL_C, Terminal
+from tests.support.waiting import wait_until
 
 SESSION = "from pg_stat_activity where datname = current_database() and application_name like '%supervisor command%'"
 
@@ -57,7 +59,7 @@ def test_a_failure_in_a_later_part_leaves_no_job_and_says_so(db: Database, tmp_p
     with db.connect(autocommit=False) as holder:
         holder.execute("select supervisor.enqueue('k', unique_key => 'welcome:999')")
         with Terminal(command(tmp_path, 6000), tmp_path, env) as terminal:
-            terminal.shows("5000/6000")
+            wait_until(lambda: re.search(r"enqueueing.* [1-5]\d{3}/6000", terminal.text), 60, "a part was sent")
             db.wait_for(f"select count(*) {SESSION} and wait_event_type = 'Lock'", 1)
             if end == "ctrl-c":
                 terminal.type(CTRL_C)

@@ -61,9 +61,9 @@ _RESERVE_IDS: Final = "select to_json(ids)::text, to_json(at) #>> '{}' from {sch
 
 _ORDER_TURNS: Final = "select {schema}.order_turns(%s::bigint, %s::bigint, %s::timestamptz)"
 
-#: The limits of one MANY. The server needs up to 3 kB for each job, and up to 50 times the size of the JSON text.
+#: The limits of one MANY. The server needs up to 3 kB for each job, and up to 130 times the size of the JSON text.
 PART_JOBS: Final = 5000
-PART_BYTES: Final = 1024 * 1024
+PART_BYTES: Final = 512 * 1024
 
 # Reserves ids for a COPY, and reads the clock so that run_at is the database's time. It returns only the first id if
 # they are consecutive, and otherwise all of them. It returns no id if the role may not insert rows, because a denied
