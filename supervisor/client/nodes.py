@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, asynccontextmanager, contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeVar, overload
+from typing import TYPE_CHECKING, Any, TypeVar, cast, overload
 from uuid import UUID
 
 from supervisor import adapters
@@ -103,9 +103,9 @@ def node_connection(
         NodeUnknown: `node_of` fails, the node is missing from `nodes`, or its entry leads to another server. The block
             has not run.
     """
-    routed: Callable[..., AbstractContextManager[Any] | AbstractAsyncContextManager[Any]]
-    routed = _routed_async if adapters.of(conn).is_async else _routed
-    return routed(conn, nodes, table, tenant)
+    if adapters.of(conn).is_async:
+        return _routed_async(cast("AsyncUserConn", conn), nodes, table, tenant)
+    return _routed(conn, nodes, table, tenant)
 
 
 @contextmanager

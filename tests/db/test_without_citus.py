@@ -2,7 +2,7 @@
 
 import pytest
 
-from supervisor import node_of
+from supervisor import node_connection, node_of
 from supervisor.db.schema.script import script
 from supervisor.errors import NodeUnknown
 from tests.support.database import Database
@@ -25,3 +25,12 @@ def test_node_of_says_that_citus_is_missing_and_the_transaction_goes_on(db: Data
         with pytest.raises(NodeUnknown, match="does not have the extension citus"):
             node_of(conn, "effects", 7)
         assert conn.execute("select count(*) from effects").fetchall() == [(0,)]
+
+
+async def test_node_connection_says_that_citus_is_missing(db: Database) -> None:
+    with pytest.raises(NodeUnknown, match="extension citus"), node_connection(db.connect(), {}, "effects", 7):
+        pytest.fail("the block ran")
+    async with await db.aconnect() as conn:
+        with pytest.raises(NodeUnknown, match="extension citus"):
+            async with node_connection(conn, {}, "effects", 7):
+                pytest.fail("the block ran")
