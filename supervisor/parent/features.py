@@ -9,7 +9,6 @@ from supervisor.db.queries.depths import Depths
 from supervisor.features.cron import parent as cron
 from supervisor.features.forecast import parent as forecast
 from supervisor.features.needs import parent as needs
-from supervisor.features.paused_kinds import parent as paused_kinds
 from supervisor.features.queue_limits import parent as queue_limits
 from supervisor.features.stacks import parent as stacks
 from supervisor.metrics.gauges import Values
@@ -44,7 +43,7 @@ class ParentFeatures:
         )
         fleet.on_ready.add(lambda _, message: self._cron.declare(message.kinds, message.entries))
 
-        self._pauses = paused_kinds.KnownPauses(
+        self._pauses = needs.KnownPauses(
             on_paused=dispatch.release_unstarted, on_resumed=dispatch.poller.look_now, skip=common.kinds.also_skip
         )
         need_states = needs.NeedBroadcast(fleet.living)

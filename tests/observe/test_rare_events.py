@@ -5,7 +5,7 @@ from pathlib import Path
 
 import psycopg
 
-from supervisor.db.queries import rare_events
+from supervisor.db.queries import run_stats
 from supervisor.parent.reporting.database_metrics import of_recent
 from tests.observe.test_rules import RULES
 from tests.support.database import Database
@@ -58,12 +58,12 @@ async def test_counts_add_up_in_few_series_and_expire(db: Database) -> None:
 
         async def after(minutes: int) -> dict[str, tuple[int, float]]:
             db.execute(f"update supervisor.rare_event set minute = minute - interval '{minutes} min'")
-            gauges = of_recent(await rare_events.recent(conn, "supervisor"))
+            gauges = of_recent(await run_stats.recent_events(conn, "supervisor"))
             return {name: (len(one), sum(one.values())) for name, one in gauges.items() if any(one.values())}
 
         counts = {("interruptions", "k"): 2, ("log_lines_dropped", ""): 1, ("leases_lost", ""): 1, ("future", ""): 1}
         for number in range(60):
-            await rare_events.add(conn, "supervisor", f"pod-{number}", counts)
+            await run_stats.add_rare(conn, "supervisor", f"pod-{number}", counts)
         interruptions = {"recent_interruptions": (2, 120)}
         assert await after(0) == {**interruptions, "recent_log_lines_dropped": (51, 60), "recent_leases_lost": (1, 60)}
         assert await after(12) == interruptions

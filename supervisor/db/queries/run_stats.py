@@ -2,6 +2,9 @@
 
     supervisors --add--> a row per minute, per quarter of an hour and per six hours --sums, lines--> the dashboard
 
+The counts that alerts need go to the table `rare_event`, and all supervisors report the recent ones as gauges.
+Prometheus sees no increase in a counter that first appears at 1, or that rises just before its process exits.
+
 Always true: the number of rows depends on the pairs of queue and kind, never on the number of jobs. The buckets are
 those of the metrics, so changing these needs a migration.
 
@@ -19,6 +22,7 @@ from typing import Any, Final, NamedTuple
 from psycopg import AsyncConnection, Connection
 
 from supervisor.db.fetch import execute, rows_sync
+from supervisor.db.fetch import rows as fetch_rows
 from supervisor.metrics.counters import RUN_SECONDS, WAIT_SECONDS
 
 MINUTE_S: Final = 60
@@ -28,6 +32,8 @@ PERIODS_S: Final = (MINUTE_S, QUARTER_S, SIX_HOURS_S)
 ENDS: Final = ("done", "failed", "crashed", "dead")
 _RUN_BOUNDS: Final = (*RUN_SECONDS, inf)
 _WAIT_BOUNDS: Final = (*WAIT_SECONDS, inf)
+_BY_SUPERVISOR: Final = ("crashes", "log_lines_dropped")
+_MOST_DEAD: Final = 2_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -132,3 +138,27 @@ def lines(
     for name, bar, done, bad in rows_sync(conn, schema, "run_lines", **chosen._asdict(), names=[*names], bar_s=bar_s):
         found[name][0][bar], found[name][1][bar] = done, bad
     return found
+
+
+class RecentCount(NamedTuple):
+    """How often an event has happened recently. *source* is a supervisor or a queue, *detail* a kind or a signal."""
+
+    event: str
+    source: str
+    detail: str
+    times: int
+
+
+async def add_rare(conn: AsyncConnection, schema: str, supervisor: str, counts: Mapping[tuple[str, str], int]) -> None:
+    """Add the *counts* of one *supervisor*, which are given by event and detail."""
+    added = [
+        {"event": event, "supervisor": supervisor if event in _BY_SUPERVISOR else "", "detail": detail, "n": count}
+        for (event, detail), count in counts.items()
+    ]
+    if added:
+        await execute(conn, schema, "add_rare_events", rows=json.dumps(added))
+
+
+async def recent_events(conn: AsyncConnection, schema: str) -> list[RecentCount]:
+    """The recent counts of all supervisors, and the jobs that have died recently."""
+    return [RecentCount(*row) for row in await fetch_rows(conn, schema, "recent_events", most=_MOST_DEAD)]

@@ -1,18 +1,23 @@
 """The parent's part of the circuit breaker: it sends the states of needs to its workers, and exports them as metrics.
 
 The states arrive with the result of each check of the database's timers, so they cost no extra statement.
+Paused kinds (features/paused_kinds) are among them, because their jobs wait like those of a need.
 """
 
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
 from supervisor.db.connections.shared_links import Caller
+from supervisor.db.fetch import rows
+from supervisor.db.schema.constants import PAUSED_PREFIX
 from supervisor.features.needs import queries as needs_sql
+from supervisor.metrics import OTHER
 from supervisor.metrics.gauges import Values
 from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.wire.messages import NeedStates
 
 _MOST_NEEDS: Final = 20  # there may be one need for each customer
+_MOST_KINDS: Final = 20
 
 
 class NeedBroadcast:
@@ -37,6 +42,41 @@ class NeedBroadcast:
         """Send the current states to a worker that has just become ready."""
         if self._states:
             worker.tell(NeedStates(self._states))
+
+
+class KnownPauses:
+    """One supervisor's view of the paused kinds.
+
+    Args:
+        on_paused: Called when a kind has been paused.
+        on_resumed: Called when a kind has been resumed.
+        skip: Receives the paused kinds whose backlog is still in the lanes.
+    """
+
+    def __init__(
+        self, *, on_paused: Callable[[], None], on_resumed: Callable[[], None], skip: Callable[[tuple[str, ...]], None]
+    ) -> None:
+        self._on_paused = on_paused
+        self._on_resumed = on_resumed
+        self._skip = skip
+        self._names: set[str] = set()
+
+    def take_from(self, states: Mapping[str, int | None]) -> dict[str, int | None]:
+        """Act on the paused kinds in *states*, and return the rest: the states of dependencies."""
+        before, self._names = self._names, {name for name in states if name.startswith(PAUSED_PREFIX)}
+        self._skip(tuple(sorted(name.removeprefix(PAUSED_PREFIX) for name in self._names if states[name])))
+        if self._names - before:
+            self._on_paused()
+        if before - self._names:
+            self._on_resumed()
+        return {name: state for name, state in states.items() if name not in self._names}
+
+    async def gauges(self, link: Caller, schema: str) -> Values:
+        """Read for how long each kind has been paused."""
+        found = await link.call(lambda conn: rows(conn, schema, "paused_kinds")) if self._names else []
+        ages = sorted(((age_s, kind) for kind, *_, age_s in found), reverse=True)
+        rest_s = max((age_s for age_s, _ in ages[_MOST_KINDS:]), default=0.0)
+        return {"kind_paused_seconds": {(OTHER,): rest_s, **{(kind,): age_s for age_s, kind in ages[:_MOST_KINDS]}}}
 
 
 async def gauges(link: Caller, schema: str) -> Values:

@@ -5,14 +5,14 @@ from __future__ import annotations
 from datetime import datetime
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from supervisor.adapters.psycopg import PsycopgAdapter, PsycopgAsyncAdapter
+from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.db.fetch import rows_sync
 from supervisor.db.sending import ask
 from supervisor.runtime.formatting import count, length
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
-    from supervisor.model.connections import AsyncConn, SyncConn
+    from supervisor.model.connections import SyncConn
 
 _MOST_COUNTED: Final = 10_000
 
@@ -63,8 +63,3 @@ def listed(schema: str) -> Operation[list[PausedKind]]:
 def paused(conn: SyncConn, schema: str) -> list[PausedKind]:
     """Run `listed` on one of our own connections."""
     return PsycopgAdapter(conn).run(listed(schema))
-
-
-async def paused_async(conn: AsyncConn, schema: str) -> list[PausedKind]:
-    """Async version of `paused`."""
-    return await PsycopgAsyncAdapter(conn).run(listed(schema))

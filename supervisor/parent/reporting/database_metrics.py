@@ -16,7 +16,7 @@ from supervisor.db.queries.depths import Depths
 from supervisor.db.queries.failures import Failure
 from supervisor.db.queries.gates import Gates
 from supervisor.db.queries.held import HeldCompensations
-from supervisor.db.queries.rare_events import RecentCount
+from supervisor.db.queries.run_stats import RecentCount
 from supervisor.db.queries.set_aside import ItemAside
 from supervisor.db.queries.stuck import StuckJob
 from supervisor.metrics import OTHER, bounded_label, known_labels, learned_label

@@ -26,7 +26,7 @@ from supervisor.db.connections.shared_links import Caller
 from supervisor.db.fetch import rows
 from supervisor.db.queries import backlog as backlog_sql
 from supervisor.db.queries import database_health as health_sql
-from supervisor.db.queries import rare_events
+from supervisor.db.queries import run_stats
 from supervisor.db.queries import set_aside as set_aside_sql
 from supervisor.db.queries import stuck as stuck_sql
 from supervisor.db.queries.depths import Depths
@@ -154,7 +154,7 @@ class MetricsRefresh:
         found, age_s = await self._depths()
         outbox, _ = await self._figure(OUTBOX, self._every)
         values = {**of_queues(found), **of_outbox(outbox)}
-        values |= of_recent(await self._link.call(lambda conn: rare_events.recent(conn, self._schema)))
+        values |= of_recent(await self._link.call(lambda conn: run_stats.recent_events(conn, self._schema)))
         if self._feature_gauges is not None:
             values |= await self._feature_gauges(found)
         self._put("queues", values, self._every, age_s)

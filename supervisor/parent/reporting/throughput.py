@@ -25,7 +25,7 @@ from supervisor import metrics
 from supervisor.db.connections.link import in_transaction
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
-from supervisor.db.queries import rare_events, run_stats
+from supervisor.db.queries import run_stats
 from supervisor.db.queries.run_stats import MINUTE_S, Stats, Times
 from supervisor.db.queries.worker import Connection
 from supervisor.errors import DatabaseUnavailable
@@ -139,7 +139,7 @@ class Throughput:
             xid = await parent_sql.transaction_id(conn, self._schema)
             await parent_sql.add_tally(conn, self._schema, ended)
             await run_stats.add(conn, self._schema, rows)
-            await rare_events.add(conn, self._schema, self._name, rare)
+            await run_stats.add_rare(conn, self._schema, self._name, rare)
 
         try:
             await self._link.call(lambda conn: in_transaction(conn, apply))

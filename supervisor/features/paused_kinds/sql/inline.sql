@@ -13,6 +13,6 @@ p_foreign := p_foreign || v_paused;
  where k.checked_at not between clock_timestamp() - interval '800 ms' and clock_timestamp();
 
 
--- states(): for parent.py, a JSON object that maps each paused kind to 1 while it has jobs to park, otherwise to null.
+-- states(): for KnownPauses, a JSON object that maps each paused kind to 1 while it has jobs to park, otherwise to null.
 (select jsonb_object_agg({paused_prefix} || k.kind, case when s.behind then 1 end)
    from {schema}.paused_kind k join {schema}.kind_parking s using (kind))
