@@ -1,7 +1,7 @@
 # Alerts for pg-supervisor. docs/operations.md says what to do about each, under its name.
 # Counters are summed over all instances. Every instance reports the same database statistics, so those rules use `max`.
 # The metrics of a named database have a `database` label, and each alert is about one database.
-# Alerts on rare events read supervisor_recent_*, which come from the database: `increase` misses the first event of a
+# Alerts on rare events read gauges of recent counts from the database: `increase` misses the first event of a
 # series and the last events of a process. The counters after `or` cover relays and supervisors of earlier releases.
 # `last_over_time` keeps an alert pending or firing while the only supervisor is being replaced.
 # Tests: promtool test rules deploy/prometheus/tests/*.yml
