@@ -18,7 +18,6 @@ from celery import current_task, signals
 from celery.app.log import TaskFormatter
 from celery.utils.log import ColorFormatter
 
-from supervisor import compatibility
 from supervisor.celery import internals, removed_log_handlers
 from supervisor.runtime.application_log import adopt_too
 
@@ -76,7 +75,7 @@ def redirecting_print(app: Any, *, only_in_tasks: bool) -> Iterator[None]:
     out, err = sys.stdout, sys.stderr
     with ExitStack() as stack:
         wanted = app.conf.worker_redirect_stdouts and not signals.setup_logging.receivers
-        if wanted and not compatibility.is_kept("celery_print"):
+        if wanted and not removed_log_handlers.is_old_logging_kept():
             app.log.redirect_stdouts(app.conf.worker_redirect_stdouts_level)
             stack.enter_context(redirect_stdout(cast("TextIO", _Redirected(sys.stdout, out, only_in_tasks))))
             stack.enter_context(redirect_stderr(cast("TextIO", _Redirected(sys.stderr, err, only_in_tasks))))

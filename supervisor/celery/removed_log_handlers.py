@@ -12,10 +12,14 @@ from supervisor import compatibility
 from supervisor.runtime.log import get_logger
 
 _LOGGERS: Final = ("root", "celery", "celery.task", "celery.redirected")  # each parent before its children
-_POINT: Final = "celery_print"
 _before: Final[list[tuple[logging.Logger, logging.Handler]]] = []
 
 log = get_logger("celery")
+
+
+def is_old_logging_kept() -> bool:
+    """Whether the application expects the logging of release 0.4, for both `print` and its handlers."""
+    return compatibility.is_kept("celery_print")
 
 
 def remember() -> None:
@@ -26,7 +30,7 @@ def remember() -> None:
 
 def restore_if_expected() -> None:
     """Give the handlers back, if the application expects the logging of release 0.4."""
-    if compatibility.is_kept(_POINT):
+    if is_old_logging_kept():
         for logger, handler in _before:
             if not _reaches(logger, handler):
                 logger.addHandler(handler)
