@@ -47,11 +47,13 @@ def pause(
         changed = pause_kind(conn, kind, by=by or user_name(), schema=db.schema)
         handled = has_handler(conn, db.schema, kind)
     if as_json:
-        output.print_json({"kind": kind, "paused": True, "changed": changed, "has_handler": handled})
+        output.print_json({"kind": kind, "paused": True, "changed": changed, "has_handler": bool(handled)})
         return
     text = f"{output.clean(kind)} {'is paused' if changed else 'was paused already'}"
     if not handled:
-        text += ", but no running supervisor has a handler for it: check the spelling"
+        text += ", but no running supervisor has a handler for it"
+    if handled is False:
+        text += ": check the spelling"
     output.console().print(text, style="green" if changed and handled else "yellow", markup=False)
 
 

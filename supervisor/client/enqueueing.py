@@ -313,7 +313,8 @@ def _in_parts(
     from supervisor.client import bulk_parts
 
     kinds = {job.kind for job in variants(jobs) if not job.as_given}
-    declared = (yield from enqueue_sql.declared(schema, kinds)) if kinds else {}
+    known = (yield from enqueue_sql.declared_if_allowed(schema, kinds)) if kinds else {}
+    declared = known or {}
     plan = yield from bulk_parts.plan(schema, bulk_parts.unique_keys(jobs, declared), relinks=relinks)
     answers = [(0, False)] * len(jobs)
     for positions, reserved in plan.parts(bulk_parts.sizes(jobs), most, asked):
@@ -321,7 +322,7 @@ def _in_parts(
         for position, answer in zip(positions, added, strict=True):
             answers[position] = answer
     options = (*declared.values(), *(job.more for job in variants(jobs)))
-    if plan.reservation is not None and any("fair_key" in one for one in options):
+    if plan.reservation is not None and (known is None or any("fair_key" in one for one in options)):
         yield from enqueue_sql.order_turns(schema, plan.reservation)
     return answers
 
@@ -332,7 +333,7 @@ def _stored_key(schema: str, job: NewJob) -> Operation[str]:
 
     if job.unique_key is not None and (job.as_given or "{" not in job.unique_key):
         return job.unique_key
-    declared = yield from enqueue_sql.declared(schema, [job.kind])
+    declared = (yield from enqueue_sql.declared_if_allowed(schema, [job.kind])) or {}
     return bulk_parts.unique_key(job, declared.get(job.kind, {}))
 
 

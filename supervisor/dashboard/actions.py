@@ -348,7 +348,7 @@ async def carry_out_on_kind(answers: SharedAnswers, fields: Mapping[str, str], w
         match command:
             case "pause_kind":
                 await answers.pool.command(lambda conn, schema: pause_kind(conn, kind, by=who, schema=schema))
-                unknown = not await answers.pool.look(has_handler, kind)
+                unknown = await answers.pool.look(has_handler, kind) is False
             case "resume_kind":
                 await answers.pool.command(lambda conn, schema: resume_kind(conn, kind, schema=schema))
             case _:

@@ -240,6 +240,8 @@ def check_more(given: Mapping[str, Any], unique_key: str | None) -> dict[str, An
         return made
     for name, key in BELONGS.items():
         if name in made and (unique_key if key == "unique_key" else made.get(key)) is None:
+            if name == "max_delay":  # the database checks this, because only it knows a handler's key by name
+                continue
             raise InvalidJob(key, f"must be given with {name}")
     for key, needed in _TOGETHER:
         if key in made and needed not in made:
@@ -353,10 +355,12 @@ class JobOptions(ScheduledOptions, total=False):
         run_at: The earliest time at which the job runs, as a timezone-aware `datetime`. A time in the past means now.
         in_: The delay before the job runs. Use either this or `run_at`.
         max_delay: The longest total delay of a debounced job. However often `on_conflict="replace"` postpones the job,
-            it is due at most this long after the first of these calls. From then on, a replacement with the same kind,
-            queue, priority and keys, and without `after`, keeps the job's position and deadlines. The period restarts
-            once a worker has claimed the job. Pass it in every call, or declare it on the handler. It requires a
-            `unique_key`, also shortens a longer `in_` or `run_at`, and is stored in the `supervisor-due-by` header.
+            it is due at most this long after the first of these calls. It never shortens the first call's own `in_` or
+            `run_at`. Once the limit has passed, a replacement still updates the payload, but the job keeps its
+            position and deadlines, unless the call changes the kind, queue, priority or keys, or has `after`. The
+            period restarts once a worker has claimed the job. Pass it in every call, or declare it on the handler. It
+            is stored in the `supervisor-due-by` header. The database raises an error if neither the call nor the
+            handler has a `unique_key`.
         max_attempts: The number of failed attempts after which the job is dead. At least 1.
         max_crashes: The number of worker crashes after which the job is dead. With 0, the job is never run again after
             a crash that it may have caused.

@@ -13,6 +13,9 @@ def test_a_kind_is_paused_and_resumed(db: Database, dashboard: Callable[..., Das
     job_id = enqueue(worker.conn, kind).id
     assert page.order("/kinds/order", order="drop", kind=kind).status_code == 400
     assert page.order("/kinds/order", order="pause_kind", kind="").status_code == 400
+    answer = page.order("/kinds/order", order="pause_kind", kind=kind)
+    assert "check the spelling" not in page.get(answer.headers["location"]).text, "no supervisor is running"
+    db.rows("""select supervisor.declare_kinds('{"other": {}}', 600)""")
     shown = page.get(page.order("/kinds/order", order="pause_kind", kind=kind).headers["location"]).text
     assert "check the spelling" in shown
     assert "Resume kind" in shown

@@ -8,7 +8,6 @@ import psycopg
 import pytest
 
 from supervisor import NewJob, enqueue, enqueue_many
-from supervisor.errors import InvalidJob
 from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.queue import Holder, stored
@@ -63,7 +62,7 @@ def test_calls_postpone_the_job_up_to_the_limit_of_the_first(debounce: Debounce,
 def test_an_overdue_job_keeps_its_position_and_takes_the_last_payload(
     db: Database, debounce: Debounce, keys: dict[str, Any]
 ) -> None:
-    first = debounce(max_delay=1e-6, **keys)
+    first = debounce(in_=0, max_delay=1e-6, **keys)
     admit(db)
     enqueue(db.connect(), "later", fair_key=keys.get("fair_key"))
     assert debounce(1, **keys)["payload"] == {"n": 1}
@@ -72,14 +71,14 @@ def test_an_overdue_job_keeps_its_position_and_takes_the_last_payload(
 
 @pytest.mark.parametrize("changed", [{"queue": "other"}, {"ordering_key": "o"}, {"fair_key": "f"}], ids=str)
 def test_an_overdue_job_takes_a_new_queue_or_key_and_stays_due(debounce: Debounce, changed: dict[str, Any]) -> None:
-    first = debounce(max_delay=1e-6)
+    first = debounce(in_=0, max_delay=1e-6)
     job = debounce(**changed)
     assert changed.items() <= job.items()
     assert job["run_at"] < first["run_at"] + timedelta(minutes=30)
 
 
 def test_the_period_restarts_once_after_a_failed_run(db: Database, debounce: Debounce) -> None:
-    debounce(max_delay=1e-6)
+    debounce(in_=0, max_delay=1e-6)
     holder = Holder(db)
     holder.settle(holder.claim(1).jobs, "failed", error="no")
     again = debounce()
@@ -95,13 +94,27 @@ def test_a_call_without_it_removes_the_limit(debounce: Debounce) -> None:
 
 
 def test_it_needs_a_unique_key(db: Database) -> None:
-    with pytest.raises(InvalidJob, match="must be given with max_delay"):
+    with pytest.raises(psycopg.errors.InvalidParameterValue, match="max_delay is given, and unique_key is not"):
         enqueue(db.connect(), "a", max_delay=5)
     with pytest.raises(psycopg.errors.InvalidParameterValue, match="max_delay is given, and unique_key is not"):
         db.rows("select supervisor.enqueue('a', max_delay => '5 s')")
 
 
+def test_the_handler_may_supply_the_key(db: Database, debounce: Debounce) -> None:
+    db.rows("""select supervisor.declare_kinds('{"a": {"unique_key": "declared"}}', 60)""")
+    first, job = debounce(unique_key=None), debounce(unique_key=None)
+    assert (job["id"], job["run_at"]) == (first["id"], first["run_at"])
+
+
+def test_it_never_shortens_the_first_delay(debounce: Debounce) -> None:
+    first = debounce(max_delay=3)
+    assert first["run_at"] == debounce(max_delay=3)["run_at"] == first["created_at"] + timedelta(hours=1)
+    at = first["run_at"]
+    for run_at in (at, at + timedelta(days=1)):
+        assert debounce(unique_key="other", in_=None, run_at=run_at, max_delay=3)["run_at"] == at
+
+
 def test_a_handler_may_declare_it(db: Database, debounce: Debounce) -> None:
     db.rows("""select supervisor.declare_kinds('{"a": {"max_delay": 600}}', 60)""")
-    first = debounce(max_delay=None)
+    first = debounce(in_=60, max_delay=None)
     assert debounce(max_delay=None)["run_at"] == first["created_at"] + timedelta(minutes=10)

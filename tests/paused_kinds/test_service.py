@@ -19,6 +19,7 @@ def test_other_kinds_run_and_each_paused_job_runs_once_after_the_resume(
     cli = Cli(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo)
     assert cli("kinds", "paused").out == "no kind is paused\n"
     assert "no running supervisor has a handler" in cli("kinds", "pause", "t.effect", "--by", "ann").out
+    assert "spelling" not in cli("kinds", "pause", "t.effect", "--by", "ann").out
     ids = enqueue_all(db, [{"kind": "t.effect"}] * 20)
     enqueue(db, "t.noop")
     one = service(processes=1, health_port="auto", watch_every_s=0.5)

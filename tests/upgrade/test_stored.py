@@ -15,11 +15,12 @@ import sys
 import psycopg
 import pytest
 
-from supervisor import get_job
+from supervisor import NewJob, enqueue_many, get_job
 from supervisor.db.schema import roles
 from supervisor.db.schema.migrate import known_version, migrate
 from supervisor.db.schema.rights import SEQUENCES, TABLES
 from supervisor.db.schema.script import script
+from supervisor.errors import UniqueConflict
 from supervisor.runtime import exit_codes
 from tests.support import warm
 from tests.support.database import EFFECTS
@@ -194,6 +195,40 @@ def test_functions_that_were_all_closed_by_hand_stay_so(stored, release, as_scri
     upgrade(stored, release, as_script)
 
     assert held_by(stored, "-") == set()
+
+
+@pytest.mark.parametrize("release", ["0.5.0"])
+def test_a_custom_producer_still_enqueues_many_jobs(stored):
+    stored.execute("revoke all on all functions in schema supervisor from public")
+    stored.execute("grant usage on schema supervisor to pg_monitor")
+    stored.execute("grant execute on function supervisor.enqueue_many to pg_monitor")
+
+    migrate(stored.conninfo)
+
+    jobs = [NewJob("a", {"n": n}, unique_key="many:{n}", fair_key="f") for n in range(5001)]
+    with psycopg.connect(stored.server.superuser_conninfo(stored.name, options="-crole=pg_monitor")) as conn:
+        assert sum(one.created for one in enqueue_many(conn, jobs)) == len(jobs)
+        with pytest.raises(UniqueConflict, match="many:0"):
+            enqueue_many(conn, jobs[:1], on_conflict="raise")
+
+
+@pytest.mark.parametrize("release", ["0.5.0"])
+@pytest.mark.parametrize(
+    ("granted", "gained"),
+    [
+        ("select on supervisor.job, supervisor.step", {"paused_kinds", "repeated_steps", "pending_follow_up"}),
+        ("execute on function supervisor.matching", {"paused_kinds", "repeated_steps", "pending_follow_up"}),
+        ("execute on function supervisor.celery_put", {"celery_swap", "celery_expire"}),
+    ],
+)
+def test_a_custom_role_gets_the_functions_that_its_clients_call(stored, granted, gained):
+    stored.execute(f"grant {granted} to pg_monitor")
+    before = held_by(stored, "pg_monitor")
+
+    migrate(stored.conninfo)
+
+    new = held_by(stored, "pg_monitor") - before
+    assert {name.split("(")[0].removeprefix("supervisor.") for name, _, _ in new} == gained
 
 
 def test_functions_that_were_open_stay_so_beside_one_that_was_closed(stored):

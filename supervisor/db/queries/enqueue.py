@@ -82,6 +82,7 @@ select min(g.id), case when max(g.id) - min(g.id) >= count(*) then array_agg(g.i
   from given g
 """
 _DECLARED: Final = "{schema}.declared_for(%s::text[])::text"
+_MAY_READ_DECLARED: Final = "select has_function_privilege({schema_literal} || '.declared_for(text[])', 'execute')"
 
 _COPY: Final = "copy {{schema}}.job (id, kind, payload{options}) from stdin"
 
@@ -191,6 +192,12 @@ def declared(schema: str, kinds: Iterable[str]) -> Operation[dict[str, Any]]:
     """Read what the handlers of *kinds* declare. A kind whose handler declares nothing is left out."""
     [row] = yield from send(schema, f"select {_DECLARED}", array(sorted(kinds)))
     return dict(json.loads(row[0] or "{}"))
+
+
+def declared_if_allowed(schema: str, kinds: Iterable[str]) -> Operation[dict[str, Any] | None]:
+    """Like `declared`, but None if the role lacks the privilege. A denied call would abort the transaction."""
+    [(allowed,)] = yield from send(schema, _MAY_READ_DECLARED)
+    return (yield from declared(schema, kinds)) if allowed else None
 
 
 def readable_keys(schema: str, jobs: Sequence[NewJob]) -> Operation[Sequence[NewJob]]:

@@ -9,6 +9,7 @@ A new object gets
 
 A custom role keeps working, although the functions that it calls now use new objects:
 * it may call each new function that one of its functions calls on its behalf;
+* it may call the new functions that clients now use for the same operations (_CLIENT_CALLS);
 * if it may run jobs (call `work`, and delete from `job`), it gets the worker's privileges on all new objects.
 
 Any role that may read the view `jobs` may also call a new function of LOOKUPS. That includes `pg_read_all_data`.
@@ -16,7 +17,8 @@ Any role that may read the view `jobs` may also call a new function of LOOKUPS. 
 PostgreSQL grants new functions to PUBLIC. Unless one of the first two rules does so too, that grant is revoked if a
 function of the same name existed, if the schema has the group roles, or if PUBLIC could call no earlier function.
 
-Always true: the privileges on existing objects are not changed.
+Always true: the privileges on existing objects are not changed, except that a role that gets `repeated_steps` also gets
+`pending_follow_up`. Clients call both in one statement.
 
 Elsewhere: the privileges of the group roles (roles.py).
 """
@@ -27,6 +29,17 @@ from typing import Final
 
 from supervisor.db.schema import call_graph, function_files
 from supervisor.db.schema.rights import FUNCTIONS, LOOKUPS, PURPOSES, SEQUENCES, TABLES
+
+#: For a function that a role may call, or a table that it may read: the functions that clients call along with it.
+_CLIENT_CALLS: Final = {
+    "enqueue_many": ("reserve_ids", "order_turns"),
+    "celery_put": ("celery_swap", "celery_expire"),
+    "retry_job": ("repeated_steps",),
+    "retry_job_from": ("repeated_steps",),
+    "step": ("repeated_steps",),
+    "job": ("paused_kinds",),
+    "matching": ("paused_kinds", "repeated_steps"),
+}
 
 # One row for each right; an object without any has a row of nulls.
 _RIGHTS: Final = """
@@ -72,7 +85,8 @@ _CARRY: Final = """
                   from unnest({calls}) as c
                  where split_part(c, ' ', 2) not in (select e.name::text from earlier e where e.kind = 'function')),
             reached as (
-                select c.name, c.grantee from custom c where c.kind = 'function'
+                select c.name, c.grantee from custom c
+                 where c.kind = 'function' or c.privilege = 'SELECT' and c.grantee not in (select * from workers)
                  union
                 select n.called, r.grantee from reached r join new_calls n on n.caller = r.name),
             workers as (
@@ -88,6 +102,9 @@ _CARRY: Final = """
                  union
                 select m.kind, m.identity, r.grantee, 'EXECUTE', false
                   from made m join reached r using (name) where m.kind = 'function'
+                 union
+                select m.kind, '{{schema}}.pending_follow_up(jsonb)', r.grantee, 'EXECUTE', false
+                  from made m join reached r using (name) where m.name = 'repeated_steps'
                  union
                 select m.kind, m.identity, w.grantee, split_part(needed, ' ', 3), false
                   from made m, workers w, unnest({of_worker}) as needed
@@ -131,6 +148,7 @@ def carry() -> str:
     ours = _array([*TABLES, *SEQUENCES, *FUNCTIONS])
     invokers = (one for one in call_graph.parse(function_files.in_order()) if not one.security_definer)
     calls = sorted({f"{one.name} {called}" for one in invokers for called in one.calls})
+    calls += [f"{name} {called}" for name, functions in _CLIENT_CALLS.items() for called in functions]
     of_worker = [
         *(f"table {name} {right.upper()}" for name, access in TABLES.items() for right in access.of("worker")),
         *(f"function {name} EXECUTE" for name, purposes in FUNCTIONS.items() if "worker" in purposes),

@@ -48,10 +48,10 @@ def change(schema: str, function: str, /, **arguments: object) -> Operation[bool
     return bool(row[0])
 
 
-def has_handler(conn: SyncConn, schema: str, kind: str) -> bool:
-    """Whether a running supervisor has a handler for *kind*."""
+def has_handler(conn: SyncConn, schema: str, kind: str) -> bool | None:
+    """Whether a running supervisor has a handler for *kind*. None if no supervisor with handlers is running."""
     [(kinds,)] = rows_sync(conn, schema, "running_kinds")
-    return kind in kinds
+    return kind in kinds if kinds else None
 
 
 def listed(schema: str) -> Operation[list[PausedKind]]:

@@ -21,7 +21,7 @@
 --          `cancelled`. The default is the first two, or the first three with `unique_for`. A workflow that has begun a
 --          step counts as running until it finishes. unique_for: how long a finished job holds its key, counted from
 --          the enqueue. max_delay: however often `replace` postpones the job, it is due at most this long after the
---          first of these calls.
+--          first of these calls, or at the time that the first call asked for if that is later.
 --          ordering_key: jobs with the same key run one at a time, in id order. on_dead: whether a dead job lets the
 --          next job of its key run (`next`) or blocks it (`hold`).
 --          concurrency_key, concurrency_limit: at most `concurrency_limit` jobs with the same key run at once.
@@ -109,8 +109,7 @@ begin
             enqueue.headers := enqueue.headers || jsonb_build_object({progress_header}, extract(epoch from enqueue.progress_timeout)::float8);
         end if;
         if enqueue.max_delay is not null then
-            v_run_at := least(v_run_at, v_now + enqueue.max_delay);
-            enqueue.headers := enqueue.headers || {core.due_by_header(v_now + enqueue.max_delay, 0)};
+            enqueue.headers := enqueue.headers || {core.due_by_header(greatest(v_run_at, v_now + enqueue.max_delay), 0)};
         end if;
     end if;
     if v_options = num_nonnulls(enqueue.run_at, enqueue.delay, enqueue.timeout) then  -- a plain insert is enough
