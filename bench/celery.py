@@ -21,7 +21,7 @@ from unittest.mock import patch
 from bench.tools.ground import Ground, in_turns, opened, server_options
 from bench.tools.isolated_jobs import starts
 from bench.tools.redis_server import redis_server
-from bench.tools.report import Report, Say, Shown, Table
+from bench.tools.report import Comparison, Report, Say, Shown, Table
 from bench.tools.service import ROOT, BenchService
 from bench.tools.stats import Summary
 
@@ -72,7 +72,9 @@ def run(options: argparse.Namespace, say: Say) -> Report:
         f"celery: {shown[0].measured} the rate on Redis, and {shown[2].measured} with acks_late "
         f"({options.processes} processes; {ground.where()})"
     )
-    return Report(line, {**ground.facts(), "rounds": found}, [table], shown=shown)
+    here, there = ([one["tasks a second, without results"] for one in rounds] for rounds in found.values())
+    compared = Comparison.of_rates("Empty Celery tasks", here, {"celery on Redis": there})
+    return Report(line, {**ground.facts(), "rounds": found}, [table], shown=shown, comparisons=[compared])
 
 
 def _measure(ground: Ground, name: str, options: argparse.Namespace) -> dict[str, float]:

@@ -5,7 +5,7 @@ the template benchmarks.md.in. suite.toml supplies each section's introduction, 
 Everything else on the page is generated. Targets are printed, and stay off the page.
 
 Each section names its own commit and machine. So `--only` replaces some sections, and their rows in the overview, and
-keeps the others. `--headlines` measures only the main rows of the overview, which is meant for a page of its own.
+keeps the others. `--headlines` measures only the rows that the README shows, which is meant for a page of its own.
 
 Always true: a bench that fails is named on the page with its error, and the exit code says so. The page is written
 after each bench, so a run that is interrupted keeps what it has measured.
@@ -23,6 +23,7 @@ from typing import Any, Final
 
 from bench.peers.registry import PEERS
 from bench.tools.chart import draw
+from bench.tools.machines_section import Machines
 from bench.tools.report import Bench, Comparison, Report, Say, as_dict, targets
 
 HELP: Final = "run the benches (all of them take two hours) and write docs/benchmarks.md"
@@ -49,7 +50,7 @@ def arguments(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument("--figures", type=Path, metavar="FILE", help="write all figures as JSON")
     parser.add_argument("--only", default="", metavar="NAME,...", help="these benches only; the page keeps the others")
-    parser.add_argument("--headlines", action="store_true", help="measure only the main rows of the overview")
+    parser.add_argument("--headlines", action="store_true", help="measure only the rows that the README shows")
     parser.add_argument("--peers", default="all", metavar="PEER,...", help="other queues to compare with, or none")
     parser.add_argument("--rounds", type=int, metavar="N", help="rounds of the benches that have several")
     parser.add_argument("--small", action="store_true", help="use tiny sizes, only to test the suite itself")
@@ -106,7 +107,7 @@ def _write(
     charts = options.charts or options.out.parent / options.out.stem
     charts.mkdir(parents=True, exist_ok=True)
     old = options.out.read_text() if options.out.exists() else ""
-    sections = _parts(_SECTION, old)
+    sections, machines = _parts(_SECTION, old), Machines(old)
     for name, report in reports.items():
         text = [f"## {name}", "", _wrapped(plan["about"].get(name, "")), "", _wrapped(report.line), ""]
         for table in report.tables:
@@ -119,15 +120,17 @@ def _write(
             text += [f"![{report.chart.title}]({file.relative_to(options.out.parent)})", ""]
         for paragraph in plan["bounds"].get(name, ()):
             text += [_wrapped(paragraph), ""]
-        sections[name] = "\n".join([*text, _wrapped(f"`python -m bench {commands[name]}`. {_machine(report.figures)}")])
+        method = f"`python -m bench {commands[name]}`. {machines.measured_on(report.figures)}"
+        sections[name] = "\n".join([*text, _wrapped(method)])
     for name, error in failed.items():
         sections[name] = f"## {name}\n\nThe bench failed: `{error}`"
     sections = {name: sections[name] for name in (*plan["run"], *sections) if name in sections}
     template = (_HERE / "benchmarks.md.in").read_text()
     overview = _overview(old, plan["overview"], reports, failed)
-    page = template.replace("{{overview}}", overview).replace("{{sections}}", "\n\n".join(sections.values()))
-    options.out.write_text(page)
+    body = "\n\n".join([*sections.values(), machines.section(sections.values())])
+    options.out.write_text(template.replace("{{overview}}", overview).replace("{{sections}}", body))
     if options.readme:
+        overview = _only(plan["readme_rows"], overview)
         options.readme.write_text(_with_headlines(options.readme.read_text(), overview, plan["readme"], reports))
     if options.figures:
         everything = {name: as_dict(name, report) for name, report in reports.items()}
@@ -147,6 +150,12 @@ def _overview(page: str, order: Sequence[str], reports: dict[str, Report], faile
             rows += [_row(name, one) for one in reports[name].comparisons]
         elif name not in failed:
             rows += [found[0] for found in _ROW.finditer(page) if found[1] == name]
+    return "\n".join([*_OVERVIEW, *rows]) if rows else ""
+
+
+def _only(titles: Collection[str], overview: str) -> str:
+    """The table with those rows of *overview* that have one of these *titles*."""
+    rows = [row for row in overview.splitlines() if any(row.startswith(f"| [{title}]") for title in titles)]
     return "\n".join([*_OVERVIEW, *rows]) if rows else ""
 
 
@@ -171,12 +180,3 @@ def _with_headlines(readme: str, overview: str, titles: Mapping[str, str], repor
 
 def _wrapped(text: str, indent: str = "") -> str:
     return textwrap.fill(text, 118, subsequent_indent=indent, break_long_words=False, break_on_hyphens=False)
-
-
-def _machine(figures: dict[str, Any]) -> str:
-    facts = {**figures.get("machine", {}), **figures.get("postgresql", {})}
-    return (
-        f"Measured at commit {facts.pop('commit', 'unknown')}, with "
-        + ", ".join(f"{key} {value}" for key, value in facts.items())
-        + "."
-    )

@@ -1,13 +1,16 @@
 """The overview compares with the fastest alternative, also where that one wins, and survives a partial run."""
 
 import argparse
+import re
 import tomllib
 from pathlib import Path
 from types import SimpleNamespace
 
 from bench import suite
 from bench.__main__ import BENCHES
+from bench.tools.machines_section import Machines
 from bench.tools.report import Comparison, Report
+from manual.pages import README
 
 BACKLOG = Comparison.of_rates("Backlog", [100, 90, 120], {"slow": [10, 10, 10], "fast": [200, 100, 200]})
 PICKUP = Comparison.of_times("Pickup", [1, 1, 1], {"slow": [9, 9, 9], "fast": [3, 2, 4]})
@@ -39,15 +42,26 @@ def rows_after(place, **results):
     return [[line for line in file.read_text().splitlines() if line.startswith("| [")] for file in (page, readme)]
 
 
-def test_the_page_and_the_readme_show_the_same_rows(tmp_path):
-    on_page, in_readme = rows_after(tmp_path, latency=PICKUP, drain=BACKLOG)
-    assert on_page == [BACKLOG_ROW, PICKUP_ROW]
-    assert in_readme == [row.replace("](#", "](docs/benchmarks.md#") for row in on_page]
+def test_the_readme_repeats_its_chosen_rows_of_the_page(tmp_path):
+    chosen = Comparison.of_rates("A mix of these jobs", [1], {"fast": [2]})
+    (first, *others), in_readme = rows_after(tmp_path, latency=PICKUP, drain=BACKLOG, ordinary=chosen)
+    assert others == [BACKLOG_ROW, PICKUP_ROW]
+    assert in_readme == [first.replace("](#", "](docs/benchmarks.md#")]
+
+
+def test_each_machine_that_is_still_named_is_described_once():
+    machines = Machines("* Machine 1: cpu old\n* Machine 2: cpu kept\n")
+    facts = [{"cpu": "kept", "load_1min": 1}, {"cpu": "new", "load_1min": 2}, {"cpu": "new", "load_1min": 3}]
+    sections = [machines.measured_on({"machine": one}) for one in facts]
+    assert sections[-1] == "Measured at commit unknown on [machine 3](#machines), load_1min 3."
+    assert machines.section(sections) == "## Machines\n\n* Machine 2: cpu kept\n* Machine 3: cpu new"
 
 
 def test_the_headlines_name_benches_and_options_that_exist():
     plan = tomllib.loads(Path(suite.__file__).with_suffix(".toml").read_text())
-    assert list(plan["headlines"]) == plan["overview"]
+    in_readme = re.findall(r"^\| \[(.+)\]\(docs/benchmarks.md#(\w+)\)", README.read_text(), re.MULTILINE)
+    assert [title for title, _ in in_readme] == plan["readme_rows"]
+    assert {name for _, name in in_readme} == plan["headlines"].keys()
     for name, words in plan["headlines"].items():
         parser = argparse.ArgumentParser()
         BENCHES[name].arguments(parser)
