@@ -24,6 +24,7 @@ from supervisor.worker import pacing
 from supervisor.worker.interpreter_use import InterpreterMeter
 from supervisor.worker.pacing import Avoided, Pace, Placed, Window
 from supervisor.worker.run import Run, RunKey
+from supervisor.worker.thread_switching import ThreadSwitching
 
 _SHORTEST_PERIOD_S: Final = 0.002
 _PERIOD_S: Final = 0.01
@@ -87,6 +88,7 @@ class Pacer:
         self.forget = self._pace.forget
         self.distrust = self._pace.went_cold
         self._meter = InterpreterMeter()
+        self._switching = ThreadSwitching()
         self._loop = asyncio.get_running_loop()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0.0
@@ -233,6 +235,7 @@ class Pacer:
                 costs[run.job.kind] = run.used_s
         for kind, cost in costs.items():
             pace.computes(self._jobs_of(kind), cost, now)
+        self._switching.adapt(len(pace.computing.jobs))
         waiting_kinds = self._note_waiters(now)
         for window in list(pace.windows()):
             placed = [self._running[key] for key in window.jobs]
@@ -264,6 +267,7 @@ class Pacer:
     def tick(self, of_slots: Bottleneck) -> None:
         """Observe the running jobs, and note what limits the worker. *of_slots* is NONE if a slot is free."""
         now = time.monotonic()
+        self._switching.adapt(len(self._pace.computing.jobs))
         if not self._running and now - self._moved_at() > _RECENTLY_S:
             self._meter.restart(now)
             self._bottlenecks.append(of_slots)

@@ -37,6 +37,7 @@ _NEW_TRIAL_S: Final = 0.01
 _LONGEST_TRIAL_S: Final = 0.1
 _SKIP_AFTER_S: Final = 0.03  # a full window usually grows sooner, and then claims need not skip its kinds
 _OVERLAP_BELOW_S: Final = 0.05  # shorter jobs run in pairs, so that the interpreter is not idle during a claim
+_PAUSE_S: Final = 0.008  # during a shorter pause, a computing job may only have waited for the interpreter
 _RECENTLY_S: Final = 0.1
 _UNCROWDED_AFTER_S: Final = 1.0
 _BRIEF_S: Final = 0.02
@@ -295,6 +296,8 @@ class Pace:
         running = len(window.jobs)
         if is_busy:
             window.busy_at = now
+        elif window is self.computing and now - window.busy_at < _PAUSE_S:
+            pass
         elif now - window.observed_since >= window.trial_s or window.size > running:
             window.free_at = now
         if window.size > running or waits:
