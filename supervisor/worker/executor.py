@@ -127,8 +127,9 @@ def _same_call(first: Run, other: Run, handler: Handler[...]) -> bool:
 
 def _run_plain(call: Callable[[Run, Handler[...]], None], run: Run, handler: Handler[...], late: LateStarts) -> None:
     run.thread_s, run.thread = time.thread_time(), this_thread.id
-    if not (late.in_stream and time.monotonic() - run.started > LATE_S and late.turn_back(run, on_loop=False)):
+    if not (run.unchecked and time.monotonic() - run.started > LATE_S and late.turn_back(run, on_loop=False)):
         call(run, handler)
+        late.returned_at[run.job.kind] = run.ended
 
 
 class Executor(Holdings):
@@ -204,7 +205,7 @@ class Executor(Holdings):
             pools=pools if isinstance(pools, HandlerPools) else None,
             on_observed=self._pace_changed,
         )
-        self._late = LateStarts(self.running, self.pacer.placed, self._calls.ended)
+        self._late = LateStarts(self.running, self._calls.ended)
         self._turns_back = paces and limits is None  # a limit on jobs counts every start
         self._free_marks = list(reversed(range(board.entries)))
         self._marked_async = MarkedCopies(Executor._run_async)
@@ -306,7 +307,8 @@ class Executor(Holdings):
                 self._end(run, Outcome(JobEvent.RELEASED, reason="drain" if self._stopped else "isolation"))
         self.pacer.claimed(count := len(jobs))
         if count:
-            self._late.in_stream = count > 1 and self._turns_back and self._capacity.jobs_are_short
+            self._late.in_group = count > 1 and self._turns_back
+            self._late.in_stream = count > 1 and self._capacity.jobs_are_short
         self.fill()
         if self._backlog and self._paces:
             self._release_surplus()
@@ -318,7 +320,7 @@ class Executor(Holdings):
             return
         lease_until = self._lease_until()
         refused: list[Run] = []
-        if self._late.in_stream:
+        if self._late.in_group:
             self._late.loop_s = time.thread_time()
         while self._backlog and len(self.running) - self._sharing_slots + self._lent < self._capacity.slots:
             if self._alone or self._stopped or self._resumes is not None:  # `_is_paused`, inlined for speed
@@ -513,7 +515,9 @@ class Executor(Holdings):
             return
         if not handler.is_async:
             self._threads.reserve()
-        if job.kind not in self.pacer.unpaced and not self.pacer.admits(run, now):
+        if job.kind in self.pacer.unpaced:
+            run.unchecked = self._late.in_group
+        elif not self.pacer.admits(run, now):
             raise _NoPlace
         run.started = now
         self._begin(run, handler, timeout, run)
@@ -605,7 +609,7 @@ class Executor(Holdings):
 
     async def _run_async(self, run: Run, handler: Handler[...]) -> None:
         late = self._late
-        if late.in_stream and time.monotonic() - run.started > LATE_ON_LOOP_S and late.turn_back(run, on_loop=True):
+        if run.unchecked and time.monotonic() - run.started > LATE_ON_LOOP_S and late.turn_back(run, on_loop=True):
             pass
         elif run.together is None:
             await self._calls.call_async(run, handler)

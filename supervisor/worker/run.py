@@ -113,6 +113,7 @@ class Run:
         "timer",
         "together",
         "too_late",
+        "unchecked",
         "unsure",
         "used_s",
         "watched",
@@ -157,6 +158,8 @@ class Run:
         """The native id of a synchronous handler's thread, once it runs there (interpreter_use.py)."""
         self.thread_s = 0.0
         """The last reading of that thread's processor time."""
+        self.unchecked = False
+        """Whether it was started with others because its kind was cheap so far, and so may be turned back."""
         self.used_s = 0.0
         """For how long it has used the interpreter, as far as that was measured."""
         self.outcome: Outcome | None = None

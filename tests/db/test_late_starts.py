@@ -10,6 +10,7 @@ from supervisor.model.claims import ClaimedJob
 from supervisor.runtime.platform import threads
 from supervisor.worker import claim_size, pacing
 from supervisor.worker.late_starts import TURNED_BACK, LateStarts
+from supervisor.worker.pacer import Pacer
 from supervisor.worker.run import Run
 from tests.support import inside
 from tests.support.jobs import enqueue
@@ -39,7 +40,8 @@ def run_of(job_id: int, priority: int = 0) -> Run:
 def test_a_late_thread_is_turned_back_only_if_another_has_computed():
     first, late, urgent = run_of(1), run_of(2), run_of(3, priority=-1)
     ended = []
-    starts = LateStarts({run.key: run for run in (first, late, urgent)}, (), lambda *end: ended.append(end))
+    starts = LateStarts({run.key: run for run in (first, late, urgent)}, lambda *end: ended.append(end))
+    starts.in_stream = True
     first.thread_s, first.thread = time.thread_time(), threading.get_native_id()
     time.sleep(0.01)
     assert not starts.turn_back(late, on_loop=False)
@@ -47,3 +49,17 @@ def test_a_late_thread_is_turned_back_only_if_another_has_computed():
     assert not starts.turn_back(urgent, on_loop=False)
     assert starts.turn_back(late, on_loop=False)
     assert ended == [(late, TURNED_BACK)]
+
+
+@pytest.mark.skipif(not threads.has_clocks(), reason="needs a clock for each thread")
+async def test_a_burst_that_computes_is_also_turned_back_after_jobs_that_have_waited(db, tmp_path, monkeypatch):
+    monkeypatch.setattr(claim_size, "_SHORT_S", 0.0)
+    monkeypatch.setattr(pacing.Pace, "claim_size", lambda *_: pacing.ANY_NUMBER)
+    monkeypatch.setattr(Pacer, "surplus", lambda *_: [])  # so only turning back releases a job
+    async with inside.worker(db.conninfo, paces=True, concurrency=30) as one:
+        enqueue(db, "p.sync", count=100)
+        await wait_until_async(lambda: one.claim_loop.wake() or db.statuses() == {"done": 100}, 30)
+        enqueue(db, "p.sync", {"seconds": 0.06, "notes": str(tmp_path / "notes")}, count=30)
+        await wait_until_async(lambda: one.claim_loop.wake() or db.statuses() == {"done": 130}, 90)
+    assert db.value("select count(*) from supervisor.jobs where id > 100 and claims > 1") >= 5
+    assert len((tmp_path / "notes").read_text().split()) == 30
