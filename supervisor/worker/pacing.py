@@ -294,11 +294,10 @@ class Pace:
             waits: Whether one of them is waiting for a connection.
         """
         running = len(window.jobs)
+        has_paused = window is not self.computing or now - window.busy_at >= _PAUSE_S
         if is_busy:
             window.busy_at = now
-        elif window is self.computing and now - window.busy_at < _PAUSE_S:
-            pass
-        elif now - window.observed_since >= window.trial_s or window.size > running:
+        elif has_paused and (now - window.observed_since >= window.trial_s or window.size > running):
             window.free_at = now
         if window.size > running or waits:
             return
