@@ -12,7 +12,7 @@ WARNING, PROBLEM, NOTE, OK = Level.WARNING, Level.PROBLEM, Level.NOTE, Level.OK
 
 def test_entries_that_are_due_and_that_nobody_fires(patient: Patient, service: Callable[..., Service]) -> None:
     patient.finds("schedules", OK, "0 schedules")
-    declare(patient.db, entry("night", "t.noop", cron="* * * * * *"), kinds=("t.noop",), ttl_s=3600.0)
+    declare(patient.db, entry("night", "t.other", cron="* * * * * *"), kinds=("t.other",), ttl_s=3600.0)
     patient.finds("schedules", OK, "1 schedule, none overdue")
     patient.db.execute("update supervisor.schedule set next_at = clock_timestamp() - interval '2 minutes'")
     patient.finds("schedules", PROBLEM, "night should have fired", "was due 2 min")

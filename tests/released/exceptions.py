@@ -107,12 +107,17 @@ EDITS = {
     "4 faults/test_endings.py": ("from supervisor.follow_up", "from supervisor.follow_up where job ? 'job'"),
     # In an upgraded database, a note lists the behaviour that is kept.
     "4 doctor/test_server.py": ('"drain", "horizon", "presence",', '"drain", "horizon", "presence", "release",'),
+    # Its supervisor has t.noop without that schedule. A removed schedule must not fire once more.
+    "45 doctor/test_cron.py": (
+        '"t.noop", cron="* * * * * *"), kinds=("t.noop",)',
+        '"t.other", cron="* * * * * *"), kinds=("t.other",)',
+    ),
     # Two cases quote a page that has moved. rewordings.json would need its whole path, which no file may name.
     "45 process/test_traces.py": (
         'traces.md"),\n        (f"{TRACED}:missing"',
         'logs.md#traces"),\n        (f"{TRACED}:missing"',
-        "traces.md",
-        "logs.md#traces",
+        'traces.md"),\n        ("no_such_module',
+        'logs.md#traces"),\n        ("no_such_module',
     ),
 }
 """What is replaced in a file, so that its tests can run: pairs of the old text and the new one."""
