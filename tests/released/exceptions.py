@@ -108,7 +108,11 @@ EDITS = {
     # In an upgraded database, a note lists the behaviour that is kept.
     "4 doctor/test_server.py": ('"drain", "horizon", "presence",', '"drain", "horizon", "presence", "release",'),
     # Its supervisor has t.noop without that schedule. A removed schedule must not fire once more.
-    "45 doctor/test_cron.py": (
+    "5 doctor/test_cron.py": (
+        '"t.noop", cron="* * * * * *"), kinds=("t.noop",)',
+        '"t.other", cron="* * * * * *"), kinds=("t.other",)',
+    ),
+    "4 doctor/test_schedules.py": (
         '"t.noop", cron="* * * * * *"), kinds=("t.noop",)',
         '"t.other", cron="* * * * * *"), kinds=("t.other",)',
     ),
