@@ -115,6 +115,8 @@ class _Queue:
     def __init__(self, producer: subprocess.Popen[str], notes: Path, url: str, log: Path) -> None:
         self._producer, self._notes, self._url, self._log = producer, notes, url, log
         self._numbers = itertools.count()
+        self._ended: dict[int, tuple[int, float]] = {}
+        self._read_bytes = 0
         self.workers: subprocess.Popen[str] | None = None
 
     def answer(self) -> None:
@@ -161,8 +163,11 @@ class _Queue:
 
     def _ends(self) -> dict[int, tuple[int, float]]:
         """The process and the time of each job that has finished. The last line may be incomplete."""
-        lines = (line.split() for line in self._notes.read_text().split("\n")[:-1])
-        return {int(n): (int(pid), float(at)) for n, pid, at in lines}
+        for line in self._notes.read_bytes()[self._read_bytes :].split(b"\n")[:-1]:
+            n, pid, at = line.split()
+            self._ended[int(n)] = int(pid), float(at)
+            self._read_bytes += len(line) + 1
+        return self._ended
 
     def _wait(self, numbers: set[int]) -> dict[int, tuple[int, float]]:
         deadline = time.monotonic() + _DEADLINE_S
