@@ -123,7 +123,7 @@ class Pacer:
 
     def room_for_others(self, room: int, slots: int) -> int:
         """Like `room`, for a claim that skips what is `avoided`."""
-        return min(room, self._pace.claim_size(slots))
+        return min(room, self._pace.claim_size_for_others(slots))
 
     def claimed(self, count: int) -> None:
         """Note a claim of *count* jobs."""

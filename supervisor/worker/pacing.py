@@ -108,6 +108,7 @@ class Pace:
         self._costs: dict[str, float] = {}  # of the computing kinds: the interpreter time of a recent run
         self._cold_streak = _TRUSTED_STREAK if exempt else 0
         self._streak = self._cold_streak  # how many jobs were claimed since one last needed a place
+        self._cheap_streak = 0  # the same, but disregarding jobs that were already known to compute
 
     def window_of(self, kind: str) -> Window:
         """The window for the jobs of a *kind* that is not in `unpaced`."""
@@ -147,6 +148,11 @@ class Pace:
             size = max(size, min(window.places, free))
         return size
 
+    def claim_size_for_others(self, slots: int) -> int:
+        """The most jobs to claim while skipping the kinds that are `avoided`."""
+        skips_computing = self.computing.places <= 0
+        return ANY_NUMBER if skips_computing and self._cheap_streak >= _TRUSTED_STREAK else self.claim_size(slots)
+
     def is_wide_open(self, window: Window, slots: int) -> bool:
         """Whether only the slots limit the jobs of *window*, so that they may be prefetched."""
         return window.size > slots and not self.is_saturated(window)
@@ -154,6 +160,7 @@ class Pace:
     def claimed(self, count: int) -> None:
         """Note a claim of *count* jobs."""
         self._streak += count
+        self._cheap_streak += count
 
     def full_windows(self) -> list[Window]:
         """The windows without a free place. While there is one, an ordinary claim might find a job for it."""
@@ -175,7 +182,7 @@ class Pace:
     def went_cold(self) -> None:
         """Note that no job has started or ended for COLD_AFTER_S. The next jobs may be unlike the last ones."""
         self.unpaced &= self._exempt
-        self._streak = self._cold_streak
+        self._streak, self._cheap_streak = self._cold_streak, 0
         self._again.size = len(self._again.jobs) + 1
         self.computing.size = min(self.computing.size, len(self.computing.jobs) + 1)
 
@@ -190,6 +197,9 @@ class Pace:
             window.observed_since = job.started
         if window is self.computing:
             window.trial_s = min(_LONGEST_TRIAL_S, self._costs[job.kind])
+            self._cheap_streak = max(0, self._cheap_streak - 1)
+        else:
+            self._cheap_streak = 0
         self._place(key, job, window)
         window.moved_at, self._streak = job.started, 0
         return True

@@ -214,3 +214,18 @@ def test_batches_are_never_paced():
     worker.end("index", 0.5)
     worker.pace.went_cold()
     assert (worker.pace.claim_size(SLOTS), worker.start("index")) == (ANY_NUMBER, SLOTS - 1)
+
+
+def test_claims_that_skip_a_computing_job_stay_large_until_another_kind_needs_a_place():
+    worker = Worker()
+    worker.learn("mail", 0.001)
+    for _ in range(30):
+        worker.pace.claimed(1)
+        worker.learn("render", 0.2)
+    worker.start("render")
+    assert worker.pace.claim_size_for_others(SLOTS) == 1
+    worker.pace.claimed(20)
+    worker.after(0.05, computing="render")
+    assert (worker.pace.claim_size(SLOTS), worker.pace.claim_size_for_others(SLOTS)) == (1, ANY_NUMBER)
+    worker.start("new")
+    assert worker.pace.claim_size_for_others(SLOTS) == 1
