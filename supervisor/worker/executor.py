@@ -206,7 +206,6 @@ class Executor(Holdings):
             on_observed=self._pace_changed,
         )
         self._late = LateStarts(self.running, self._calls.ended)
-        self._turns_back = paces and limits is None  # a limit on jobs counts every start
         self._free_marks = list(reversed(range(board.entries)))
         self._marked_async = MarkedCopies(Executor._run_async)
         self._marked_plain = MarkedCopies(_run_plain)
@@ -307,7 +306,7 @@ class Executor(Holdings):
                 self._end(run, Outcome(JobEvent.RELEASED, reason="drain" if self._stopped else "isolation"))
         self.pacer.claimed(count := len(jobs))
         if count:
-            self._late.in_group = count > 1 and self._turns_back
+            self._late.in_group = count > 1 and self._paces
             self._late.in_stream = count > 1 and self._capacity.jobs_are_short
         self.fill()
         if self._backlog and self._paces:
@@ -516,7 +515,10 @@ class Executor(Holdings):
         if not handler.is_async:
             self._threads.reserve()
         if job.kind in self.pacer.unpaced:
-            run.unchecked = self._late.in_group
+            # Reaching a limit cannot be undone, so the last jobs before it are not turned back.
+            run.unchecked = self._late.in_group and (
+                self._worker_limits is None or self._worker_limits.starts_left > self._capacity.slots
+            )
         elif not self.pacer.admits(run, now):
             raise _NoPlace
         run.started = now
@@ -666,6 +668,8 @@ class Executor(Holdings):
             first.started = 0.0
             finished.append(first)
             self.pacer.distrust()
+            if self._worker_limits is not None:
+                self._worker_limits.turned_back(first)
             return
         if took_s >= pacing.COMPUTING_S or first.key in self.pacer.placed:
             self.pacer.ended(first)

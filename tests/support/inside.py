@@ -23,6 +23,7 @@ from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claim_loop import ClaimLoop
 from supervisor.worker.claim_order import LaneMarks
 from supervisor.worker.executor import Executor
+from supervisor.worker.recycling import WorkerLimits
 from supervisor.worker.run_metrics import RunMetrics
 from supervisor.worker.session import Session
 from supervisor.worker.shared_services import SharedServices
@@ -39,6 +40,7 @@ class Inside:
     claim_loop: ClaimLoop
     executor: Executor
     marks: LaneMarks
+    limits: WorkerLimits
 
 
 @asynccontextmanager
@@ -65,6 +67,7 @@ async def worker(conninfo: str, *, paces: bool = False, **settings: Any) -> Asyn
         on_short=lambda *_: None,
         on_full=lambda: None,
     )
+    limits = WorkerLimits(given, registry(), stop_claiming=claim_loop.stop_claiming, recycle=lambda _: None)
     executor = claim_loop.executor = Executor(
         slots=given.concurrency,
         prefetch=given.prefetch,
@@ -81,13 +84,14 @@ async def worker(conninfo: str, *, paces: bool = False, **settings: Any) -> Asyn
         lease_until=session.lease_until,
         kill_after_s=given.kill_after_s,
         needs=needs,
+        limits=limits if given.max_jobs else None,
         paces=paces,
     )
     await session.open()
     running = asyncio.get_running_loop().create_task(claim_loop.run())
     try:
         claim_loop.wake()
-        yield Inside(board, link, session, claim_loop, executor, marks)
+        yield Inside(board, link, session, claim_loop, executor, marks, limits)
     finally:
         claim_loop.stop_claiming()
         claim_loop.close()
