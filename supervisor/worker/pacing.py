@@ -12,7 +12,8 @@ occupy slots. So a job needs a place in a *window*, unless its kind is known to 
 
 A window starts with one place. When it is full, and its jobs have left the interpreter alone for the time in the table,
 it doubles. It shrinks when a job ends that has computed without such a pause. If no job has started in it or finished
-computing for a second, it gains a place anyway, because jobs may be waiting for each other.
+computing for a second, it gains a place anyway, because jobs may be waiting for each other. It keeps that place while
+the older jobs run, so that they do not hold up each of the shorter ones for another second.
 
 Always true: an empty window has a place. A job that is more urgent than all jobs in its window needs no place. No rule
 depends on how much of a core the worker gets. Nothing here reads a clock or knows a process.
@@ -243,7 +244,8 @@ class Pace:
             window.moved_at = now
             if window.free_at <= job.started:
                 window.busy_at = now
-                least = 2 if cost < _OVERLAP_BELOW_S else 1
+                long_ones = sum(job.started - other.started >= STALL_S for other in window.jobs.values())
+                least = long_ones + (2 if cost < _OVERLAP_BELOW_S else 1)
                 window.size = max(least, min(len(window.jobs) + 1, window.size - max(1, window.size // 4)))
         if cost >= COMPUTING_S:
             self._set_cost(job.kind, cost)

@@ -229,3 +229,16 @@ def test_claims_that_skip_a_computing_job_stay_large_until_another_kind_needs_a_
     assert (worker.pace.claim_size(SLOTS), worker.pace.claim_size_for_others(SLOTS)) == (1, ANY_NUMBER)
     worker.start("new")
     assert worker.pace.claim_size_for_others(SLOTS) == 1
+
+
+def test_short_computing_jobs_follow_each_other_at_once_next_to_a_long_one():
+    worker = Worker()
+    worker.learn("resize", 0.06)
+    worker.start("report")
+    worker.after(1.1 * STALL_S, computing="report")
+    for _ in range(5):
+        assert worker.start("resize") == 1
+        worker.after(0.12, computing="report")
+        worker.end("resize", 0.06)
+    worker.end("report", 2.0)
+    assert worker.start("resize") == 1
