@@ -86,6 +86,14 @@ def test_the_period_restarts_once_after_a_failed_run(db: Database, debounce: Deb
     assert debounce()["run_at"] == again["run_at"]
 
 
+def test_the_period_does_not_restart_when_workers_pass_the_job_on(db: Database, debounce: Debounce) -> None:
+    first = debounce(in_=0, max_delay=1e-6)
+    holder = Holder(db)
+    for _ in range(2):
+        assert holder.settle(holder.claim(1).jobs, "released", reason="paced")
+    assert debounce()["run_at"] == first["run_at"]
+
+
 def test_a_call_without_it_removes_the_limit(debounce: Debounce) -> None:
     first = debounce()
     job = debounce(max_delay=None)

@@ -122,3 +122,12 @@ def test_a_debt_is_forgotten_when_it_is_over(db: Database, worker: Holder) -> No
     for _ in range(2):
         db.rows("select supervisor.prune('1 day', '1 day', 100)")
     assert db.rows("select key from supervisor.rate union all select key from supervisor.rate_owed") == []
+
+
+@pytest.mark.parametrize(("reason", "counts"), [("paced", False), ("isolation", False), ("result_lost", True)])
+def test_a_job_that_a_worker_passes_on_unstarted_costs_nothing(db: Database, worker: Holder, reason, counts) -> None:
+    first, _ = (gated(worker.conn, rate=("hourly", 1, 60 * MINUTE)) for _ in range(2))
+    worker.settle(start(worker, first), "released", reason=reason)
+    bring_notes(db)
+    look(worker.conn)
+    assert [job.id for job in worker.claim(9).jobs] == ([] if counts else [first])

@@ -207,6 +207,7 @@ begin
                    suspect = x.ends = 'suspect'
                              or j.priority > {suspects} / 2 and x.ends not in ('failed', 'dead', 'snoozed', 'waiting', 'unavailable'),
                    unknown_since = x.since,
+                   headers = {core.headers_after(j, x)},
                    -- The start deadline applies only to the first start.
                    start_by = case when x.ends in ('released', 'unknown', 'held') then j.start_by end,
                    run_at = case

@@ -22,3 +22,12 @@ insert into {schema}.gate_note (at, gate, key) select $at, $type, $key
 
 -- due_by_header(at, claims): the header of a job with a max_delay (DUE_BY_HEADER in constants.py), as a JSON object.
 jsonb_build_object({due_by_header}, jsonb_build_array(extract(epoch from $at), $claims))
+
+
+-- was_passed_on(end): whether a worker has released the job unstarted, for another worker. end: a row of move_jobs.
+(($end.ends = 'released' and $end.reason in ('paced', 'stuck', 'isolation')) is true)
+
+
+-- headers_after(job, end): the headers of a job that is queued again. If it was passed on, its max_delay does not restart.
+case when {core.was_passed_on($end)} and $job.headers -> {due_by_header} -> 1 = to_jsonb($job.claims - 1)
+     then jsonb_set($job.headers, array[{due_by_header}, '1'], to_jsonb($job.claims)) else $job.headers end
