@@ -66,6 +66,8 @@ def _knows_the_attributes() -> bool:
     told: list[object] = []
     engine = create_engine("postgresql+psycopg://", json_serializer=repr, isolation_level="SERIALIZABLE")
     with Session() as session, commits_told_to(session, told.append):
+        for event in ("after_transaction_create", "before_commit", "after_transaction_end"):
+            setattr(session.dispatch, event, lambda *_: None)  # the application's listeners expect its own sessions
         session.commit()
     given = private(engine.dialect, "json_serializer"), private(engine.dialect, "on_connect_isolation_level")
     return told == [session] and given == (repr, "SERIALIZABLE") and private(session, "flushing") is False

@@ -160,3 +160,22 @@ def test_a_patch_whose_function_is_gone_wraps_nothing_and_says_why():
     assert (vars(library), patch.on) == ({"first": abs, "last": abs}, False)
     with pytest.raises(AttributeError, match="renamed"):
         patch.works()
+
+
+def test_the_probe_of_sessions_calls_no_listener_of_the_application():
+    from sqlalchemy import event
+    from sqlalchemy.orm import Session, SessionEvents
+
+    from supervisor.patches.sqlalchemy_session import patch
+
+    def listener(session, *_):
+        session.info["user"]
+
+    names = [name for name in dir(SessionEvents) if name.startswith(("before_", "after_")) and "bulk" not in name]
+    for name in names:
+        event.listen(Session, name, listener)
+    try:
+        assert patch.works()
+    finally:
+        for name in names:
+            event.remove(Session, name, listener)
