@@ -3,8 +3,9 @@
 Test settings inherit `broker_transport`, and set `memory://` so that no task leaves the tests. But release 0.4.0
 ignored the URL, so a production application may have it as a placeholder, and its tasks must not be lost.
 
-Always true: with SUPERVISOR_AS_RELEASE=0.4, tasks become jobs. Without the variable, the database decides, unless the
-settings or the process show that this is a test. If the database cannot be asked, the caller gets an error.
+Always true: with SUPERVISOR_AS_RELEASE=0.4, tasks become jobs, unless both the settings and the process show that this
+is a test. Without the variable, one of these signs is enough, and otherwise the database decides. If the database
+cannot be asked, the caller gets an error.
 """
 
 from __future__ import annotations
@@ -36,7 +37,8 @@ def stays_in_memory(client: Any) -> bool:
     of_tests = [one for one in settings if one.broker_write_url == client.hostname and _are_for_tests(one)]
     if client.transport_options.get("queues") is not None and not of_tests:  # the URL names the old broker
         return False
-    if (chosen := compatibility.chosen()) and POINT in compatibility.kept_by(chosen):
+    chosen = compatibility.chosen()
+    if chosen and POINT in compatibility.kept_by(chosen) and not (of_tests and _is_in_test_runner()):
         _warn(f"tasks become jobs, as in release 0.4, while {compatibility.VARIABLE} is {chosen}")
         return False
     if of_tests or _is_in_test_runner():

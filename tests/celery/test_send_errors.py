@@ -188,6 +188,14 @@ def test_with_the_variable_for_0_4_a_memory_broker_enqueues_even_in_a_test(db, m
     assert (db.statuses(), in_memory("t")) == ({"queued": 1}, 1)
 
 
+def test_with_the_variable_for_0_4_a_test_with_results_in_memory_needs_no_database(db, monkeypatch):
+    monkeypatch.setattr(database, "connection", None)
+    monkeypatch.setenv("SUPERVISOR_AS_RELEASE", "0.4")
+    settings = {"result_backend": "cache+memory://", "broker_transport_options": {"pool of": "both"}}
+    application(broker_url="memory://localhost", **settings).send_task("add", queue="both")
+    assert in_memory("both") == 1
+
+
 WITH_OUTBOX = """
 import os
 from django.conf import settings
