@@ -16,6 +16,10 @@ if TYPE_CHECKING:
     from supervisor.settings import Settings
 
 _AT_ONCE: Final = 4
+_WITH_NETWORK: Final = (
+    "The handlers could not be imported with the network blocked. "
+    "Importing them as `supervisor run` does, with the network and a writable database."
+)
 """How many databases are checked at a time. Each has processes that import the handlers."""
 
 
@@ -65,9 +69,9 @@ def check(
 ) -> None:
     """Check that new code can run the jobs that are already queued, before you deploy it.
 
-    The command imports your code as `run` does, with access to the network. After the import it blocks the network and
-    changes nothing. It exits with 0 if all is well, 3 for warnings and 4 for problems. With --json, the `check` field
-    gives the type of each finding.
+    The command blocks the network and changes nothing. If your code cannot be imported that way, the command says so
+    and imports it as `run` does, with the network. It exits with 0 if all is well, 3 for warnings and 4 for problems.
+    With --json, the `check` field gives the type of each finding.
 
     Problems: `kind` means that the new code has no handler for a job. `payload` means that the handler does not accept
     the job's arguments. `key` means that an encryption key is missing. `step` means that a recorded step cannot be read
@@ -112,11 +116,16 @@ def check(
         replay="strict" if strict else None,
     )
     room = threading.Semaphore(_AT_ONCE)
+    wanted, first_notice = Wanted(queue or [], ignore_kind or [], dead), threading.Lock()
+
+    def on_network() -> None:
+        if first_notice.acquire(blocking=False):  # once for all databases
+            typer.echo(_WITH_NETWORK, err=True)
 
     def work(one: Settings) -> Findings:
         with database(one) as url, room:
             try:
-                return caller.check(url, one, Wanted(queue or [], ignore_kind or [], dead), limit_s=time_limit)
+                return caller.check(url, one, wanted, limit_s=time_limit, on_network=on_network)
             except SchemaMissing:
                 if not if_migrated:
                     raise

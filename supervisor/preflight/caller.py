@@ -1,6 +1,7 @@
 """Checks a release against the jobs that wait: starts the processes that do it, and adds up what they find.
 
-Always true: jobs that no process has reported on are a problem, never a pass.
+Always true: jobs that no process has reported on are a problem, never a pass. The handlers are imported with the
+network only after an import without it has failed.
 
 Elsewhere: the command (cli/check.py).
 """
@@ -12,6 +13,7 @@ import os
 import subprocess
 import tempfile
 import time
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from typing import IO, TYPE_CHECKING, Any, Final
 
@@ -28,6 +30,7 @@ if TYPE_CHECKING:
 
 _JOBS_FOR_A_PROCESS: Final = 5000
 _MOST_PROCESSES: Final = 4
+_LEAST_IMPORT_S: Final = 60.0
 
 
 class CheckFailed(SupervisorError):
@@ -37,8 +40,16 @@ class CheckFailed(SupervisorError):
         return f"the check could not run: {self.args[0]}"
 
 
-def check(url: str, settings: Settings, wanted: preflight_sql.Wanted, *, limit_s: float) -> Findings:
+class _NotImported(Exception):
+    """The process has exited or hangs before the end of an import without the network."""
+
+
+def check(
+    url: str, settings: Settings, wanted: preflight_sql.Wanted, *, limit_s: float, on_network: Callable[[], None]
+) -> Findings:
     """Check the handlers of *settings* against the *wanted* jobs, and against the added schedules.
+
+    *on_network* is called before the handlers are imported with the network.
 
     Raises:
         CheckFailed: The calls of handlers cannot be refused, or the jobs cannot be read.
@@ -46,6 +57,8 @@ def check(url: str, settings: Settings, wanted: preflight_sql.Wanted, *, limit_s
     """
     refuse_on_windows("a check of a release")
     until, schema = time.monotonic() + limit_s, settings.schema_
+    # An import may wait forever for the network. Leave time for a second one, but do not give up on a slow import.
+    import_until = time.monotonic() + max(limit_s / 2, _LEAST_IMPORT_S)
     patience = {"statement_timeout_s": settings.statement_timeout_s}
     with operator_sql.connect(
         url, schema, connect_timeout_s=settings.connect_timeout_s, name=settings.database_name, **patience
@@ -56,23 +69,31 @@ def check(url: str, settings: Settings, wanted: preflight_sql.Wanted, *, limit_s
     asked = {"url": url, "schema": schema, "handlers": list(settings.modules), "keys": keys, **patience}
     asked["replay"] = settings.replay
 
-    def in_processes(count: int) -> Findings:
+    def in_processes(count: int, *, network: bool) -> Findings:
         findings, causes = Findings(), []
         with ExitStack() as stack:
             shares = [preflight_sql.Share(number, count, last_id, *wanted) for number in range(count)]
             for process, answers in [
-                _start(stack, {**asked, "share": share}, settings.database_name) for share in shares
+                _start(stack, {**asked, "share": share, "network": network}, settings.database_name) for share in shares
             ]:
+                if not network:
+                    _wait_for_import(process, answers, import_until, until)
                 if (cause := _collect(process, answers, until, findings)) is not None:
                     causes.append(cause)
         if causes:
             findings.add("jobs", "", Misfit("unchecked", causes[0]), [], max(1, jobs - findings.jobs))
         return findings
 
-    if count > 1:
-        with suppress(HandlersFailed):  # an import that listens on a port works in only one process
-            return in_processes(count)
-    return in_processes(1)
+    def attempt(*, network: bool) -> Findings:
+        if count > 1:
+            with suppress(HandlersFailed, _NotImported):  # an import that listens on a port works in only one process
+                return in_processes(count, network=network)
+        return in_processes(1, network=network)
+
+    with suppress(HandlersFailed, _NotImported):
+        return attempt(network=False)
+    on_network()
+    return attempt(network=True)
 
 
 def _start(stack: ExitStack, asked: dict[str, Any], name: str | None) -> tuple[subprocess.Popen[bytes], IO[bytes]]:
@@ -86,6 +107,14 @@ def _start(stack: ExitStack, asked: dict[str, Any], name: str | None) -> tuple[s
     process.stdin.write(json.dumps({**asked, "scratch": scratch}).encode())
     process.stdin.close()
     return process, answers
+
+
+def _wait_for_import(process: subprocess.Popen[bytes], answers: IO[bytes], import_until: float, until: float) -> None:
+    """Raise _NotImported if *process* exits or reaches *import_until* without an answer, before *until*."""
+    with suppress(subprocess.TimeoutExpired):
+        process.wait(max(0.0, min(import_until, until) - time.monotonic()))
+    if os.fstat(answers.fileno()).st_size == 0 and time.monotonic() < until:
+        raise _NotImported
 
 
 def _collect(process: subprocess.Popen[bytes], answers: IO[bytes], until: float, findings: Findings) -> str | None:

@@ -29,7 +29,7 @@ def disconnect(keep: Collection[int]) -> None:
     """Refuse new connections, and end the open ones except for the descriptors *keep*. Raises CannotRefuse."""
     global _has_cut
     refuse_outside_calls("Run the check on Linux, for example in the image that you deploy")
-    _has_cut = _shut_down_sockets(keep) + _kill_subprocesses() > 0
+    _has_cut = _shut_down_sockets(keep) + kill_subprocesses() > 0
 
 
 def speaks_of_disconnect(error: str) -> bool:
@@ -51,8 +51,8 @@ def _shut_down_sockets(keep: Collection[int]) -> int:
     return count
 
 
-def _kill_subprocesses() -> int:
-    """The refusal does not apply to processes that exist already."""
+def kill_subprocesses() -> int:
+    """Kill all descendants, and count the children. The refusal does not apply to processes that exist already."""
     found = [pid for pid in this_process.children() if not is_resource_tracker(pid)]
     children, count = processes.children_by_parent() if found else {}, len(found)
     while found:

@@ -1,7 +1,9 @@
 """Checks one share of the jobs against the handlers. A process of its own does this.
 
-    caller.py --what to check--> connect, import the handlers, end and refuse other connections, refuse changes of files
+    caller.py --what to check--> connect, refuse other connections, import the handlers, refuse changes of files
               <--a line of findings for each page of jobs--
+
+If that import fails, caller.py starts a process that imports first, and then ends and refuses other connections.
 
 Always true: after the import, nothing is changed. The one connection is read-only, and no step is run.
 
@@ -19,7 +21,7 @@ import sys
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import nullcontext
-from typing import IO, TYPE_CHECKING, Any, Final
+from typing import IO, TYPE_CHECKING, Any, Final, NoReturn
 
 from supervisor import adapters, compatibility
 from supervisor.db.queries import operator as operator_sql
@@ -31,13 +33,13 @@ from supervisor.inline.mistakes import cautions_in, mistakes_in
 from supervisor.model.finders import advisers, find
 from supervisor.model.handler import registry
 from supervisor.model.replay import use as use_replay
-from supervisor.preflight.disconnecting import disconnect
+from supervisor.preflight.disconnecting import disconnect, kill_subprocesses
 from supervisor.preflight.findings import Findings, Misfit
 from supervisor.preflight.former_names import shared_name
 from supervisor.preflight.replay import MOST_S, Replay
 from supervisor.preflight.strictness import why_not_strict
 from supervisor.rehearsal.file_changes import refuse_file_changes
-from supervisor.rehearsal.outside_calls import CannotRefuse
+from supervisor.rehearsal.outside_calls import CannotRefuse, refuse_outside_calls
 from supervisor.rehearsal.process import read_only
 from supervisor.runtime import encryption, log
 from supervisor.runtime.platform import has_proc, loops
@@ -64,6 +66,12 @@ def main() -> None:
         _say(answers, {"problem": str(error)})
     finally:
         answers.flush()
+    _exit()
+
+
+def _exit() -> NoReturn:
+    if has_proc():
+        kill_subprocesses()  # those of the import would keep stderr open, or a port that the next import needs
     os._exit(0)  # threads of handlers that hang must not hold it up
 
 
@@ -76,14 +84,23 @@ def _check(asked: dict[str, Any], answers: IO[str]) -> None:
     ) as conn:
         compatibility.expect(expected_release.read(conn, schema))
         threads = ThreadPoolExecutor(10 * _AT_ONCE)  # before the import, in which gevent may replace its queue
-        uses_django = bool(os.environ.get("DJANGO_SETTINGS_MODULE"))
-        unshared = _import(asked["handlers"])
-        used, _ = read_only(conn, with_django=uses_django)
         cannot_replay = None
-        try:
-            disconnect(keep=[conn.fileno(), adapters.of(used).driver.fileno()])
-        except CannotRefuse as error:  # settings and payloads can be checked on any system
-            cannot_replay = error
+        if asked["network"]:
+            uses_django = bool(os.environ.get("DJANGO_SETTINGS_MODULE"))
+            unshared = _import(asked["handlers"], can_reconnect=True)
+            used, _ = read_only(conn, with_django=uses_django)
+            try:
+                disconnect(keep=[conn.fileno(), adapters.of(used).driver.fileno()])
+            except CannotRefuse as error:  # settings and payloads can be checked on any system
+                cannot_replay = error
+        else:
+            used, _ = read_only(conn)
+            try:
+                refuse_outside_calls()
+            except CannotRefuse:
+                return  # without an answer, so the caller tries again with the network
+            unshared = _import(asked["handlers"], can_reconnect=False)
+        _say(answers, {})  # the import has succeeded
         refuse_file_changes(asked["scratch"])
         log.configure("json", "error")
         logging.disable()
@@ -100,13 +117,13 @@ def _check(asked: dict[str, Any], answers: IO[str]) -> None:
                     raise cannot_replay
                 _say(answers, _of_jobs(page, runner).document())
             _say(answers, {"done": True})
-            os._exit(0)
+            _exit()
 
 
-def _import(modules: Sequence[str]) -> list[str]:
+def _import(modules: Sequence[str], *, can_reconnect: bool) -> list[str]:
     """Import the handlers as a fork server does. Return what would keep it from forking a Celery application."""
     sys.path.insert(0, os.getcwd())
-    sharing = Sharing(BeforeImport.take())
+    sharing = Sharing(BeforeImport.take(), can_reconnect=can_reconnect)
     for module in modules:
         import_handlers([module])
         sharing.imported(module)

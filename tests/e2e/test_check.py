@@ -9,6 +9,7 @@ from collections import defaultdict
 
 import pytest
 from cryptography.fernet import Fernet
+from psycopg.conninfo import conninfo_to_dict
 
 from supervisor import cancel_jobs, enqueue, signal
 from supervisor.runtime import encryption, exit_codes
@@ -175,7 +176,7 @@ def waits(job: Job, call_with: str):
 """
 
 
-def test_an_import_has_the_network_but_no_replay_can_use_what_it_has_left(db, shop):
+def test_an_import_that_needs_the_network_has_it_but_no_replay_can_use_what_it_has_left(db, shop):
     calls = ["stream.send(b'effect')", "datagrams.sendto(b'effect', UDP)", "conn.execute('select 1')"]
     calls += ["threads.submit(call).result()", "processes.submit(call).result()"]
     *blocked, _ = [enqueue(db.connect(), "waits", {"call_with": one}).id for one in (*calls, "None")]
@@ -189,6 +190,49 @@ def test_an_import_has_the_network_but_no_replay_can_use_what_it_has_left(db, sh
         with tcp.accept()[0] as of_import:
             assert of_import.recv(10) == b""
         assert select.select([tcp, udp], [], [], 0)[0] == []
+
+
+WRITES = """
+import contextlib, os, celery, psycopg
+from django.db import connection
+
+app = celery.Celery("shop")
+app.conf.update(broker_transport="supervisor.celery:Transport")
+with contextlib.suppress(Exception):
+    psycopg.connect(os.environ["SUPERVISOR_DATABASE_URL"], autocommit=True).execute("insert into imports values (1)")
+with contextlib.suppress(Exception):
+    connection.cursor().execute("insert into imports values (2)")
+"""
+
+
+def test_an_import_that_works_without_the_network_changes_nothing(db, shop, cli, tmp_path):
+    db.execute("create table imports (n int); grant all on imports to public")
+    options = conninfo_to_dict(db.conninfo)
+    default = {"ENGINE": "django.db.backends.postgresql", "NAME": options.pop("dbname"), "OPTIONS": options}
+    (tmp_path / "config.py").write_text(f"SECRET_KEY = 'x'\nDATABASES = {{'default': {default}}}")
+    (tmp_path / "reads.py").write_text("from django.db import connection\nconnection.cursor().execute('select 1')")
+    shop.write(WRITES)
+    ran = cli("check", "--celery", "shop:app", "--handlers", "reads", DJANGO_SETTINGS_MODULE="config", **shop.env)
+    assert (ran.code, db.rows("table imports"), "network" in ran.err) == (0, [], False), ran
+
+
+NEEDS_NETWORK = """
+import os, time, psycopg
+while True:
+    try:
+        psycopg.connect(os.environ["SUPERVISOR_DATABASE_URL"]).close()
+        break
+    except psycopg.OperationalError:
+        """
+
+
+@pytest.mark.parametrize("reaction", ["raise", "os._exit(1)", pytest.param("time.sleep(1)", marks=pytest.mark.release)])
+def test_an_import_that_fails_without_the_network_is_repeated_with_a_notice(db, shop, reaction):
+    shop.write(NEEDS_NETWORK + reaction)
+    words = [sys.executable, "-m", "supervisor", "check", "--time-limit", "100"]
+    env = Service(db, handlers="shop", env=shop.env).env_of("check")
+    ran = subprocess.run(words, cwd=ROOT, env=env, capture_output=True, text=True)
+    assert (ran.returncode, ran.stderr.count("a writable database")) == (0, 1), ran
 
 
 def test_without_linux_jobs_without_steps_are_checked(db, shop):

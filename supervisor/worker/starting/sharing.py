@@ -39,9 +39,13 @@ _PORT: Final = re.compile(r"(?::|port=)(\d+)")
 
 
 class Sharing:
-    """The decision for one import. *before* is the state of the process before that import."""
+    """The decision for one import. *before* is the state of the process before that import.
 
-    def __init__(self, before: BeforeImport) -> None:
+    Django's connections are closed first, if the process *can_reconnect*.
+    """
+
+    def __init__(self, before: BeforeImport, *, can_reconnect: bool = True) -> None:
+        self._can_reconnect = can_reconnect
         self._before = before
         self._of_celery: list[Hazard] = []
         self._early: bool | Exception | None = None
@@ -76,7 +80,7 @@ class Sharing:
         return [] if self._allows(self._open(0.0)) or self._allows(found := self._open(SETTLE_S)) else found
 
     def _open(self, settle_s: float) -> list[Hazard]:
-        if has_celery():
+        if has_celery() and self._can_reconnect:
             close_all_connections()  # Django opens them again in each worker
             close_pools()
         return hazards(self._before, exit_functions.places(), settle_s)
