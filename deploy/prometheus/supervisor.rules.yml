@@ -2,7 +2,9 @@
 # Counters are summed over all instances. Every instance reports the same database statistics, so those rules use `max`.
 # The metrics of a named database have a `database` label, and each alert is about one database.
 # Alerts on rare events read gauges of recent counts from the database: `increase` misses the first event of a
-# series and the last events of a process. The counters after `or` cover relays and supervisors of earlier releases.
+# series and the last events of a process. The counters cover relays and supervisors of earlier releases.
+# Where both would give different labels, the counter wins. The gauge waits until every instance has been scraped
+# (`offset 1m`), and yields for as long as it can show the same event (`[15m]`).
 # `last_over_time` keeps an alert pending or firing while the only supervisor is being replaced.
 # Tests: promtool test rules deploy/prometheus/tests/*.yml
 groups:
@@ -103,10 +105,12 @@ groups:
           runbook: docs/operations.md#supervisorlooplate
       - alert: SupervisorLogLinesDropped
         expr: >-
-          max by (job, database, instance) (label_replace(max by (job, database, supervisor) (
+          increase(supervisor_log_lines_dropped_total[10m]) > 0
+          or max by (job, database, instance) (label_replace(max by (job, database, supervisor) (
           last_over_time(supervisor_recent_log_lines_dropped[2m])), "instance", "$1", "supervisor", "(.*)")) > 0
-          or increase(supervisor_log_lines_dropped_total[10m]) > 0
-          unless on (job, database, instance) last_over_time(supervisor_recent_log_lines_dropped[10m])
+          unless on (job, database) increase(supervisor_log_lines_dropped_total[15m]) > 0
+          and on (job, database, instance) label_replace(max by (job, database, supervisor) (
+          last_over_time(supervisor_recent_log_lines_dropped[2m] offset 1m)), "instance", "$1", "supervisor", "(.*)") > 0
         labels:
           severity: warning
         annotations:
@@ -279,10 +283,12 @@ groups:
     rules:
       - alert: SupervisorWorkersCrash
         expr: >-
-          max by (job, database, instance, signal) (label_replace(max by (job, database, supervisor, signal) (
+          sum by (job, database, instance, signal) (increase(supervisor_crashes_total[10m])) > 0
+          or max by (job, database, instance, signal) (label_replace(max by (job, database, supervisor, signal) (
           last_over_time(supervisor_recent_crashes[2m])), "instance", "$1", "supervisor", "(.*)")) > 0
-          or sum by (job, database, instance, signal) (increase(supervisor_crashes_total[10m])) > 0
-          unless on (job, database, instance) last_over_time(supervisor_recent_crashes[10m])
+          unless on (job, database, signal) increase(supervisor_crashes_total[15m]) > 0
+          and on (job, database, instance, signal) label_replace(max by (job, database, supervisor, signal) (
+          last_over_time(supervisor_recent_crashes[2m] offset 1m)), "instance", "$1", "supervisor", "(.*)") > 0
         labels:
           severity: warning
         annotations:

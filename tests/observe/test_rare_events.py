@@ -42,7 +42,9 @@ def test_the_next_supervisor_reports_what_the_last_one_saw(
         ("SupervisorUnknownKinds", None, "pending"),
         ("SupervisorJobsInterrupted", "t.wait", "pending"),
     }
-    with Prometheus(new.health_port, RULES) as prometheus:
+    rules = tmp_path / "rules.yml"
+    rules.write_text(RULES.read_text().replace("offset 1m", "offset 1s"))
+    with Prometheus(new.health_port, rules) as prometheus:
 
         def raised() -> set[tuple[str, str | None, str]]:
             found = [one["metric"] for one in prometheus.query("ALERTS")]
