@@ -5,6 +5,7 @@
 # series and the last events of a process. The counters cover relays and supervisors of earlier releases.
 # Where both would give different labels, the counter wins. The gauge waits until every instance has been scraped
 # (`offset 1m`), and yields for as long as it can show the same event (`[15m]`).
+# A supervisor reports a kind or queue that it does not know as "other". That series yields to one with the real name.
 # `last_over_time` keeps an alert pending or firing while the only supervisor is being replaced.
 # Tests: promtool test rules deploy/prometheus/tests/*.yml
 groups:
@@ -223,7 +224,11 @@ groups:
           description: 'The workflow resumes when its signal or message arrives, or when its child jobs finish. The signal may never have been sent or may have a different name, or a child job may be unable to run. `supervisor jobs show` shows what the workflow is waiting for.'
           runbook: docs/operations.md#supervisorstepwaiting
       - alert: SupervisorCompensationsHeld
-        expr: max by (job, database, kind) (last_over_time(supervisor_held_compensations[2m])) > 0
+        expr: >-
+          max by (job, database, kind) (last_over_time(supervisor_held_compensations{kind!="other"}[2m])) > 0
+          or max by (job, database, kind) (last_over_time(supervisor_held_compensations{kind="other"}[2m])) > 0
+          unless on (job, database) max_over_time(supervisor_held_compensations{kind!="other"}[5m]) > 0
+          and on (job, database, kind) last_over_time(supervisor_held_compensations[2m] offset 3m) > 0
         labels:
           severity: warning
         annotations:
@@ -232,8 +237,14 @@ groups:
           runbook: docs/operations.md#supervisorcompensationsheld
       - alert: SupervisorJobsDead
         expr: >-
-          max by (job, database, queue, kind) (last_over_time(supervisor_recent_dead_jobs[2m])) > 0
+          max by (job, database, queue, kind) (last_over_time(supervisor_recent_dead_jobs{queue!="other",kind!="other"}[2m])) > 0
           or sum by (job, database, queue, kind) (increase(supervisor_jobs_total{outcome="dead"}[15m])) > 0
+          or max by (job, database, queue, kind) (last_over_time(supervisor_recent_dead_jobs[2m])) > 0
+          unless on (job, database, queue, kind) (last_over_time(supervisor_recent_dead_jobs{kind="other"}[2m])
+          and on (job, database) max_over_time(supervisor_recent_dead_jobs{kind!="other"}[5m]) > 0)
+          unless on (job, database, queue, kind) (last_over_time(supervisor_recent_dead_jobs{queue="other"}[2m])
+          and on (job, database, kind) max_over_time(supervisor_recent_dead_jobs{queue!="other"}[5m]) > 0)
+          and on (job, database, queue, kind) last_over_time(supervisor_recent_dead_jobs[2m] offset 1m) > 0
         labels:
           severity: warning
         annotations:

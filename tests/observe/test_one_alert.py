@@ -41,3 +41,25 @@ def test_an_event_that_a_counter_shows_has_the_labels_of_the_counter(
         f'supervisor_recent_{event}{{instance="b",supervisor="web-1",{label}}}': "_x5 1x11 stale",
     }
     assert_only_alert(tmp_path, name, series, f'instance="a",{label}')
+
+
+@pytest.mark.parametrize(
+    ("best", "worse"),
+    [
+        ('queue="q",kind="k"', 'queue="other",kind="other"'),
+        ('queue="q",kind="k"', 'queue="q",kind="other"'),
+        ('queue="q",kind="k"', 'queue="other",kind="k"'),
+        ('queue="other",kind="k"', 'queue="other",kind="other"'),
+        ('queue="q",kind="other"', 'queue="other",kind="other"'),
+        ('queue="other",kind="other"', 'queue="other",kind="other"'),
+        ('kind="k"', 'kind="other"'),
+        ('kind="other"', 'kind="other"'),
+    ],
+)
+def test_a_supervisor_that_does_not_know_a_name_adds_no_alert(tmp_path: Path, best: str, worse: str) -> None:
+    name, gauge = ("JobsDead", "recent_dead_jobs") if "queue" in best else ("CompensationsHeld", "held_compensations")
+    series = {
+        f'supervisor_{gauge}{{instance="a",{best}}}': "_x6 1x14 stale",
+        f'supervisor_{gauge}{{instance="b",{worse}}}': "_x5 1x16 stale",
+    }
+    assert_only_alert(tmp_path, f"Supervisor{name}", series, best)
