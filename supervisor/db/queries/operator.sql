@@ -25,7 +25,8 @@ select id, status, queue, kind, priority, attempts, max_attempts, crashes, max_c
        pg_column_size(r.value) as result_bytes, coalesce(r.expires_at, result_until) as result_until,
        (select j.finish_by from {schema}.job j where j.id = %(id)s::bigint) as finish_by,
        (select j.start_by from {schema}.job j where j.id = %(id)s::bigint) as start_by, {row_is_waiting} as waiting,
-       exists (select from {schema}.dead_letter d where d.id = %(id)s::bigint and {is_held}) as compensation_held
+       exists (select from (select jobs.status, jobs.headers) d
+                where d.status in ('dead', 'cancelled') and {is_held}) as compensation_held
   from {schema}.jobs_of(array[%(id)s::bigint]) jobs
   left join {schema}.result r on r.job_id = %(id)s::bigint and r.expires_at > now()
 
