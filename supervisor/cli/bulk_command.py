@@ -105,6 +105,7 @@ def _give(form: CommandForm, jobs: Selection | list[int], how: How) -> None:
         else:
             jobs = replace(jobs, among=tuple(sorted(planned)))
     settings = load(database_url=how.database_url, schema=how.schema)
+    form.check(settings, jobs)
     consequences = announce(given, settings, jobs).document()
     if how.dry_run and isinstance(jobs, Selection):
         found, spared = look(given, settings, jobs, how.plan)

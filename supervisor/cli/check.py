@@ -16,11 +16,11 @@ if TYPE_CHECKING:
     from supervisor.settings import Settings
 
 _AT_ONCE: Final = 4
+"""How many databases are checked at a time. Each has processes that import the handlers."""
 _WITH_NETWORK: Final = (
     "The handlers could not be imported with the network blocked. "
     "Importing them as `supervisor run` does, with the network and a writable database."
 )
-"""How many databases are checked at a time. Each has processes that import the handlers."""
 
 
 def check(

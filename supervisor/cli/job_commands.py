@@ -14,7 +14,7 @@ import typer
 
 from supervisor.cli import trial
 from supervisor.cli.error_report import read_option, say, wrong_use
-from supervisor.cli.matching_jobs import NOT_PERMITTED
+from supervisor.cli.matching_jobs import NOT_PERMITTED, carry_out
 from supervisor.cli.selection import read_length
 from supervisor.cli.trial import MOST_REHEARSED, read_share
 from supervisor.control import retry_preview
@@ -50,6 +50,9 @@ class CommandForm:
     def __init__(self, command: JobCommand) -> None:
         self.command = command
         self.refused: list[int] = []  # jobs that have a fitting status; `tell` says why they were not changed
+
+    def check(self, settings: Settings, jobs: Selection | list[int]) -> None:
+        """Raise if the command would be refused, so that no consequences are announced for it."""
 
     def prepare(self, settings: Settings, jobs: Selection | list[int]) -> None:
         """Read what the answer needs to know about the jobs, before they are changed."""
@@ -110,6 +113,7 @@ class _RetryForm(CommandForm):
         ] = None,
     ) -> None:
         super().__init__(RetryJobs(from_, from_start, new_keys=new_keys))
+        self._all_need_step = from_ is not None and rehearse is None and canary is None
         self._preview = partial(retry_preview.preview, from_step=from_, from_start=from_start, new_keys=new_keys)
         self._steps: dict[int, list[retry_preview.RepeatedStep]] = {}
         self._obstacles: dict[int, retry_preview.Obstacles] = {}
@@ -123,6 +127,11 @@ class _RetryForm(CommandForm):
             raise wrong_use("--rehearse", ", --canary and --from: give one of them")
         self._rehearse = rehearse
         self._canary = None if canary is None else read_share(canary)
+
+    def check(self, settings: Settings, jobs: Selection | list[int]) -> None:
+        """Raise if only some of a few jobs have the step of `--from`."""
+        if self._all_need_step and isinstance(jobs, list) and 1 < len(jobs) <= _MOST_LISTED:
+            carry_out(self.command, settings, jobs, yes=True, dry_run=True)
 
     def prepare(self, settings: Settings, jobs: Selection | list[int]) -> None:
         """Find the steps that run again, if a few jobs are given by id."""
