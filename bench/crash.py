@@ -96,6 +96,7 @@ def _victim(conn: psycopg.Connection[Any], service: BenchService, processes: int
             " where s.closed_at is null group by s.name, s.id"
         ).fetchall()
         pids = {int(event["slot"]): int(event["pid"]) for event in service.events("worker.ready")}
+        workers = [one for one in workers if one[0] in pids and one[0] < processes]  # without extra workers
         if len(workers) == processes:
             slot, session, held = random.choice(workers)
             return slot, pids[slot], session, held
