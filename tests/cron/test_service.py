@@ -255,7 +255,7 @@ def test_after_all_were_away_a_removed_handlers_entry_is_not_fired_once_more(db:
     assert one.stop() == 0
     db.wait_for("select bool_and(expires_at < clock_timestamp()) from supervisor.schedule_version", True, 20)
     before, others = ticks(db, "k"), ticks(db, "other")
-    assert stored(db, "k", "next_at") < now(db)
+    db.wait_for("select next_at < now() from supervisor.schedule where name = 'k'", True)
     service(**QUICK, env=entries(other=[{**EACH, "missed": "once"}]))
     wait_ticks(db, "other", len(others) + 2)
     assert ticks(db, "k") == before

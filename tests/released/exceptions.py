@@ -116,6 +116,14 @@ EDITS = {
         '"t.noop", cron="* * * * * *"), kinds=("t.noop",)',
         '"t.other", cron="* * * * * *"), kinds=("t.other",)',
     ),
+    # A supervisor's schedules now expire when it exits, so the next tick may not be due yet.
+    **dict.fromkeys(
+        ("5 cron/test_service.py", "4 process/test_cron.py"),
+        (
+            'assert stored(db, "k", "next_at") < now(db)',
+            """db.wait_for("select next_at < now() from supervisor.schedule where name = 'k'", True)""",
+        ),
+    ),
     # Two cases quote a page that has moved. rewordings.json would need its whole path, which no file may name.
     "45 process/test_traces.py": (
         'traces.md"),\n        (f"{TRACED}:missing"',
