@@ -152,7 +152,8 @@ def test_an_agent_repeats_only_the_calls_in_which_it_was_interrupted(db: Databas
         send_signal(db.connect(), f"agent:{job.id}:1", "yes, it is")
         for number in (0, 1):
             model.wait_held(number)
-            [worker] = first.worker_pids()
+            # After the first kill, the kind is in quarantine.
+            [worker] = [one["pid"] for one in first.events("extra_worker.started")] or first.worker_pids()
             os.kill(worker, signal.SIGKILL)
         model.wait_held(2)
         assert first.stop() == exit_codes.CUT

@@ -124,6 +124,11 @@ EDITS = {
             """db.wait_for("select next_at < now() from supervisor.schedule where name = 'k'", True)""",
         ),
     ),
+    # After the first kill, the job runs in an extra worker.
+    "45 e2e/test_handlers.py": (
+        "[worker] = first.worker_pids()",
+        '[worker] = [one["pid"] for one in first.events("extra_worker.started")] or first.worker_pids()',
+    ),
     # Two cases quote a page that has moved. rewordings.json would need its whole path, which no file may name.
     "45 process/test_traces.py": (
         'traces.md"),\n        (f"{TRACED}:missing"',
