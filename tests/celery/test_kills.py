@@ -31,7 +31,7 @@ def test_no_task_is_lost_and_each_is_added_once(db, service):
             db.server.kill9()
             db.server.start()
         else:
-            proc.kill(chance.choice(wait_until(running.worker_pids, 60)))
+            proc.kill(chance.choice(wait_until(lambda: running.worker_pids(extra=True), 60)))
     assert [flow.get(timeout=120) for flow in flows] == [4 * n + 10 for n in range(FLOWS)]
     db.wait_for("select count(*) from supervisor.job", 0, 120)
     ends = db.rows("select kind, status::text, count(*) from supervisor.jobs group by 1, 2 order by 1")

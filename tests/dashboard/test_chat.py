@@ -44,8 +44,10 @@ class Chat:
         """Kill the worker when the page shows so many words of this line."""
         shown = f"{SHOWN}[{line - 1}]?.[1].split(' ').length >= {words}"
         self._browser.wait(lambda: self._browser.script(shown), 60, "the answer has begun")
-        *_, last = (one for one in self._log.read_text().splitlines() if '"worker.ready"' in one)
-        os.kill(json.loads(last)["pid"], signal.SIGKILL)
+        for (worker,) in self._db.rows("select locked_by from supervisor.jobs where status = 'running'"):
+            lines = self._log.read_text().splitlines()
+            starts = [json.loads(one) for one in lines if '"worker.ready"' in one or '"extra_worker.started"' in one]
+            os.kill([one["pid"] for one in starts if worker.endswith(f"/{one['slot']}")][-1], signal.SIGKILL)
 
 
 @pytest.fixture

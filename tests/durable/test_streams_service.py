@@ -71,7 +71,7 @@ async def test_each_reader_ends_with_the_text_of_the_stored_steps(db, service):
         while kills["workers"] < KILLS:
             await asyncio.sleep(random.uniform(0.05, 0.4))
             name = await asyncio.to_thread(wait_until, lambda: db.rows(_WRITING), 30, "a worker writes")
-            pid = running.workers().get(int(name[0][0].rpartition("/")[2]))
+            pid = running.workers(extra=True).get(int(name[0][0].rpartition("/")[2]))
             if pid not in (None, last):
                 with suppress(ProcessLookupError):
                     os.kill(last := pid, signal.SIGKILL)

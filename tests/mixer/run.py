@@ -75,7 +75,7 @@ class Fleet:
         """Do one of UPSETS. Jobs keep coming while the next service starts."""
         service, which = self.services[-1], rng.random()
         service.wait_ready(_PATIENCE_S)
-        if how == "kill a worker" and (pids := service.worker_pids()):
+        if how == "kill a worker" and (pids := service.worker_pids(extra=True)):
             with contextlib.suppress(ProcessLookupError):  # a job has just crashed it
                 os.kill(pids[int(which * len(pids))], signal.SIGKILL)
         elif how == "deploy":

@@ -232,9 +232,10 @@ def test_a_killed_worker_loses_only_what_it_had_not_exported(db: Database, trace
     one.wait_event("told.held", count=2)
     assert one.stop() in (exit_codes.OK, exit_codes.CUT)
     found = spans(file)
-    assert len({span["pid"] for span in found}) == 2
+    extra = one.wait_event("extra_worker.started")["pid"]  # the killed job runs again in quarantine
+    assert len({span["pid"] for span in found} - {extra}) == 2
     assert all(len(of_job(file, job_id)) == 1 for job_id in (*before, *after))
-    assert [span["pid"] for span in of_job(file, held)] in ([], [found[-1]["pid"]]), "the killed run has no span"
+    assert [span["pid"] for span in of_job(file, held)] in ([], [extra]), "the killed run has no span"
 
 
 def test_what_is_left_is_exported_when_a_worker_leaves(db: Database, traced: Traced, file: Path) -> None:

@@ -9,6 +9,7 @@ from datetime import datetime
 from tests.support.database import Database
 from tests.support.jobs import enqueue, enqueue_all, wait_done
 from tests.support.service import Service
+from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
 ONE, OTHER = "tests.support.handlers", "tests.process.other_handlers"
@@ -23,6 +24,13 @@ def both(service: Start, processes: int = 1, **settings: object) -> tuple[Servic
     return one, other
 
 
+def assert_claimed_again_only_for_pacing(db: Database, *services: Service) -> None:
+    """A worker that meets several jobs of a kind for the first time starts one, and releases the others."""
+    assert db.rows("select distinct attempts, errors from supervisor.history") == [(1, None)]
+    again = db.value("select sum(claims - 1)::int from supervisor.history")
+    wait_until(lambda: sum(one.metric("supervisor_released_total", reason="paced") for one in services) == again, 30)
+
+
 def test_each_job_is_claimed_once_by_the_service_that_knows_it(db: Database, service: Start) -> None:
     one, other = both(service, processes=2, health_port="auto")
     kinds = ["t.noop", "o.noop"]
@@ -31,7 +39,7 @@ def test_each_job_is_claimed_once_by_the_service_that_knows_it(db: Database, ser
         wait_done(db, count + 1)
     enqueue_all(db, [{"kind": kind} for kind in kinds * 1000])
     wait_done(db, 2050)
-    assert db.rows("select distinct claims, errors from supervisor.history") == [(1, None)]
+    assert_claimed_again_only_for_pacing(db, one, other)
     assert one.metric("supervisor_unknown_kinds_total") + other.metric("supervisor_unknown_kinds_total") == 0
 
 
@@ -86,12 +94,12 @@ def test_a_service_that_starts_leaves_alone_what_waits_for_the_other(db: Databas
 
 
 def test_in_a_rolling_deploy_the_old_release_leaves_the_new_kind_alone(db: Database, service: Start) -> None:
-    old = service(handlers=OTHER)
-    new = service(handlers=OTHER, env={"OTHER_RELEASE": "next"})
+    old = service(handlers=OTHER, health_port="auto")
+    new = service(handlers=OTHER, health_port="auto", env={"OTHER_RELEASE": "next"})
     old.wait_event("kinds.foreign", kinds=["o.added"])
     enqueue_all(db, [{"kind": kind} for kind in ["o.added", "o.noop"] * 500])
     wait_done(db, 1000)
-    assert db.rows("select distinct claims, errors from supervisor.history") == [(1, None)]
+    assert_claimed_again_only_for_pacing(db, old, new)
     assert new.events("kinds.foreign") == []
     assert old.stop() == 0
 

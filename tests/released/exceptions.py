@@ -69,6 +69,10 @@ NOT_RUN = {
         "pacing may start its waiting jobs before those of a higher priority",
         "len(waiting), 3)",
     ),
+    "45 process/test_two_services.py::test_in_a_rolling_deploy_the_old": (
+        "pacing may release jobs, and it counts their claims",
+        "distinct claims",
+    ),
     "5 costs/": ("it tests the release's cost budgets", "budgets"),
     "4 durable/test_programs.py::test_programs_find_the_faults": ("it runs the code of 0.2.0", "--previous"),
     "5 durable/test_random_programs.py::test_programs_find_the_faults": ("it runs the code of 0.2.0", "--previous"),
@@ -124,13 +128,18 @@ EDITS = {
             """db.wait_for("select next_at < now() from supervisor.schedule where name = 'k'", True)""",
         ),
     ),
-    # After the first kill, the job runs in an extra worker.
+    # After the first kill, the jobs run in extra workers, which these tests do not know.
+    "45 dashboard/test_chat.py": ("SUPERVISOR_DATABASE_URL=", 'SUPERVISOR_EXTRA_WORKERS="0", SUPERVISOR_DATABASE_URL='),
+    "45 durable/test_streams_service.py": ("restart_budget=10_000", "restart_budget=10_000, extra_workers=0"),
     "45 e2e/test_handlers.py": (
         "[worker] = first.worker_pids()",
         '[worker] = [one["pid"] for one in first.events("extra_worker.started")] or first.worker_pids()',
     ),
     # Two cases quote a page that has moved. rewordings.json would need its whole path, which no file may name.
+    # The first edit keeps a killed job out of an extra worker.
     "45 process/test_traces.py": (
+        "traced(drain_timeout_s=1)",
+        "traced(drain_timeout_s=1, extra_workers=0)",
         'traces.md"),\n        (f"{TRACED}:missing"',
         'logs.md#traces"),\n        (f"{TRACED}:missing"',
         'traces.md"),\n        ("no_such_module',

@@ -238,15 +238,19 @@ class Service:
         """Return every living process of the service: parent, fork server, workers, helpers."""
         return proc.in_session(self.parent_pid)
 
-    def workers(self) -> dict[int, int]:
-        """Return the living workers that have logged that they are ready: slot -> pid."""
+    def workers(self, *, extra: bool = False) -> dict[int, int]:
+        """Return the living workers that have logged that they are ready: slot -> pid.
+
+        With *extra*, include the extra workers. After a kill, the kind that was running may run only in those.
+        """
         alive = {process.pid for process in self.processes()}
-        said = {int(event["slot"]): int(event["pid"]) for event in self.events("worker.ready")}
+        events = self.events("worker.ready") + (self.events("extra_worker.started") if extra else [])
+        said = {int(event["slot"]): int(event["pid"]) for event in events}
         return {slot: pid for slot, pid in sorted(said.items()) if pid in alive}
 
-    def worker_pids(self) -> list[int]:
-        """Return the pids of the ready workers, by slot."""
-        return list(self.workers().values())
+    def worker_pids(self, *, extra: bool = False) -> list[int]:
+        """Return the pids of `workers`, by slot."""
+        return list(self.workers(extra=extra).values())
 
     def wait_workers(self, count: int, deadline_s: float = DEADLINE_S) -> list[int]:
         """Return the workers' pids when *count* of them are ready."""

@@ -26,7 +26,7 @@ CALLING = "select max(pid) from effects where pid = any(%s) and at > clock_times
 
 def kill_in_a_call(db, service):
     """Kill a worker while it waits for the provider's answer."""
-    pid = wait_until(lambda: db.value(CALLING, [service.worker_pids()]), 120, "a worker calls the provider")
+    pid = wait_until(lambda: db.value(CALLING, [service.worker_pids(extra=True)]), 120, "a worker calls the provider")
     os.kill(pid, signal.SIGKILL)
     wait_until(lambda: set(service.worker_pids()) - {pid}, 120, "another worker has started")
 
