@@ -25,6 +25,7 @@ _KEPT_FOR_S: Final = 0.25
 _STUCK_AFTER_S: Final = 0.5
 _SHORT_S: Final = 0.002
 _STREAM_ENDED_AFTER_S: Final = 0.12
+_STREAM_ENDED_AFTER_RUNS: Final = 10
 _ANY_NUMBER: Final = 1 << 16
 _MEAN_WEIGHT: Final = 0.1
 
@@ -159,8 +160,9 @@ class Capacity:
         return 0 < (self._least_mean_s or self._mean_s) < _SHORT_S
 
     def stream_has_stopped(self) -> bool:
-        """Whether jobs were very short, but none has started or finished for a moment."""
-        return self.jobs_are_short and time.monotonic() - self.moved_at >= _STREAM_ENDED_AFTER_S
+        """Whether no job has started or finished for a moment, and for far longer than recent jobs took."""
+        usual_s, still_s = self._least_mean_s or self._mean_s, time.monotonic() - self.moved_at
+        return usual_s > 0 and still_s >= max(_STREAM_ENDED_AFTER_S, _STREAM_ENDED_AFTER_RUNS * usual_s)
 
     def expect_long_jobs(self) -> None:
         """Prefetch nothing until short jobs finish again."""
