@@ -23,7 +23,7 @@ Every day
 
 More tests (see tests/README.md)
   make test-all       all tests, except those that need a program that is missing
-  make test-release   what CI leaves out: version matrices and slow tests (about 40 minutes)
+  make test-release   what CI leaves out: version matrices and slow tests (40 to 90 minutes)
   make chaos          half an hour of faults under load, then the mixer; ARGS='--seconds 60 --seed 7' for less
   make bad-neighbours ten minutes of healthy jobs next to kinds that hang, crash and leak, here and on 0.5.0
   make mixer          half an hour of random jobs, options, commands, kills and deploys; the same ARGS
@@ -45,7 +45,7 @@ The manual
   make docs           regenerate the reference pages from the source
   make site           build the site into build/site; fails on a dead link
   make pictures       regenerate docs/pictures from the running product (needs Chromium)
-  make bench          measure the README's main figures (about 15 minutes), and write build/benchmarks.md
+  make bench          measure the README's main figures (about 12 minutes), and write build/benchmarks.md
   make bench-all      rewrite docs/benchmarks.md and the README's figures (two hours); ARGS='--only drain' for less
   make words          count the words of each written page
   make chat           serve the chat example on http://127.0.0.1:8000
