@@ -1,6 +1,7 @@
 """What `supervisor check` says about an application, and that each finding ends when its advice is followed."""
 
 import weakref
+from unittest import mock
 
 import pytest
 from celery import Celery, bootsteps, signals
@@ -200,9 +201,10 @@ def test_a_setting_is_named_as_the_application_writes_it(findings):
     assert only(findings(base=django, namespace="CELERY"))[1] == "CELERY_WORKER_CONCURRENCY = 8"
 
 
+@mock.patch.dict(TASK_OPTIONS)  # restores the order too, which the generated page follows
 def test_what_a_newer_celery_has_added_is_a_warning(findings, monkeypatch):
     monkeypatch.setitem(defaults.DEFAULTS, "task_newest", False)
-    monkeypatch.delitem(TASK_OPTIONS, "trail")
+    del TASK_OPTIONS["trail"]
     assert findings() == []
     assert only(findings({"task_newest": True}))[:2] == (WARNING, "task_newest = True")
     assert only(findings(task={"trail": False}))[:2] == (WARNING, "trail of job")
