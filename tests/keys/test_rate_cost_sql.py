@@ -125,7 +125,7 @@ def test_a_debt_is_forgotten_when_it_is_over(db: Database, worker: Holder) -> No
 
 
 @pytest.mark.parametrize(("reason", "counts"), [("paced", False), ("isolation", False), ("result_lost", True)])
-def test_a_job_that_a_worker_passes_on_unstarted_costs_nothing(db: Database, worker: Holder, reason, counts) -> None:
+def test_a_job_that_is_passed_on_unstarted_waits_no_further_hour(db: Database, worker: Holder, reason, counts) -> None:
     first, _ = (gated(worker.conn, rate=("hourly", 1, 60 * MINUTE)) for _ in range(2))
     worker.settle(start(worker, first), "released", reason=reason)
     bring_notes(db)
