@@ -194,3 +194,10 @@ def test_a_job_that_is_unrepeatable_only_by_its_own_options_is_dead_with_the_cau
 
     assert len(pids(db, [fax])) == 1
     assert f"because job {hung} (a.flaky) did not stop in time" in job(db, fax)["last_error"]
+
+
+def test_the_status_shows_the_replacement_worker_without_waiting_for_the_next_heartbeat(db, service):
+    one = start(service, lease_s=900, renew_every_s=300)
+    quarantine(db, one)
+    replacement = one.wait_event("worker.ready", DEADLINE_S, count=2)["pid"]
+    db.wait_for("select detail #> '{workers,0,pid}' from supervisor.parent", replacement, DEADLINE_S)

@@ -36,7 +36,8 @@ select extract(epoch from clock_timestamp())::float8, v.status, v.queue, v.prior
        extract(epoch from v.run_at)::float8, extract(epoch from v.started_at)::float8, extract(epoch from v.finished_at)::float8,
        v.waits_for, v.suspect,
        (select coalesce(sum(case when jsonb_typeof(p.detail -> 'slots') = 'number' and jsonb_typeof(p.detail -> 'workers') = 'array'
-                                 then (p.detail -> 'slots')::integer * jsonb_array_length(p.detail -> 'workers') end), 0)::integer
+                                 then (p.detail -> 'slots')::integer * coalesce(  -- a dead worker is soon replaced
+                                      (p.detail ->> 'processes')::integer, jsonb_array_length(p.detail -> 'workers')) end), 0)::integer
           from {schema}.parent p
          where p.expires_at > clock_timestamp() and p.state not like 'drain%%')
   from {schema}.jobs_of(array[%(id)s::bigint]) v

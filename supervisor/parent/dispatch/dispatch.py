@@ -109,6 +109,7 @@ class Dispatch:
         )
         fleet = workers.fleet
         fleet.on_ready.add(self._worker_ready)
+        fleet.on_ready.add(lambda *_: self.heartbeat.worker_ready())
         fleet.on_extra_ready.add(self.before_first_claim)
         fleet.on_hungry.add(self._worker_hungry)
         fleet.on_more.add(self._worker_full)

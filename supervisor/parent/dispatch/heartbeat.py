@@ -72,6 +72,7 @@ class Heartbeat:
         self._slots = slots
         self._quarantine = quarantine
         quarantine.on_change.add(self.beat_now)
+        self._lacked_workers = False
         self._slots_set: int | None = None
         self._handlers: str | None = None
         self._now = asyncio.Event()
@@ -84,6 +85,11 @@ class Heartbeat:
     def beat_now(self) -> None:
         """Write the row immediately, after a change that operators or producers must see."""
         self._now.set()
+
+    def worker_ready(self) -> None:
+        """Write the row again if it lacks a worker, as it does right after the crash that begins a quarantine."""
+        if self._lacked_workers:
+            self._now.set()
 
     def name_handlers(self, digest: str) -> None:
         """Report which row of `handler_version` has the kinds of this supervisor."""
@@ -122,6 +128,7 @@ class Heartbeat:
             (worker.role, {"slot": worker.number, "pid": worker.pid, "state": worker.state, "running": worker.load})
             for worker in self._fleet.living()
         ]
+        self._lacked_workers = sum(role is Role.REGULAR for role, _ in workers) < settings.processes
         slots_set = await self._link.call(
             lambda conn: parent_sql.beat(
                 conn,
@@ -140,6 +147,7 @@ class Heartbeat:
                         "bottlenecks": [worker.board.bottleneck.name.lower() for worker in self._fleet.ready()],
                         "listening": self._health.listening,
                         **self._of_celery_beat(),
+                        "processes": settings.processes,
                         "slots": self._slots.count,
                         "slots_set": self._slots_set,
                         "journal": "0.4",  # the step format that its workers read (`journal_release` in SQL)
