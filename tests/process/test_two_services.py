@@ -39,7 +39,7 @@ def test_each_job_is_claimed_once_by_the_service_that_knows_it(db: Database, ser
         wait_done(db, count + 1)
     enqueue_all(db, [{"kind": kind} for kind in kinds * 1000])
     wait_done(db, 2050)
-    assert_claimed_again_only_for_pacing(db, one, other)
+    assert db.rows("select distinct claims, errors from supervisor.history") == [(1, None)]
     assert one.metric("supervisor_unknown_kinds_total") + other.metric("supervisor_unknown_kinds_total") == 0
 
 
