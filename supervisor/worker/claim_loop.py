@@ -379,6 +379,8 @@ class ClaimLoop:
         if suspect and limit:
             self._claimed_suspect(answer, sent)
         elif limit:
+            if self.executor is not None and self.executor.has_batches:
+                self.executor.pacer.saw_backlog(set() if answer.short else {job.kind for job in answer.jobs})
             self._take(answer, sent)
             if answer.short and answer.jobs and not self._results.has_unsettled:
                 await asyncio.sleep(0)  # start the jobs before updating the marks, to reduce latency

@@ -184,7 +184,7 @@ class Executor(Holdings):
         self._limits = shared.time_limits
         self._slot_freed = asyncio.Event()
         self._empties = False  # whether it waits for all running jobs to end, to run a suspect itself
-        self._has_batches = any(handler.batch is not None for handler in handlers.values())
+        self.has_batches = any(handler.batch is not None for handler in handlers.values())
         self._recheck: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
         self._logs_starts = enabled("debug")
@@ -286,7 +286,7 @@ class Executor(Holdings):
         self._limited = limited
         if self._guard is not None:
             self._guard.claimed(jobs)
-        if self._has_batches and jobs:
+        if self.has_batches and jobs:
             found = [self._handlers.get(kind) for kind in {job.kind for job in jobs}]
             together = min(1 if one is None else one.batch or 1 for one in found)
             self._capacity.learn_batches(together, len(jobs), self.slots_used)

@@ -86,6 +86,7 @@ class Pacer:
         self.placed = self._pace.placed
         """The keys of the runs that need `ended` or `forget` in any case."""
         self.forget = self._pace.forget
+        self.saw_backlog = self._pace.saw_backlog
         self.distrust = self._pace.went_cold
         self._meter = InterpreterMeter()
         self._switching = ThreadSwitching()
@@ -160,6 +161,8 @@ class Pacer:
                 continue
             if pace.is_saturated(window) or (window.jobs and pace.is_lasting(window, now)) or self._cannot_wait(run):
                 found.append(run)
+        if found:
+            pace.saw_backlog({run.job.kind for run in found})
         return found
 
     def _cannot_wait(self, run: Run) -> bool:

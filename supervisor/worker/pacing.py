@@ -22,7 +22,7 @@ Elsewhere: applying these rules (pacer.py); measuring (interpreter_use.py); clai
 (skipping.py).
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Set
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
 
@@ -93,7 +93,8 @@ class Pace:
     """What one worker knows about the kinds of jobs, and their windows.
 
     Args:
-        exempt: Kinds that never need a place. Their jobs run in batches, so the first claim is not kept small either.
+        exempt: Kinds that never need a place. Their jobs run in batches, which a small claim would split. So claims
+            are then kept small only while other kinds have a backlog.
     """
 
     def __init__(self, exempt: frozenset[str] = frozenset()) -> None:
@@ -107,8 +108,8 @@ class Pace:
         self._exempt = exempt
         self._cheap: set[str] = set()
         self._costs: dict[str, float] = {}  # of the computing kinds: the interpreter time of a recent run
-        self._cold_streak = _TRUSTED_STREAK if exempt else 0
-        self._streak = self._cold_streak  # how many jobs were claimed since one last needed a place
+        self._expects_batch = bool(exempt)
+        self._streak = 0  # how many jobs were claimed since one last needed a place
         self._cheap_streak = 0  # the same, but disregarding jobs that were already known to compute
 
     def window_of(self, kind: str) -> Window:
@@ -139,7 +140,7 @@ class Pace:
 
     def claim_size(self, slots: int, free: int = ANY_NUMBER) -> int:
         """The most jobs to claim, if *free* of the *slots* are free. It follows the kinds of the last claims."""
-        if self._streak >= _TRUSTED_STREAK:
+        if self._streak >= _TRUSTED_STREAK or self._expects_batch:
             return ANY_NUMBER
         size = _CLAIM_GROWTH * self._streak or min(1, free)
         for window in self.windows():
@@ -151,8 +152,8 @@ class Pace:
 
     def claim_size_for_others(self, slots: int) -> int:
         """The most jobs to claim while skipping the kinds that are `avoided`."""
-        skips_computing = self.computing.places <= 0
-        return ANY_NUMBER if skips_computing and self._cheap_streak >= _TRUSTED_STREAK else self.claim_size(slots)
+        only_cheap = self.computing.places <= 0 and self._cheap_streak >= _TRUSTED_STREAK
+        return ANY_NUMBER if only_cheap or self._exempt else self.claim_size(slots)
 
     def is_wide_open(self, window: Window, slots: int) -> bool:
         """Whether only the slots limit the jobs of *window*, so that they may be prefetched."""
@@ -162,6 +163,10 @@ class Pace:
         """Note a claim of *count* jobs."""
         self._streak += count
         self._cheap_streak += count
+
+    def saw_backlog(self, kinds: Set[str]) -> None:
+        """Note the *kinds* of which more jobs seem to be due. The set is empty if a claim has taken all due jobs."""
+        self._expects_batch = bool(self._exempt & kinds if kinds else self._exempt)
 
     def full_windows(self) -> list[Window]:
         """The windows without a free place. While there is one, an ordinary claim might find a job for it."""
@@ -183,7 +188,7 @@ class Pace:
     def went_cold(self) -> None:
         """Note that no job has started or ended for COLD_AFTER_S. The next jobs may be unlike the last ones."""
         self.unpaced &= self._exempt
-        self._streak, self._cheap_streak = self._cold_streak, 0
+        self._streak = self._cheap_streak = 0
         self._again.size = len(self._again.jobs) + 1
         self.computing.size = min(self.computing.size, len(self.computing.jobs) + 1)
 

@@ -67,6 +67,20 @@ def test_computing_jobs_that_wait_for_each_other_reach_the_concurrency(db, servi
     db.wait_for("select count(*) from supervisor.history", 3, 30)
 
 
+def test_a_computing_job_does_not_split_the_batches_next_to_it_or_after_it(db, service, open_dir):
+    service(handlers=f"{HANDLERS},tests.support.pacing_batch_handler", processes=1)
+    notes = open_dir / "notes"
+    [computing] = enqueue(db, "p.spin", {"until": str(open_dir / "go")})
+    wait_until(lambda: running(db, "p.spin") == 1, 30)
+    for done in (5, 10, 15):
+        enqueue(db, "p.batch", {"notes": str(notes)}, count=5)
+        db.wait_for("select count(*) from supervisor.history", done, 30)
+    enqueue(db, "p.batch", {"notes": str(notes)}, count=5, after=[computing])
+    (open_dir / "go").touch()
+    db.wait_for("select count(*) from supervisor.job", 0, 30)
+    assert notes.read_text().split() == ["5"] * 4
+
+
 async def test_a_busy_worker_leaves_computing_jobs_but_takes_waiting_and_urgent_ones(db, tmp_path, monkeypatch):
     monkeypatch.setattr(pacing, "STALL_S", math.inf)
     until = {"until": str(tmp_path / "go")}

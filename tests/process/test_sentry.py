@@ -21,15 +21,15 @@ def test_each_failed_attempt_is_one_event_with_its_job(
 ) -> None:
     events = tmp_path / "events"
     one = service(processes=1, handlers="tests.process.sentry_handlers", env={"SENTRY_EVENTS": str(events)})
+    parked = f"select count(*)::int from {db.schema}.job where run_at > now() + interval '1 minute'"
+    called = enqueue(db, "y.batch", {"how": "all"}, count=3)  # first, because a backlog of other kinds may split it
+    db.wait_for(parked, 3)
     jobs = {
         (kind, how): enqueue(db, kind, {"how": how}, queue="mail")[0] for how in ENDS for kind in ("y.async", "y.plain")
     }
     [late] = enqueue(db, "y.late")
     [unfit] = enqueue(db, "y.plain", {"how": None})
     _, one_of_them = enqueue_all(db, [{"kind": "y.batch", "payload": {"how": how}} for how in ("well", "one")])
-    parked = f"select count(*)::int from {db.schema}.job where run_at > now() + interval '1 minute'"
-    db.wait_for(parked, 7)
-    called = enqueue(db, "y.batch", {"how": "all"}, count=3)
     db.wait_for(parked, 7 + 3)
     db.wait_for(f"select count(*)::int from {db.schema}.dead_letter", 4)
     assert one.stop() == 0

@@ -216,6 +216,17 @@ def test_batches_are_never_paced():
     assert (worker.pace.claim_size(SLOTS), worker.start("index")) == (ANY_NUMBER, SLOTS - 1)
 
 
+def test_a_worker_with_a_batch_handler_keeps_claims_small_only_in_a_backlog_of_other_kinds():
+    worker = Worker(exempt=frozenset({"index"}))
+    sizes = []
+    for backlog in (set(), {"render"}, {"render", "index"}):
+        worker.pace.saw_backlog(backlog)
+        worker.learn("render", 0.2)
+        sizes.append(worker.pace.claim_size(SLOTS))
+        assert worker.pace.claim_size_for_others(SLOTS) == ANY_NUMBER
+    assert sizes == [ANY_NUMBER, 1, ANY_NUMBER]
+
+
 def test_claims_that_skip_a_computing_job_stay_large_until_another_kind_needs_a_place():
     worker = Worker()
     worker.learn("mail", 0.001)
