@@ -232,10 +232,7 @@ if $job.gated then
     select exists (select from {schema}.gated g where g.job_id = $job.id and num_nonnulls(g.concurrency_key, g.rate_key) > 0),
            exists (select from {schema}.stream_part p where p.job_id = $job.id and p.state = 'open')
       into v_limited, v_writes;
-    -- Every claim counts against a rate limit, unless the job never started and would wait over a second again.
-    if v_limited and not ({core.was_passed_on($job)} and exists (
-           select from {schema}.gated g
-            where g.job_id = $job.id and g.rate_period / g.rate_limit * coalesce(g.rate_cost, 1) > interval '1 s')) then
+    if v_limited and {keys.counts_as_start($job)} then
         perform {schema}.run_started($job.id, $job.started_at);
     end if;
     if v_writes then

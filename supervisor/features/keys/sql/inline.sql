@@ -176,3 +176,9 @@ end if;
 
 -- prune(limit): the retention task for the records of rate limits.
 when 'rates' then return {schema}.prune_gates('{}', $limit);
+
+
+-- counts_as_start(job): every claim uses up its rate key, unless the job never started and would wait over a second again.
+not ({core.was_passed_on($job)} and exists (
+         select from {schema}.gated g
+          where g.job_id = $job.id and {schema}.rate_step(g.rate_limit, g.rate_period, g.rate_cost) > interval '1 s'))
