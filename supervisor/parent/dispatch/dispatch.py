@@ -109,7 +109,6 @@ class Dispatch:
         )
         fleet = workers.fleet
         fleet.on_ready.add(self._worker_ready)
-        fleet.on_ready.add(lambda *_: self.heartbeat.worker_ready())
         fleet.on_extra_ready.add(self.before_first_claim)
         fleet.on_hungry.add(self._worker_hungry)
         fleet.on_more.add(self._worker_full)
@@ -214,6 +213,7 @@ class Dispatch:
         if self._common.kinds.known:
             worker.tell(Foreign(self._common.kinds.skipped))
             self._let_claim(worker)
+        self.heartbeat.worker_ready()
 
     def _let_claim(self, worker: WorkerProcess) -> None:
         """Send *worker* the lanes and wake it. It must already know the foreign kinds."""
