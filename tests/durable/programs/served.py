@@ -202,7 +202,7 @@ class _Faults:
         names, shares = zip(*self.SHARES, strict=True)
         [name] = [name for name in names if name not in self.done][:1] or self._rng.choices(names, shares)
         if name == "kill":
-            if not (workers := self.service.worker_pids()):
+            if not (workers := self.service.worker_pids(extra=True)):
                 return
             pid = self._rng.choice(workers)
             self._kills[pid] = time.monotonic()
