@@ -46,7 +46,12 @@ def test_ten_jobs_tell_their_stories(db, service, dashboard, browser):
     service(
         handlers="tests.dashboard.story_handlers", processes=1, keep_payload=True, retry_base_s=0.1, drain_timeout_s=0.1
     )
-    ids = {name: enqueue(conn, kind, in_=3600 * (name == "later")).id for name, (kind, *_) in STORIES.items()}
+    # Next to other jobs, its second attempt might be released unstarted, and the wait before that is not recorded.
+    ids = {"broken": enqueue(conn, "broken").id}
+    db.wait_for("select count(*) from supervisor.dead_letter", 1, 60)
+    for name, (kind, *_) in STORIES.items():
+        if name not in ids:
+            ids[name] = enqueue(conn, kind, in_=3600 * (name == "later")).id
     send(conn, ids["talk"], "other", "<b>")
     ready = "select count(*) from supervisor.jobs where waits_for = 'signal' or kind = 'undo' and status = 'done'"
     wait_until(lambda: db.value(ready) == 3, 60, "the order waits, and both sagas are undone")
