@@ -79,7 +79,9 @@ def test_counts_are_exact_and_files_few_after_many_recycles(
     kills = 0
 
     def restarts() -> int:
-        return len(one.events("worker.started")) - WORKERS
+        # If the kills have quarantined both kinds, only extra workers run jobs and reach their limit.
+        in_quarantine = one.events("worker.exited", role="quarantine", caused="recycle")
+        return len(one.events("worker.started")) - WORKERS + len(in_quarantine)
 
     while (seen := restarts()) < RECYCLES:
         if db.value("select count(*) from supervisor.job") < 2 * len(batch):
