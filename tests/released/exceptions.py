@@ -24,6 +24,7 @@ ADDED = {
     "45 e2e/test_check.py::test_a_machine_that_cannot_refuse_calls_is_told": "only replays need to block the network",
     "4 celery/test_sending.py::test_what_cannot_work_is_refused": "`inspect` and `purge` now work",
     "45 doctor/test_command.py::test_the_page_names_every_check": "there are more checks",
+    "45 db/test_roles.py::test_the_page_gives_a_role_to_every_command": "there are more commands",
     "45 e2e/test_cli.py::test_version_completion_and_typing_errors": "there is a further command, `jobs compensate`",
     "4 durable/test_deadlines.py::test_a_bad_timeout_is_refused_before_the_function_is_called[pg18-0": "it times out",
     "4 durable/test_deadlines.py::test_a_bad_timeout_is_refused_before_the_function_is_called[pg18--1": "it times out",
@@ -130,10 +131,32 @@ EDITS = {
     ),
     # After the first kill, the jobs run in extra workers, which these tests do not know.
     "45 dashboard/test_chat.py": ("SUPERVISOR_DATABASE_URL=", 'SUPERVISOR_EXTRA_WORKERS="0", SUPERVISOR_DATABASE_URL='),
-    "45 durable/test_streams_service.py": ("restart_budget=10_000", "restart_budget=10_000, extra_workers=0"),
+    **dict.fromkeys(
+        ("45 durable/test_streams_service.py", "45 observe/test_recycles.py", "45 process/test_kills.py"),
+        ("restart_budget=10_000", "restart_budget=10_000, extra_workers=0"),
+    ),
     "45 e2e/test_handlers.py": (
         "[worker] = first.worker_pids()",
         '[worker] = [one["pid"] for one in first.events("extra_worker.started")] or first.worker_pids()',
+    ),
+    # Pacing may start the crashing job before its neighbours. A suspect waits only if there are no extra workers.
+    "45 process/test_suspects.py": (
+        '    [bad] = enqueue(db, "t.segv_read_sync", max_crashes=2, priority=1)\n',
+        "",
+        "concurrency=6, retry_base_s=0.02)",
+        """concurrency=6, retry_base_s=0.02)
+    db.wait_for("select count(*) from effects where note = 'start'", 5)
+    [bad] = enqueue(db, "t.segv_read_sync", max_crashes=2, priority=1)""",
+        "12.0})\n    one = service(",
+        "12.0})\n    one = service(extra_workers=0, ",
+    ),
+    # Its baseline lacks the series that come from the next reading of the tables, and there are more of those now.
+    "45 observe/test_labels.py": (
+        "restart_budget=1000",
+        "restart_budget=1000, watch_every_s=0.5",
+        "before = one.get(",
+        """wait_slowly(lambda: one.metric("supervisor_failed_jobs", status="dead") > 0, 60, "failures are shown")
+    before = one.get(""",
     ),
     # Two cases quote a page that has moved. rewordings.json would need its whole path, which no file may name.
     # The first edit keeps a killed job out of an extra worker.
