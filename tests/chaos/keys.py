@@ -73,7 +73,7 @@ with own as materialized (
     select a.ordering_key as key, a.job_id, min(r.began) as first, f.finished_at
       from chaos_asked a join chaos_held r using (job_id) left join chaos_ended f on f.id = a.job_id
      where a.ordering_key is not null group by 1, 2, 4)
-select key, job_id, first, before from (
+select key, job_id, first, nullif(before, 'infinity') from (
     select *, max(coalesce(finished_at, 'infinity')) over (
                partition by key order by first rows between unbounded preceding and 1 preceding) as before
       from own) x
