@@ -94,7 +94,8 @@ class Trouble(threading.Thread):
             for pid in random.sample(self._service.worker_pids(), 1):
                 proc.kill(pid)
         if turn % 8 == 3:
-            for pid in self._service.worker_pids()[:1]:
+            regular = self._service.worker_pids()  # after the kills, the long jobs may run only in quarantine
+            for pid in {*regular[:1], *set(self._service.worker_pids(extra=True)).difference(regular)}:
                 proc.kill(pid, signal.SIGTERM)  # its jobs outlast the drain, and are interrupted
         if turn % 5 == 0:
             conn.execute("analyze supervisor.job")
