@@ -195,7 +195,7 @@ MISTYPED = [
 
 
 @pytest.mark.parametrize(
-    ("questions", "least"), [(TUNING, 165), (HELD_OUT, 18), (MISTYPED, 3)], ids=["tuning", "held out", "mistyped"]
+    ("questions", "least"), [(TUNING, 168), (HELD_OUT, 18), (MISTYPED, 3)], ids=["tuning", "held out", "mistyped"]
 )
 def test_a_question_finds_its_page_among_the_first_three(chromium: Browser, address: str, questions, least) -> None:
     chromium.open(address)
