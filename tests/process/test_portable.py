@@ -139,6 +139,21 @@ def test_a_spare_that_was_killed_or_signalled_costs_no_worker(db: Database, serv
     wait_until(lambda: not one.processes(), 30, "worker and spare have followed their parent")
 
 
+def test_a_worker_that_starts_after_an_extra_worker_can_fill_its_slots(db, service, tmp_path):
+    one = service(processes=1, under=launcher())
+    [suspect] = enqueue(db, "t.effect", delay=3600)
+    db.execute("update supervisor.job set priority = priority + 1000, run_at = now() where id = %s", [suspect])
+    one.wait_event("worker.exited", 90, role="suspect")
+    proc.kill(one.worker_pids()[0])
+    one.wait_event("worker.ready", 60, slot=0, count=2)
+
+    enqueue(db, "t.wait", {"file": str(tmp_path / "end")}, count=3)
+
+    db.wait_for("select count(distinct job_id) from effects where note = 'start' and job_id > %s", 3, 60, [suspect])
+    (tmp_path / "end").touch()
+    assert one.events("worker.failed") == []
+
+
 def test_a_rehearsal_that_cannot_refuse_connections_says_so() -> None:
     code = "from supervisor.rehearsal.outside_calls import refuse_outside_calls; refuse_outside_calls()"
     said = subprocess.run([*launcher(), sys.executable, "-c", code], capture_output=True, text=True)

@@ -31,18 +31,22 @@ class _Waiting(NamedTuple):
 
 
 class Spare(Spawner):
-    """Starts workers from a spare process. All of them have scoreboards of one size."""
+    """Starts workers from a spare process. Its role is not known yet, so it gets the largest scoreboard so far."""
 
     _WHO = "the spare process"
     _waiting: _Waiting | None = None
     _ended: _Waiting | None = None
+    _entries = 0
 
     def _spawn(self, config: WorkerConfig, entries: int) -> Spawned:
+        if entries > self._entries:
+            self._entries = entries
+            self.end()
         spare = self._waiting
         if spare is not None and spare.spawned.wait(SPAWN_TIMEOUT_S if spare is self._ended else 0):
             self._waiting = None
             _close(spare)
-        spare = self._waiting = self._waiting or _start(entries)
+        spare = self._waiting = self._waiting or _start(self._entries)
         try:
             spare.pipe.send(config)
         except BaseException:
@@ -51,7 +55,7 @@ class Spare(Spawner):
         self._waiting = None
         spare.pipe.close()
         with contextlib.suppress(OSError):  # the next spawn tries again, and reports the error
-            self._waiting = _start(entries)
+            self._waiting = _start(self._entries)
         return spare.spawned
 
     @property
