@@ -36,6 +36,7 @@ from supervisor.settings import Settings
 from supervisor.wire.hand_over_messages import TakeOver
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claim_order import LaneMarks
+from supervisor.worker.pacer import Pacer
 from supervisor.worker.pacing import Avoided
 from supervisor.worker.result_writer import ResultWriter, acks_of
 from supervisor.worker.run import Run, RunKey
@@ -53,6 +54,9 @@ log = get_logger("worker")
 
 class JobExecutor(Protocol):
     """The part of the executor that the claim loop uses."""
+
+    has_batches: bool
+    pacer: Pacer
 
     @property
     def waiting(self) -> int: ...
