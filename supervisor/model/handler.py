@@ -180,9 +180,10 @@ def handler(
         priority: From -100 to 100. Within a queue, jobs with lower numbers run first.
         max_attempts: The number of failed attempts after which the job is dead, which means that it is no longer
             retried.
-        max_crashes: The number of worker crashes after which the job is dead. A crash counts only if this job was the
-            cause: if several jobs were running in the worker, each is run again on its own to find out. With 0, the job
-            is never run again after a crash that it may have caused.
+        max_crashes: The number of worker crashes after which the job is dead. If several jobs were running in the
+            worker, the crash does not count, and each is run again on its own to find the cause. The loss of a whole
+            machine normally counts for every job that was running. With 0, the job is never run again after a crash
+            that it may have caused.
         timeout: The maximum duration of one run. When it expires, an async handler is cancelled, and a synchronous
             handler sees `job.cancelled`. The run counts as a failed attempt.
         progress_timeout: The maximum time between calls to `job.progress()`. Exceeding it has the same effect as

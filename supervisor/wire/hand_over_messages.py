@@ -53,6 +53,7 @@ class HandOver:
     role: Role
     session: int
     max_memory_mb: int | None = None
+    suspect: bool = False  # also with the role ISOLATED
     t: Literal["hand_over"] = "hand_over"
 
     @property

@@ -20,8 +20,8 @@ class Role(StrEnum):
     ISOLATED = "isolated"
 
     @property
-    def runs_once(self) -> bool:
-        """Whether the worker exits after one call of a handler."""
+    def runs_alone(self) -> bool:
+        """Whether the worker runs one call of a handler at a time, and is never recycled."""
         return self in (Role.SUSPECT, Role.ISOLATED)
 
 

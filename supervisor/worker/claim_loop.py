@@ -36,7 +36,6 @@ from supervisor.settings import Settings
 from supervisor.wire.hand_over_messages import TakeOver
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claim_order import LaneMarks
-from supervisor.worker.pacer import Pacer
 from supervisor.worker.pacing import Avoided
 from supervisor.worker.result_writer import ResultWriter, acks_of
 from supervisor.worker.run import Run, RunKey
@@ -55,8 +54,7 @@ log = get_logger("worker")
 class JobExecutor(Protocol):
     """The part of the executor that the claim loop uses."""
 
-    has_batches: bool
-    pacer: Pacer
+    keeps_suspect: bool
 
     @property
     def waiting(self) -> int: ...
@@ -68,6 +66,7 @@ class JobExecutor(Protocol):
     def guard(self, limit: int) -> Guard | None: ...
     def held_by_queue(self) -> Counter[str]: ...
     def take(self, jobs: list[ClaimedJob], limited: Set[str], claim_sent: float, size: int = 0) -> None: ...
+    def expect_more(self, like: list[ClaimedJob]) -> None: ...
     def take_alone(self, job: ClaimedJob, claim_sent: float) -> None: ...
     def held(self) -> list[Run]: ...
     def forget(self, runs: list[Run]) -> None: ...
@@ -383,8 +382,8 @@ class ClaimLoop:
         if suspect and limit:
             self._claimed_suspect(answer, sent)
         elif limit:
-            if self.executor is not None and self.executor.has_batches:
-                self.executor.pacer.saw_backlog(set() if answer.short else {job.kind for job in answer.jobs})
+            if self.executor is not None:
+                self.executor.expect_more([] if answer.short else answer.jobs)
             self._take(answer, sent)
             if answer.short and answer.jobs and not self._results.has_unsettled:
                 await asyncio.sleep(0)  # start the jobs before updating the marks, to reduce latency
@@ -437,7 +436,9 @@ class ClaimLoop:
     ) -> tuple[WorkAnswer, float]:
         """Acknowledge *done* and claim up to *limit* jobs. Return the reply, and the time at which it was requested."""
         limited, slots, guard = limit, limit, None
-        if limit and not suspect and self.executor is not None:
+        if suspect and self.executor is not None:
+            slots = int(self.executor.keeps_suspect)
+        elif limit and self.executor is not None:
             limited, slots, guard = self.executor.limited_room(), self.executor.free_slots(), self.executor.guard(limit)
         running: list[int] | None = None
         if self._limited and self.executor is not None:

@@ -20,7 +20,7 @@ async def isolate(executor: Executor, claim_loop: ClaimLoop, *, here: bool) -> I
     try:
         await executor.reserve(empty=here)
         found = await claim_loop.claim_suspect()
-        if here:
+        if executor.keeps_suspect:
             await executor.wait_idle()
     finally:
         executor.resume()

@@ -184,7 +184,9 @@ class Executor(Holdings):
         self._limits = shared.time_limits
         self._slot_freed = asyncio.Event()
         self._empties = False  # whether it waits for all running jobs to end, to run a suspect itself
-        self.has_batches = any(handler.batch is not None for handler in handlers.values())
+        self.keeps_suspect = False
+        """Whether the suspect for which a slot is reserved may start here. Otherwise it waits for an extra worker."""
+        self._has_batches = any(handler.batch is not None for handler in handlers.values())
         self._recheck: asyncio.TimerHandle | None = None
         self._loop = asyncio.get_running_loop()
         self._logs_starts = enabled("debug")
@@ -286,7 +288,7 @@ class Executor(Holdings):
         self._limited = limited
         if self._guard is not None:
             self._guard.claimed(jobs)
-        if self.has_batches and jobs:
+        if self._has_batches and jobs:
             found = [self._handlers.get(kind) for kind in {job.kind for job in jobs}]
             together = min(1 if one is None else one.batch or 1 for one in found)
             self._capacity.learn_batches(together, len(jobs), self.slots_used)
@@ -312,6 +314,11 @@ class Executor(Holdings):
         if self._backlog and self._paces:
             self._release_surplus()
             self.pacer.watch()
+
+    def expect_more(self, like: list[ClaimedJob]) -> None:
+        """Note that more jobs *like* these are due. The list is empty if a claim has taken all due jobs."""
+        if self._has_batches:
+            self.pacer.saw_backlog({job.kind for job in like})
 
     def fill(self) -> None:
         """Start jobs from the backlog while slots are free."""
@@ -355,6 +362,7 @@ class Executor(Holdings):
         for run in self.empty_backlog() if empty else ():
             self._end(run, Outcome(JobEvent.RELEASED, reason="isolation"))
         await self._wait_while(lambda: self.slots_used >= self.slots or (empty and bool(self.running)))
+        self.keeps_suspect = not self.running and (empty or self.slots == 1)
 
     def take_alone(self, job: ClaimedJob, claim_sent: float = math.inf) -> None:
         """Start a newly claimed suspect in the reserved slot, or hand it over."""
@@ -390,7 +398,8 @@ class Executor(Holdings):
 
     def _hand_over(self, run: Run, handler: Handler[...]) -> bool:
         """Ask for an extra worker if *run* needs one, and lend it a slot. Return whether it does."""
-        role = self.hand_overs.role_for(run, handler, alone=not self.running and self._excludes_others(handler))
+        alone = not self.running and self._excludes_others(handler) and (self.keeps_suspect or not run.job.suspect)
+        role = self.hand_overs.role_for(run, handler, alone=alone)
         if role is None:
             return False
         runs = [run]

@@ -70,7 +70,7 @@ class HandOvers:
     def begin(self, call: HandlerCall, runs: list[Run], handler: Handler[...], role: Role) -> None:
         """Ask the parent for an extra worker for *call*, which consists of *runs*."""
         assert self._send is not None
-        self._send(HandOver(call, runs[0].job.kind, role, self._session(), handler.max_memory_mb))
+        self._send(HandOver(call, runs[0].job.kind, role, self._session(), handler.max_memory_mb, runs[0].job.suspect))
         self._pending[call.key] = runs
 
     def lend(self, call: HandlerCall) -> None:

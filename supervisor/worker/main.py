@@ -206,7 +206,7 @@ class Worker:
             kill_after_s=settings.kill_after_s,
             needs=self._features.needs,
             guard=PrefetchGuard(guarded) if (guarded := guarded_kinds(self._handlers)) else None,
-            limits=self._limits if self._limits.apply and not config.role.runs_once else None,
+            limits=self._limits if self._limits.apply and not config.role.runs_alone else None,
             hand_overs=None if self._is_extra else HandOvers(self._send, lambda: self._session.id),
             paces=not self._is_extra,
         )
@@ -304,7 +304,7 @@ class Worker:
             self._send(Retiring(calls, self._limits.reached))
 
     def _taken_calls_ended(self) -> None:
-        if self._config.role.runs_once:
+        if self._config.role is Role.ISOLATED:
             self._drain("done")
 
     def _ask_for_recycling(self, limit: str) -> None:
@@ -375,6 +375,8 @@ class Worker:
                 self._marks.leave_to_others((*self._foreign, *self._full))
                 self._claim_loop.wake()
             case TakeOver():
+                if self._config.role is Role.SUSPECT and (self._limits.apply or self._settings.max_rss_mb):
+                    self._send(Retiring((), None))  # it does not check these limits, so it takes no second call
                 self._claim_loop.take_over(message)
             case HandedOver():
                 self._executor.handed_over(message.call, message.jobs)

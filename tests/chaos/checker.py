@@ -50,11 +50,11 @@ select d.id, d.kind, d.crashes, d.max_crashes, c.entry ->> 'claims' as token, c.
  cross join lateral jsonb_array_elements(d.errors) c (entry)
  cross join lateral (
      select array_agg(distinct r.job_id) as jobs
-       from chaos_lease mine
+       from (select * from chaos_lease m where m.job_id = d.id and m.token = (c.entry ->> 'claims')::bigint
+              order by m.turn desc limit 1) mine  -- a job that was handed over has left its first session unstarted
        join chaos_lease l on l.session = mine.session and l.job_id <> mine.job_id
        join chaos_run r on r.job_id = l.job_id and r.token = l.token and r.note = 'begin'
-      where mine.job_id = d.id and mine.token = (c.entry ->> 'claims')::bigint
-        and r.at < (c.entry ->> 'at')::timestamptz
+      where r.at < (c.entry ->> 'at')::timestamptz
         and not exists (select from chaos_run e where e.job_id = r.job_id and e.token = r.token and e.note <> 'begin'
                            and e.at < (c.entry ->> 'at')::timestamptz)
         and not exists (select from chaos_exact x where x.job_id = r.job_id and x.token = r.token)

@@ -27,7 +27,7 @@ SCHEMA: Final = """
 -- Each claim of a job, and each session that its run was moved to.
 create table chaos_lease (
     job_id bigint not null, token bigint not null, session bigint not null, started_at timestamptz not null,
-    claim boolean not null);
+    claim boolean not null, turn bigserial);
 create index on chaos_lease (job_id, token);
 create index on chaos_lease (session);
 create function chaos_note_lease() returns trigger language plpgsql as $$ begin

@@ -47,6 +47,14 @@ def bind_port() -> Iterator[None]:
         yield
 
 
+@on_worker_start
+def load_model() -> None:
+    """Takes START_S seconds, and then waits while the file START_GATE exists."""
+    time.sleep(float(os.environ.get("START_S", "0")))
+    while os.path.exists(os.environ.get("START_GATE", "")):
+        time.sleep(0.02)
+
+
 @handler("a.flaky", timeout=1, kill_after=0.2, max_attempts=1, max_crashes=1)
 def flaky(job: Job, how: str = "well", file: str = "") -> None:
     misbehave(job, how, file)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from supervisor.runtime import exit_codes
-from tests.process.apart import DEADLINE_S, ROOM_FOR_TWO, most_at_once, pids, wait_started, wait_status
+from tests.process.apart import DEADLINE_S, ROOM_FOR_TWO, most_at_once, pids, start, wait_started, wait_status
 from tests.support.database import Database
 from tests.support.jobs import enqueue, job, wait_done
 from tests.support.service import Service
@@ -74,7 +74,8 @@ def test_long_suspects_run_side_by_side_and_leave_a_slot_free(db, service, tmp_p
     end.touch()
     wait_status(db, long, "done")
 
-    assert len(set(pids(db, long))) == len(pids(db, long)) == 3
+    first, second, _ = pids(db, long)  # after a slow start, one of these workers also runs the third
+    assert first != second
     assert most_at_once(db, long) == 2
     assert db.rows("select id from supervisor.history where attempts <> 1 or crashes <> 0") == []
 
@@ -138,3 +139,71 @@ def test_a_suspect_that_ends_is_an_ordinary_job_again(db: Database, service: Sta
     row = job(db, job_id)
     assert (row["suspect"], row["priority"]) == (False, 0)
     assert one.stop() == exit_codes.OK
+
+
+def make_suspects(db, jobs):
+    db.execute("update supervisor.job set priority = priority + 1000, run_at = now() where id = any(%s)", [jobs])
+
+
+def lose_machine(db, one):
+    """Kill all processes of a supervisor at once, and let its leases expire."""
+    for process in one.processes():
+        os.kill(process.pid, signal.SIGSTOP)
+    one.close()
+    db.execute("update supervisor.session set closed_at = now(), closed_as = 'reaped' where closed_at is null")
+
+
+def test_a_lost_machine_does_not_charge_a_suspect_that_waits_for_its_extra_worker(db, service, tmp_path: Path):
+    gate = tmp_path / "gate"
+    one = start(service, env={"START_GATE": str(gate)})
+    gate.touch()
+    suspect = enqueue(db, "a.fragile", max_crashes=1, delay=3600)
+    make_suspects(db, suspect)
+    one.wait_event("extra_worker.started", DEADLINE_S)
+
+    lose_machine(db, one)
+    start(service)
+
+    db.wait_for("select count(*) from supervisor.job", 0, DEADLINE_S)
+    assert db.rows("select status, crashes from supervisor.jobs") == [("done", 0)]
+
+
+@pytest.mark.parametrize(
+    ("kind", "settings"),
+    [
+        ("a.fragile", {}),
+        ("a.fragile", {"extra_workers": 0}),
+        ("a.alone", {"isolated_workers": 3}),
+        ("a.main", {"processes": 3, "env": {"MAIN_THREAD": "1"}}),
+    ],
+)
+def test_a_second_lost_machine_makes_only_one_suspect_dead(db, service, kind, settings, tmp_path: Path):
+    """Any of the three may be bringing its machines down."""
+    end = tmp_path / "end"
+    jobs = enqueue(db, kind, {"how": "wait", "file": str(end)}, count=3, max_crashes=1)
+    one = start(service, **settings, **ROOM_FOR_TWO)
+    wait_started(db, jobs)
+    lose_machine(db, one)
+    db.execute("truncate effects")
+    one = start(service, **settings, **ROOM_FOR_TWO)
+    db.wait_for("select min(at) < now() - interval '2 s' from effects", True, DEADLINE_S)  # others could start by now
+
+    lose_machine(db, one)
+    end.touch()
+    start(service, **settings)
+
+    db.wait_for("select count(*) from supervisor.job", 0, DEADLINE_S)
+    assert db.statuses() == {"done": 2, "dead": 1}
+
+
+@pytest.mark.parametrize("max_jobs", [None, 1])
+def test_short_suspects_take_turns_in_a_worker_that_was_slow_to_start(db, service, max_jobs):
+    jobs = enqueue(db, "a.fragile", count=3)
+    make_suspects(db, jobs)
+
+    one = start(service, extra_workers=1, max_jobs=max_jobs, env={"START_S": "1.5"})
+
+    wait_status(db, jobs, "done")
+    assert most_at_once(db, jobs) == 1
+    assert (len(set(pids(db, jobs))) == 3) == (max_jobs == 1)
+    one.wait_event("worker.exited", DEADLINE_S, pid=pids(db, jobs)[-1])

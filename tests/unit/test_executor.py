@@ -183,7 +183,7 @@ async def test_a_suspect_gets_the_next_free_slot_and_is_handed_over(board: Score
     slots.take_alone(claimed(4, suspect=True))
     slots.resume()
 
-    assert sent == [HandOver(HandlerCall(((4, 1),), ("default",), False), "x.wait", Role.SUSPECT, 77)]
+    assert sent == [HandOver(HandlerCall(((4, 1),), ("default",), False), "x.wait", Role.SUSPECT, 77, suspect=True)]
     assert (list(slots.running), slots.waiting, slots.held_by_queue()) == ([(2, 1)], 1, {"default": 3})
     slots.handed_over((4, 1), [4])
     assert [entry.job_id for entry in board.read().entries if entry.phase is not Phase.RETURNED] == [2, 3]

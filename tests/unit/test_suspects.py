@@ -1,5 +1,6 @@
 """Which worker is asked to claim a suspect, and whether it hands the suspect over or runs it itself."""
 
+import asyncio
 from types import SimpleNamespace
 from typing import Any
 
@@ -7,6 +8,7 @@ import pytest
 
 from supervisor.parent.workers.crash_suspects import SuspectTurns
 from supervisor.runtime.callbacks import Callbacks
+from supervisor.runtime.platform.cgroup import usable_cpus
 from supervisor.wire.messages import Isolate, Isolated
 
 
@@ -25,6 +27,8 @@ class World:
     def __init__(self, *loads, slots=10):
         self.workers = [Worker(number, load) for number, load in enumerate(loads)]
         self.on_suspects, self.on_isolated, self.on_gone, self.on_room = (Callbacks() for _ in range(4))
+        self.on_extra_ready = Callbacks()
+        self.starting, self.awaits_suspect = 0, False
         self.loans = self
         self.lent = dict.fromkeys(range(len(loads)), 0)
         self.lacks = None
@@ -37,6 +41,23 @@ class World:
 
     def count(self, role):
         return sum(self.lent.values())
+
+    @property
+    def suspects(self):
+        return self.count(None)
+
+    async def due(self, *, at_risk=False):
+        """Report suspects, and wait for the database's answer."""
+        answered = asyncio.Event()
+
+        async def answer():
+            answered.set()
+            return at_risk
+
+        self.turns.due()
+        watch = asyncio.create_task(self.turns.watch_risk(SimpleNamespace(run=lambda work, _: work()), answer))
+        await asyncio.wait_for(answered.wait(), 10)
+        watch.cancel()
 
     def suspects_of(self, number):
         return self.lent[number]
@@ -57,10 +78,10 @@ class World:
         return [len(worker.asked) for worker in self.workers]
 
 
-def test_the_least_busy_worker_is_asked_until_no_suspect_is_left():
+async def test_the_least_busy_worker_is_asked_until_no_suspect_is_left():
     world = World(5, 3, 9)
-    world.turns.due()
-    world.turns.due()
+    await world.due()
+    await world.due()
     assert world.workers[1].asked == [Isolate(here=False)]
 
     world.hands_over(world.workers[1])
@@ -70,9 +91,9 @@ def test_the_least_busy_worker_is_asked_until_no_suspect_is_left():
     assert world.asked() == [0, 2, 0]
 
 
-def test_suspects_leave_one_slot_to_ordinary_jobs():
+async def test_suspects_leave_one_slot_to_ordinary_jobs():
     world = World(0, slots=3)
-    world.turns.due()
+    await world.due()
     for _ in range(2):
         world.hands_over(world.workers[0])
     assert world.asked() == [2]
@@ -84,10 +105,10 @@ def test_suspects_leave_one_slot_to_ordinary_jobs():
 
 
 @pytest.mark.parametrize("by", ["a suspect", "a quarantine worker"])
-def test_no_regular_worker_is_emptied_while_the_room_is_only_in_use(by):
+async def test_no_regular_worker_is_emptied_while_the_room_is_only_in_use(by):
     world = World(0)
     world.lacks, world.lent[0], world.has_quarantine_workers = "full", int(by == "a suspect"), by != "a suspect"
-    world.turns.due()
+    await world.due()
     assert world.asked() == [0]
 
     world.lacks = None
@@ -96,10 +117,10 @@ def test_no_regular_worker_is_emptied_while_the_room_is_only_in_use(by):
     assert world.workers[0].asked == [Isolate(here=False)]
 
 
-def test_without_extra_workers_ordinary_jobs_get_a_turn_between_two_suspects():
+async def test_without_extra_workers_ordinary_jobs_get_a_turn_between_two_suspects():
     world = World(4, 2)
     world.lacks = "turned off"
-    world.turns.due()
+    await world.due()
     assert world.workers[1].asked == [Isolate(here=True)]
 
     world.on_isolated(world.workers[1], Isolated(True))
@@ -108,3 +129,29 @@ def test_without_extra_workers_ordinary_jobs_get_a_turn_between_two_suspects():
     world.turns.idle(world.workers[1])
 
     assert world.asked() == [0, 2]
+
+
+@pytest.mark.parametrize(("workers", "at_once"), [(1, 1), (7, 1), (8, 2)])
+async def test_few_suspects_run_at_once_while_a_lost_machine_would_make_one_dead(workers, at_once):
+    world = World(*[0] * workers)
+    await world.due(at_risk=True)
+    for worker in world.workers[:at_once]:
+        world.hands_over(worker)
+    assert sum(world.asked()) == at_once
+
+    await world.due(at_risk=False)
+
+    assert sum(world.asked()) == at_once + 1
+
+
+async def test_no_more_workers_start_at_once_than_there_are_cores():
+    world = World(0)
+    world.starting = usable_cpus()
+    await world.due()
+    world.hands_over(world.workers[0])
+    assert world.asked() == [1]
+
+    world.starting -= 1
+    world.on_extra_ready(None)
+
+    assert world.asked() == [2]

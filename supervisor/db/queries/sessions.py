@@ -66,6 +66,12 @@ async def renew(conn: AsyncConnection, schema: str, *, sessions: Sequence[int], 
     return {row[0] for row in found}
 
 
+async def suspect_at_risk(conn: AsyncConnection, schema: str) -> bool:
+    """Whether a suspect was on a lost machine, and would be dead if it were on another."""
+    [(found,)] = await rows(conn, schema, "suspect_at_risk")
+    return bool(found)
+
+
 async def overtaken(conn: AsyncConnection, schema: str, runs: Sequence[tuple[int, int, bool]]) -> set[tuple[int, int]]:
     """Find runs whose outcomes were certainly not stored, after the response to that statement was lost.
 

@@ -6,6 +6,17 @@ select {schema}.open_session(%(session)s, %(parent)s, %(name)s, %(lease_s)s)
 select {schema}.close_session(%(session)s)
 
 
+-- suspect_at_risk: whether a suspect has lost its lease in its last run, and its next crash would make it dead.
+--
+-- Index    job_lane, for at most 1,000 suspects of each queue.
+select exists (
+    select from (select distinct l.queue from {schema}.lane l) q
+     cross join lateral (select j.crashes, j.max_crashes, j.last_error from {schema}.job j
+                          where j.queue = q.queue and j.priority > {suspects} / 2
+                          order by j.priority, j.run_at, j.id + 0 limit 1000) s
+     where s.crashes + 1 >= s.max_crashes and starts_with(s.last_error, 'lease passed:'))
+
+
 -- overtaken: find runs whose results were certainly not stored, after the answer to the storing statement was lost.
 --
 -- Params   ids, claims: the jobs and tokens of the runs. gone: whether the stored result would have removed the job

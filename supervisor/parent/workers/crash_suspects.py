@@ -7,6 +7,9 @@
 In the last case, the next suspect waits until a worker is idle, or until the next sweep reports it. So ordinary jobs
 run between two suspects. At most half of the workers, and at least one, are emptied at once.
 
+A suspect is *at risk* if it was on a lost machine, and one more crash would make it dead. If a job brings this machine
+down too, every suspect that runs here is charged. So while any is at risk, only one suspect runs per four workers.
+
 Always true: suspects leave one slot of each worker to ordinary jobs, unless it has only one.
 
 Elsewhere: what a worker does (worker/crash_suspects.py); the extra workers (extra_workers.py).
@@ -14,18 +17,22 @@ Elsewhere: what a worker does (worker/crash_suspects.py); the extra workers (ext
 
 import asyncio
 import time
+from collections.abc import Awaitable, Callable
 from typing import Final
 
+from supervisor.parent.periodic import Periodic
 from supervisor.parent.workers.concurrency import WorkerSlots
 from supervisor.parent.workers.extra_policy import suspects_allowed
 from supervisor.parent.workers.extra_workers import ExtraWorkers
 from supervisor.parent.workers.fleet import Fleet
 from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.runtime.platform.cgroup import usable_cpus
 from supervisor.wire.messages import Isolate, Isolated
 from supervisor.wire.worker_config import Role
 
 _ANSWER_S: Final = 0.5  # a worker that takes longer has no free slot, so another one is asked too
+_RISK_PAUSE_S: Final = 0.1
 
 log = get_logger("fleet")
 
@@ -38,17 +45,37 @@ class SuspectTurns:
         self._extras = extras
         self._slots = slots
         self._most_emptied = max(1, processes // 2)
+        self._most_at_risk = max(1, processes // 4)
+        self._most_starting = usable_cpus()
         self._due = False
+        self._at_risk = False
+        self._recheck = asyncio.Event()
         self._asked: dict[WorkerProcess, tuple[Isolate, float]] = {}
         self._repeats = LogThrottle(600.0)
         fleet.on_suspects.add(lambda seconds: asyncio.get_running_loop().call_later(seconds, self.due))
         fleet.on_isolated.add(self._answered)
         fleet.on_gone.add(lambda worker: self._asked.pop(worker, None))
+        fleet.on_extra_ready.add(lambda _: self._ask())
         extras.on_room.add(self._ask)
+
+    async def watch_risk(self, periodic: Periodic, is_at_risk: Callable[[], Awaitable[bool]]) -> None:
+        """Ask *is_at_risk* each time that suspects are reported, until cancelled."""
+
+        async def check() -> None:
+            self._at_risk = await is_at_risk() or self._recheck.is_set()  # the answer may be out of date already
+
+        while True:
+            await self._recheck.wait()
+            self._recheck.clear()
+            await periodic.run(check, "suspects")
+            if self._extras.loans.suspects or self._asked:  # the limit may have held the next one back
+                self._ask()
+            await asyncio.sleep(_RISK_PAUSE_S)
 
     def due(self) -> None:
         """Have a worker claim a suspect when possible, because some may be due."""
-        self._due = True
+        self._due = self._at_risk = True  # until the database says otherwise
+        self._recheck.set()
         self._ask()
 
     def idle(self, worker: WorkerProcess) -> None:
@@ -60,8 +87,12 @@ class SuspectTurns:
         extras, now = self._extras, time.monotonic()
         if not self._due or any(now - since < _ANSWER_S for _, since in self._asked.values()):
             return
+        if self._at_risk and extras.loans.suspects + len(self._asked) >= self._most_at_risk:
+            return
         running, slots = extras.count(Role.SUSPECT), self._slots.count
-        shortage = extras.shortage(is_first=not running)
+        if running and not extras.awaits_suspect and self._fleet.starting >= self._most_starting:
+            return  # another start would delay the others, including the replacement of the crashed worker
+        shortage = None if extras.awaits_suspect else extras.shortage(is_first=not running)
         if slots > 1 and shortage is not None and (running or extras.make_room()):
             return
         here = slots == 1 or shortage is not None

@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 CONNECTIONS: Final = 2
 """What is set aside for an extra worker: its own connection, and one for its handlers' transactions."""
+_SLOW_START_S: Final = 1.0
 
 
 class Headroom(NamedTuple):
@@ -66,6 +67,15 @@ def host_for(loads: Sequence[int], *, may_start: bool, processes: int, most_call
     if least > 0 and may_start and len(loads) < max(2, processes):
         return len(loads)
     return loads.index(least) if least < most_calls else None
+
+
+def takes_next_suspect(*, start_s: float, ran_s: float) -> bool:
+    """Whether a worker that needed *start_s* to start runs another suspect, after one that ran for *ran_s*.
+
+    A new process is better, because no earlier job can have damaged it. But a lost machine can leave hundreds of short
+    suspects, and imports or start hooks can take seconds.
+    """
+    return start_s > max(_SLOW_START_S, ran_s)
 
 
 def suspects_allowed(slots: int) -> int:

@@ -9,6 +9,8 @@ has been idle for a while, has reached a recycling limit, or has to make room fo
 After an isolated run, one worker is started in advance, so that the next run need not wait for the fork and the start
 hooks. It is closed if it stays idle.
 
+A worker for suspects is closed after its call, unless a new one would take long to start (`takes_next_suspect`).
+
 Always true: every HandOver is answered once, and its loan ends once, also if a process dies.
 
 Elsewhere: the rules (extra_policy.py); lent slots (loans.py); asking for suspects (crash_suspects.py); retired workers
@@ -18,11 +20,12 @@ Elsewhere: the rules (extra_policy.py); lent slots (loans.py); asking for suspec
 import asyncio
 import time
 from collections import Counter
+from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from supervisor.metrics import metrics
-from supervisor.parent.workers.extra_policy import host_for, may_isolate, shortage
+from supervisor.parent.workers.extra_policy import host_for, may_isolate, shortage, takes_next_suspect
 from supervisor.parent.workers.extra_room import ExtraRoom
 from supervisor.parent.workers.fleet import Fleet
 from supervisor.parent.workers.loans import Loans
@@ -49,6 +52,7 @@ from supervisor.wire.worker_config import Role
 
 _WAIT_S: Final = 0.5
 _IDLE_S: Final = 30.0
+_SUSPECT_IDLE_S: Final = 2.0
 _RESERVE_JOBS: Final = 50  # the largest batch that a worker which was started in advance can take
 
 log = get_logger("fleet")
@@ -70,13 +74,14 @@ class _Extra:
     unanswered: dict[CallKey, _Request] = field(default_factory=dict)
     calls: dict[CallKey, int] = field(default_factory=dict)  # with the number of jobs
     used_at: float = field(default_factory=time.monotonic)
+    start_s: float = 0.0
     closed: bool = False
 
     @property
     def is_open(self) -> bool:
         """Whether it may get another call."""
         leaving = self.worker is not None and self.worker.state not in (ProcessState.STARTING, ProcessState.READY)
-        return (self.role is Role.QUARANTINE or not self.kind) and not self.closed and not leaving
+        return (self.role is not Role.ISOLATED or not self.kind) and not self.closed and not leaving
 
 
 class ExtraWorkers:
@@ -89,7 +94,7 @@ class ExtraWorkers:
         self.quarantine = Quarantine(settings.quarantine_s)
         self.loans = Loans(fleet)
         self.on_room: Callbacks[[]] = Callbacks()
-        """Called when an extra worker has exited."""
+        """Called when an extra worker has exited, or waits for its next suspect."""
         self._extras: list[_Extra] = []
         self._waiting: list[_Request] = []
         self._full: dict[str, HandOver] = {}
@@ -106,6 +111,11 @@ class ExtraWorkers:
     def count(self, role: Role) -> int:
         """How many workers with *role* exist or are being started."""
         return sum(extra.role is role for extra in self._extras)
+
+    @property
+    def awaits_suspect(self) -> bool:
+        """Whether the next suspect needs no new worker."""
+        return self._idle_for_suspects() is not None
 
     def shortage(self, *, is_first: bool) -> str | None:
         """Why no automatic extra worker may start now, or None if one may."""
@@ -124,7 +134,8 @@ class ExtraWorkers:
         now = time.monotonic()
         self.quarantine.release_due(now, observed=bool(self._told.quarantined))
         for extra in self._extras:
-            if extra.is_open and not extra.calls and now - extra.used_at > _IDLE_S:
+            idle_s = _SUSPECT_IDLE_S if extra.role is Role.SUSPECT else _IDLE_S
+            if extra.is_open and not extra.calls and now - extra.used_at > idle_s:
                 self._close(extra)
         self._place_waiting()
         counts = Counter(self._fleet.extra_roles())
@@ -159,10 +170,10 @@ class ExtraWorkers:
                 role, asked.kind, jobs, start=start
             )
         if role is Role.SUSPECT:
-            return (
+            return self._idle_for_suspects() or (
                 None if self.shortage(is_first=not self.count(role)) else self._new(role, asked.kind, jobs, start=start)
             )
-        hosts = [extra for extra in self._extras if extra.is_open and extra.kind == asked.kind]
+        hosts = [extra for extra in self._open(Role.QUARANTINE) if extra.kind == asked.kind]
         most_calls = 1 if asked.call.main_thread else settings.most_slots
         most_jobs = self._fleet.entries - jobs  # large batches fill a scoreboard before they fill the slots
         loads = [len(extra.calls) if sum(extra.calls.values()) <= most_jobs else most_calls for extra in hosts]
@@ -187,7 +198,13 @@ class ExtraWorkers:
 
     def _reserve(self) -> _Extra | None:
         """The worker that was started in advance for an isolated run."""
-        return next((extra for extra in self._extras if not extra.kind and extra.is_open), None)
+        return next(self._open(Role.ISOLATED), None)
+
+    def _idle_for_suspects(self) -> _Extra | None:
+        return next((extra for extra in self._open(Role.SUSPECT) if not extra.calls), None)
+
+    def _open(self, role: Role) -> Iterator[_Extra]:
+        return (extra for extra in self._extras if extra.role is role and extra.is_open)
 
     def _new(self, role: Role, kind: str, jobs: int, *, start: bool = True) -> _Extra:
         extra = _Extra(role, kind)
@@ -200,7 +217,7 @@ class ExtraWorkers:
         if start:
             self._extras.append(extra)
             # The parent reads every scoreboard ten times a second, so one for a single call is kept small.
-            self._fleet.start_extra(role, kind, jobs if role.runs_once else self._fleet.entries, started)
+            self._fleet.start_extra(role, kind, jobs if role.runs_alone else self._fleet.entries, started)
         return extra
 
     def _place(self, request: _Request, extra: _Extra) -> None:
@@ -233,7 +250,7 @@ class ExtraWorkers:
                     reason=f"no extra worker can start: {reason}",
                     did="running these kinds in the regular workers until there is room",
                 )
-            hosted = {extra.kind for extra in self._extras if extra.is_open}
+            hosted = {extra.kind for extra in self._open(Role.QUARANTINE)}
             quarantined = tuple(kind for kind in quarantined if kind in hosted)
         isolates = not self._room.impossible
         waiting = {request.asked.kind for request in self._waiting}
@@ -255,7 +272,7 @@ class ExtraWorkers:
         extra = self._extra_of(worker)
         match message:
             case HandOver():
-                self.loans.begin(worker.number, message.call, suspect=message.role is Role.SUSPECT)
+                self.loans.begin(worker.number, message.call, suspect=message.suspect)
                 self._waiting.append(_Request(worker, message, time.monotonic()))
                 self._place_waiting()
                 if self._waiting:
@@ -275,16 +292,21 @@ class ExtraWorkers:
 
     def _call_ended(self, extra: _Extra, key: CallKey) -> None:
         extra.calls.pop(key, None)
-        extra.used_at = time.monotonic()
+        now, for_suspects = time.monotonic(), extra.role is Role.SUSPECT
+        ran_s, extra.used_at = now - extra.used_at, now
         self.quarantine.ran(extra.kind)
-        if extra.closed:
+        if extra.closed or (for_suspects and not takes_next_suspect(start_s=extra.start_s, ran_s=ran_s)):
             self._close(extra)
+        elif for_suspects:
+            self.on_room()
         if self._full:
             self._place_waiting()
 
     def _ready(self, worker: WorkerProcess) -> None:
         self._room.started()
         if (extra := self._extra_of(worker)) is not None:
+            extra.used_at = time.monotonic()
+            extra.start_s = extra.used_at - worker.born
             for request in extra.unanswered.values():
                 _tell_to_take(worker, request.asked)
             if extra.closed:

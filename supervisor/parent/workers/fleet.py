@@ -384,7 +384,7 @@ class Fleet(FleetEvents):
         self.recycling.gone(worker)
         if orderly and code == exit_codes.CUT and self.stopping:
             self.cut += 1
-        if worker.role.runs_once and worker.has_closed and board.session == worker.session and not board.entries:
+        if worker.role.runs_alone and worker.has_closed and board.session == worker.session and not board.entries:
             asyncio.get_running_loop().call_soon(worker.close)  # a recovery and its sweeps would cost more than the run
         else:
             self._later(self._recovery.run(worker, board, death))

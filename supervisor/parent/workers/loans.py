@@ -44,6 +44,11 @@ class Loans:
         if (loan := self._loans.pop(key, None)) is not None and (worker := self._fleet.regular(loan.number)):
             worker.tell(CallEnded(key))
 
+    @property
+    def suspects(self) -> int:
+        """How many slots are lent to suspects."""
+        return sum(loan.suspect for loan in self._loans.values())
+
     def suspects_of(self, number: int) -> int:
         """How many slots of the worker with *number* are lent to suspects."""
         return sum(loan.suspect and loan.number == number for loan in self._loans.values())

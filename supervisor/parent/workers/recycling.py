@@ -152,7 +152,7 @@ class Recycling:
             return
         most_mb = self._settings.max_rss_mb
         for worker in ready:
-            if worker.role.runs_once:
+            if worker.role.runs_alone:
                 continue
             if most_mb is not None and _grown_mb(worker) > most_mb:
                 self._recycle(worker, "max_rss")

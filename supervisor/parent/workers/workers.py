@@ -18,6 +18,7 @@ from dataclasses import replace
 from typing import Final
 
 from supervisor import compatibility
+from supervisor.db.queries.sessions import suspect_at_risk
 from supervisor.parent.background_tasks import BackgroundTasks
 from supervisor.parent.common import Common
 from supervisor.parent.health import Degraded
@@ -119,6 +120,7 @@ class Workers:
         start("leases", self.leases.run, longest_pause_s=common.settings.renew_every_s / 10)
         start("house", housekeeping.run)
         start("giveback", unstarted.run)
+        start("suspects", lambda: self.suspects.watch_risk(common.periodic, self._suspect_at_risk))
         start("deadlines", TimeoutWatchdog(fleet.living, self.slots, unstarted.blocked).run)
         start("memory", MemoryWatch(fleet.living).run)
         start("memory", RunMemoryWatch(fleet).run)
@@ -161,6 +163,9 @@ class Workers:
             str(common.metrics_dir),
             self.as_release,
         )
+
+    async def _suspect_at_risk(self) -> bool:
+        return await self._common.links.call(lambda conn: suspect_at_risk(conn, self._common.settings.schema_))
 
     def _start_companion(self) -> None:
         self._companion.start(replace(self._config(self._common.settings.processes), is_companion=True))

@@ -136,7 +136,7 @@ def _run_loop(
         with _exit_if_failed(config, board):
             if threading.current_thread() is threading.main_thread():  # otherwise a handler occupies that thread
                 exit_functions.run(max(_LEAST_EXIT_S, worker.left_s - subprocesses.GRACE_S))
-            if not config.role.runs_once or has_children():  # the parent kills what has left the tree
+            if not config.role.runs_alone or has_children():  # the parent kills what has left the tree
                 subprocesses.end_all(min(subprocesses.GRACE_S, max(subprocesses.SHORT_GRACE_S, worker.left_s)))
         _exit(code)
 

@@ -151,6 +151,7 @@ CASES = [
     *each("jobs_before claim_one", id="$plain"),
     *each("dead_kinds retry_job gathered", ids="{$dead}"),
     case("retried", ids="{$dead}", snoozes_count=False),
+    case("suspect_at_risk"),
     case("overtaken", ids="{$done,$running}", claims="{1,1}", gone="{t,t}"),
     case("read_streams", ids="{$running,$done}", streams="{s,s}", afters="{0,0}"),
     case("store_stack", claims=1),

@@ -121,7 +121,7 @@ $fn$;
 -- If the session was reaped or is unknown, there is no way to know which of its jobs had started, so:
 --     the job had a free slot when it was claimed     a crash is counted
 --     the same, but this would be its last crash      suspect: no crash is counted, and it runs alone next
---     it had to wait for a slot                       suspect, because it may have started since
+--     it had to wait for a slot or an extra worker    suspect, because it may have started since
 --     it ran alone, or has max_crashes = 0            a crash is counted, even if it is the last one
 -- Lost machines alone therefore never kill a job, except in the last case, but a job that kills machines is found.
 -- Params   hi must be a mark that was computed before this call. p_front: null leaves unclaimed rows where they are,
@@ -167,7 +167,7 @@ begin
             select s.closed_at is null, s.closed_as = 'ended' into v_live, v_ended from {schema}.session s where s.id = v_job.lease;
             continue when v_live;
             what := case when v_ended then 'released'
-                         when v_job.priority > {suspects} / 2 or v_job.max_crashes = 0 then 'crashed'
+                         when v_job.priority > {suspects} / 2 and v_job.had_slot or v_job.max_crashes = 0 then 'crashed'
                          when not v_job.had_slot or v_job.crashes + 1 >= v_job.max_crashes then 'suspect'
                          else 'crashed' end;
             status := {schema}.move(v_job, what,
