@@ -50,7 +50,7 @@ def conn(db):
 def no_branch_is_taken_for_busy(monkeypatch):
     """A job that waits leaves its worker because all its branches rest, and not because patience has run out."""
     busy = []
-    monkeypatch.setattr(InferredRest, "_warn", lambda _, states, branch: busy.append(states.where(branch)))
+    monkeypatch.setattr(InferredRest, "_warn", lambda _, where: busy.append(where))
     yield
     assert busy == []
 
