@@ -261,7 +261,8 @@ class Job:
         is pickled.
 
         **Inputs.** Only a hash of the arguments is stored. In a workflow or a handler with `replay="strict"`, a step
-        without `item` must receive the same arguments in every replay.
+        without `item` must receive the same arguments in every replay. They are not compared if the step was recorded
+        before you raised the workflow's `version`.
 
         **Cancellation.** No step starts after the run has timed out, been cancelled or lost its lease, even if you
         catch the exception. A run does not finish until all of its running steps have. If a step's thread is still
