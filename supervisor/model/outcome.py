@@ -345,13 +345,17 @@ class Outcome:
     @classmethod
     def handled(cls, exc: BaseException, step: str, job_id: int) -> Outcome:
         """The handler caught the error of *step* and acted on it, and then raised *exc*."""
-        headline, _, rest = _error_text(exc).partition("\n")
+        return cls(JobEvent.DEAD, _error_text(exc), None, "handled").after_handling(step, job_id)
+
+    def after_handling(self, step: str, job_id: int) -> Outcome:
+        """This outcome, with an error that also says why a plain retry does not repeat the failed *step*."""
+        headline, _, rest = (self.error or "").partition("\n")
         why = (
             f"  no retry: the handler has acted on the error of step {step!r}, so that step stays failed. It ran "
             "another step after the error, which may have reversed earlier work, such as a payment. If it is safe "
             f"to run the failed step again, preview the retry with: {preview_retry(job_id, step)}"
         )
-        return cls(JobEvent.DEAD, _fit("\n".join(filter(None, [headline, why, rest]))), None, "handled")
+        return replace(self, error=_fit("\n".join(filter(None, [headline, why, rest]))))
 
     @classmethod
     def interrupted_after_commit(cls, error: str | None) -> Outcome:

@@ -300,9 +300,13 @@ def _of_durable(run: Run, error: BaseException) -> Outcome:
             outcome = reclassify(run, _by_class(run, outcome, error), error)
     if run.diverged and outcome.reason in ("step", "error", "no_retry"):
         outcome = replace(outcome, diverged=True)
-    if run.handled is None or outcome.event == JobEvent.DEAD:
+    if run.handled is None:
         return outcome
-    return Outcome.handled(error, run.handled, run.job.id)
+    if outcome.event != JobEvent.DEAD:
+        return Outcome.handled(error, run.handled, run.job.id)
+    # The other errors have their own remedy, or are the application's message, which is stored as it is.
+    invites_retry = outcome.reason in ("signal", "message", "jobs", "no_retry")
+    return outcome.after_handling(run.handled, run.job.id) if invites_retry else outcome
 
 
 def _by_class(run: Run, outcome: Outcome, error: BaseException) -> Outcome:

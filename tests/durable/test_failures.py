@@ -83,6 +83,19 @@ def test_a_handler_that_compensates_and_raises_never_takes_the_other_way(stage, 
     assert stage.effects == ["ship failed", "refund"]
 
 
+@pytest.mark.parametrize("reason", ["signal", "message"])
+def test_a_timeout_that_was_followed_by_a_step_says_how_to_wait_again(stage, reason):
+    async def order(job: Job):
+        try:
+            await (job.wait_for if reason == "signal" else job.receive)("go", timeout=DAY)
+        finally:
+            await job.step("clean", stage.do, "clean")
+
+    error = stage.play(order).error(reason)
+
+    assert f"supervisor jobs retry {stage.id} --dry-run --from 'go'" in error
+
+
 def test_a_compensation_that_fails_is_tried_again(stage):
     ship, refund = stage.failing(1), stage.failing(2, OSError)
 
