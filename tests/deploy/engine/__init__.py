@@ -7,8 +7,8 @@
 
     python -m tests.deploy.engine up | images | down
 
-Always true: nothing of the host is changed but for Debian packages (`PACKAGES` in docker.py), and all state is
-in one directory, DEPLOY_ENGINE_DIR. An engine that was already running is never stopped. What is made of a
+Always true: nothing of the host is changed but for Debian packages, and all state is in one
+directory, DEPLOY_ENGINE_DIR. An engine that was already running is never stopped. What is made of a
 stand-in is the real Dockerfile and the real compose.yaml: only what they begin from is a stand-in.
 
 Needed: Debian, root, and room for network bridges and overlay mounts (a virtual machine, or a privileged container).

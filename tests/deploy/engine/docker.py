@@ -30,7 +30,7 @@ KIT: Final = HOME / "kit"
 SOCKET: Final = HOME / "docker.sock"
 PID: Final = HOME / "dockerd.pid"
 LOG: Final = HOME / "dockerd.log"
-PACKAGES: Final = ("ca-certificates", "debian-archive-keyring", "iproute2", "iptables", "mmdebstrap", "runc")
+PACKAGES: Final = ("ca-certificates", "debian-archive-keyring", "iproute2", "iptables", "runc")
 """Debian packages that are installed on the host."""
 _KIT_PACKAGES: Final = ("docker.io", "docker-cli", "docker-buildx", "containerd")
 _SUITES: Final = ("sid", "trixie")

@@ -87,6 +87,7 @@ def _pulled(image: str) -> bool:
 
 def _python(image: str) -> None:
     """From the root filesystem of Debian 13, whose Python is 3.13."""
+    debian.install("ca-certificates", "debian-archive-keyring", "mmdebstrap")
     links = "ln -s /usr/bin/python3 {0}/python; ln -s /usr/bin/python3 {0}/python3; ln -s /usr/bin/pip3 {0}/pip"
     command = [
         *("mmdebstrap", "--quiet", "--mode=root", "--variant=minbase", f"--keyring={debian.KEYS}"),
