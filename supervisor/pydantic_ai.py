@@ -2,7 +2,7 @@
 
     agent = Agent("openai:gpt-5", name="support", capabilities=[JobDurability()])
 
-    @handler("support.answer", result_for=86_400)
+    @handler("support.answer", replay="inferred", result_for=86_400)
     async def answer(job: Job, question: str) -> str:
         with steps_of(job):
             return (await agent.run(question)).output

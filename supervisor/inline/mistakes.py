@@ -17,6 +17,7 @@ from typing import Final
 from supervisor.inline.sources import JOB_TYPES, name_of, named_by, sources_of
 from supervisor.model.annotations import inspected
 from supervisor.model.handler import Handler
+from supervisor.model.steps import AGENT_NOT_STRICT
 
 _STEPS: Final = ("step", "step_transaction")
 _FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
@@ -118,7 +119,14 @@ class _Source:
             if text.endswith(_CLOCKS) or called in _RANDOM:
                 yield call.lineno, f"{text}() differs in each replay: use job.now(), job.uuid() or job.random()"
             elif call in awaited and is_global and not self._has_job([call]) and not _mentions_job(called):
-                yield call.lineno, f"each replay would call {text} again: {_as_step(text, called)}"
+                repeated = f"each replay would call {text} again: {_as_step(text, called)}"
+                yield call.lineno, AGENT_NOT_STRICT if self._is_in_steps_of(call) else repeated
+
+    def _is_in_steps_of(self, call: ast.Call) -> bool:
+        """Whether *call* is in a `with steps_of(job)` block. One step for a whole agent would repeat its calls."""
+        blocks = (node for node in self._nodes if isinstance(node, ast.With) and call in ast.walk(node))
+        entered = (item.context_expr for block in blocks for item in block.items)
+        return any(isinstance(one, ast.Call) and name_of(one.func) == "steps_of" for one in entered)
 
     def in_loops(self) -> Iterator[tuple[int, str]]:
         """The waits that would get the same signal in each turn of a loop. A timeout or an item may be the reason."""

@@ -149,6 +149,12 @@ class StepName(NamedTuple):
     key: str
 
 
+AGENT_NOT_STRICT: Final = (
+    "an agent runs steps in its own tasks, which @workflow and strict replay do not support. Declare the function "
+    'with `@handler(..., replay="inferred")` (see docs/streams.md#use-pydantic-ai)'
+)
+
+
 class Series(Protocol):
     """The steps that a library runs in one branch of an async handler. Any of the library's tasks may call it."""
 

@@ -1,5 +1,6 @@
 """supervisor.pydantic_ai: agents of Pydantic AI run as steps. With them comes a suite for engines such as this one."""
 
+import re
 from collections import Counter
 from collections.abc import AsyncIterator, Callable
 from datetime import timedelta
@@ -14,9 +15,10 @@ from pydantic_ai.exceptions import ModelUnavailableError
 from pydantic_ai.messages import ModelMessage, ModelResponse, TextPart
 from pydantic_ai.models.function import AgentInfo, FunctionModel
 
-from supervisor import Job, Snooze, enqueue, handler, result_of, signal
+from supervisor import AsyncJob, Job, Snooze, enqueue, handler, result_of, signal, workflow
+from supervisor.errors import InvalidHandler
 from supervisor.pydantic_ai import JobDurability, steps_of
-from supervisor.testing import drain
+from supervisor.testing import drain, run
 from tests.db.shared import own_db, shares_db
 from tests.support.database import Database
 from tests.support.service import Service
@@ -51,6 +53,24 @@ def test_a_plain_handler_is_told_what_it_needs(db: Database) -> None:
         enqueue(conn, "a.plain")
         [ran] = drain(conn)
     assert "steps_of needs an `async def` handler" in (ran.error or "")
+
+
+greeter = Agent("test", name="greeter", capabilities=[JobDurability()])
+
+
+async def greet(job: AsyncJob) -> None:
+    with steps_of(job):
+        await greeter.run("Hello")
+
+
+def test_an_agent_in_a_workflow_is_told_which_decorator_it_needs() -> None:
+    """Tests and `check` find the mistake in the source, and a worker finds it when the agent starts."""
+    remedy = '`@handler(..., replay="inferred")` (see docs/streams.md#use-pydantic-ai)'
+    with pytest.raises(InvalidHandler, match=re.escape(remedy)):
+        run(workflow("a.greet.workflow")(greet))
+    ran = run(handler("a.greet.strict", replay="strict")(greet))
+    assert ran.status == "dead"
+    assert remedy in (ran.error or "")
 
 
 @pytest.mark.parametrize(("delay_s", "events"), [(0, ["done"]), (100, ["waiting", "done"])])

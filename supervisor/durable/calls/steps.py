@@ -38,6 +38,7 @@ from supervisor.model.options import MAX_TIMEOUT_S
 from supervisor.model.payload import check_key
 from supervisor.model.return_values import Unstorable
 from supervisor.model.steps import (
+    AGENT_NOT_STRICT,
     MAX_SIGNALS,
     MAX_STEP_NAME_BYTES,
     Afresh,
@@ -195,11 +196,7 @@ class WorkerSteps(Branching, Chance):
 
     def series(self, *, for_parent: bool) -> Series:
         """Reject a series: a strict replay cannot know what a library's tasks are waiting for."""
-        self.refuse(
-            "agent",
-            "an agent runs steps in its own tasks, which strict replay does not support. Declare its handler with "
-            '`replay="inferred"` (see docs/legacy.md#steps-in-handlers)',
-        )
+        self.refuse("agent", AGENT_NOT_STRICT)
 
     def version(self) -> int:
         """Return the version of the handler that started the job."""
