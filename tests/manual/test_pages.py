@@ -6,6 +6,7 @@ import pytest
 
 from manual.pages import DOCS, GENERATED, INDEX, ROOT, all_pages, anchor, written
 from manual.words import report
+from supervisor.worker.starting.gevent_check import ADVICE
 
 
 def test_the_word_count_covers_the_written_pages_only() -> None:
@@ -41,3 +42,9 @@ def test_the_index_lists_each_page_by_its_title() -> None:
     titles = [(DOCS / page).read_text(encoding="utf-8").partition("\n")[0] for _, page in entries]
     assert len(entries) == len(all_pages()) - 1
     assert titles == [f"# {title}" for title, _ in entries]
+
+
+def test_every_page_advises_the_call_of_gevent_that_workers_support() -> None:
+    """With only `thread=False`, thread pools hang."""
+    text = "".join(page.read_text(encoding="utf-8") for page in written())
+    assert set(re.findall(r"monkey\.patch_all\([^)]+\)", text)) == {ADVICE}
