@@ -163,3 +163,11 @@ def is_setting(name: str) -> bool:
     """Whether an environment variable is one of the service's, or names the file of one that may be in a file."""
     names = {variable(field) for field in Settings.model_fields}
     return name in names or name.removesuffix("_FILE") in names
+
+
+def documented_connections() -> dict[str, int]:
+    """The connections that the manual counts for a parent: at `most`, and when `idle`."""
+    page = " ".join((ROOT / "docs" / "service.md").read_text(encoding="utf-8").split())
+    told = re.search(r"at most `(?P<most>\d+) \+ processes`.*? idle supervisor uses `(?P<idle>\d+) \+ processes`", page)
+    assert told
+    return {name: int(count) for name, count in told.groupdict().items()}

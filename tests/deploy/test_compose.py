@@ -3,7 +3,6 @@
 import contextlib
 import http.client
 import json
-import re
 import time
 import urllib.error
 import urllib.request
@@ -16,9 +15,8 @@ import nats
 import pytest
 import yaml
 
-from supervisor.parent.common import MOST_LINKS
 from supervisor.runtime import exit_codes
-from tests.deploy.shipped import ROOT
+from tests.deploy.shipped import ROOT, documented_connections
 from tests.deploy.stack import IMAGE, Stack, timed
 from tests.support.pages import examples
 from tests.support.sizes import within
@@ -141,12 +139,8 @@ def test_a_replica_has_the_connections_that_the_operations_page_counts(stack: St
         "select (select count(*)::int from pg_stat_activity where application_name like 'pg-supervisor%' "
         "and application_name not like '%dashboard%'), (select count(*)::int from supervisor.parent)"
     )
-    page = (ROOT / "docs" / "service.md").read_text(encoding="utf-8")
-    told = re.search(r"`(\d+) \+ processes` connections, and an idle supervisor uses `(\d+) \+ processes`", page)
-    assert told
-    assert int(told[1]) == MOST_LINKS + 3, "the shared ones, that of renewals, LISTEN, a vacuum"
     processes = 2
-    expected = 2 * (int(told[2]) + processes)
+    expected = 2 * (documented_connections()["idle"] + processes)
     wait_until(lambda: stack.rows(query) == [(expected, 2)], 60.0, f"two idle replicas have {expected} connections")
 
 

@@ -10,6 +10,7 @@ import pytest
 import yaml
 
 from manual.pages import all_pages, prose, targets
+from supervisor.parent.common import MOST_LINKS
 from supervisor.settings import unknown_variables
 from tests.deploy import shipped
 from tests.deploy.shipped import ROOT
@@ -141,6 +142,10 @@ def test_the_pages_sum_of_the_grace_is_the_services() -> None:
     told = re.search(r"^grace >= (.*)$", SERVICE, re.MULTILINE)
     assert told
     assert [float(number) for number in re.findall(r"(?<!\w)\d+(?:\.\d+)?", told[1])] == numbers
+
+
+def test_the_page_counts_all_connections_of_a_parent() -> None:
+    assert shipped.documented_connections()["most"] == MOST_LINKS + 3, "shared ones, renewals, LISTEN and a vacuum"
 
 
 def test_each_alert_has_its_place_on_the_operations_page_and_no_other_has() -> None:
