@@ -4,7 +4,7 @@ import itertools
 import os
 import random
 import signal
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 
 import pytest
 
@@ -26,8 +26,15 @@ CALLING = "select max(pid) from effects where pid = any(%s) and at > clock_times
 
 def kill_in_a_call(db, service):
     """Kill a worker while it waits for the provider's answer."""
-    pid = wait_until(lambda: db.value(CALLING, [service.worker_pids(extra=True)]), 120, "a worker calls the provider")
-    os.kill(pid, signal.SIGKILL)
+
+    def killed():
+        if pid := db.value(CALLING, [service.worker_pids(extra=True)]):
+            with suppress(ProcessLookupError):  # an extra worker exits after its run, so find another one
+                os.kill(pid, signal.SIGKILL)
+                return pid
+        return None
+
+    pid = wait_until(killed, 120, "a worker is killed while it calls the provider")
     wait_until(lambda: set(service.worker_pids()) - {pid}, 120, "another worker has started")
 
 
