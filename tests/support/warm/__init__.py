@@ -184,8 +184,12 @@ def fork(tree: Path, program: Program) -> int:
     lean = is_command and not _NEEDS_MORE & {*program.words, *program.env}
     with _one_at_a_time:
         template = _template(tree, lean)
-        program.send(template)
-        answer = template.recv(100)
+        try:
+            program.send(template)
+            answer = template.recv(100)
+        except BaseException:  # such as a test's timeout. The next caller would take this answer for its own pid
+            templates.pop((os.getpid(), tree, lean)).close()
+            raise
     if not answer:
         raise RuntimeError("the template has ended")
     return int(answer)

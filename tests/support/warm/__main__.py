@@ -38,7 +38,8 @@ def _serve(number: int, lean: bool) -> None:
             _prepare_dashboard()
     gc.freeze()  # no fork has to look through all that again
     gc.enable()
-    forks.serve(socket.socket(fileno=number))
+    with contextlib.suppress(ConnectionError):  # the caller was interrupted, and has dropped this template
+        forks.serve(socket.socket(fileno=number))
 
 
 def _prepare() -> None:
