@@ -101,7 +101,7 @@ class BranchStates:
         if branch.awaits is None or isinstance(branch.awaits, asyncio.Task) or hasattr(branch.awaits, "_children"):
             return False
         stack = self._stack(branch)
-        if not stack or stack[-1].f_code.co_name == _IN_THREAD:
+        if not stack or _is_in_thread(stack):
             return False
         return not _is_meeting(stack[-1]) and not self._of_the_run(branch.awaits)
 
@@ -178,16 +178,20 @@ class BranchStates:
         stack = self._stack(branch)
         if stack and stack[-1].f_globals.get("__name__") in _AT_FUTURES:
             return True
-        if stack and stack[-1].f_code.co_name == _IN_THREAD:  # anyio has threads of its own
+        if _is_in_thread(stack):  # anyio has threads of its own
             return self._lent_threads <= sum(one.is_stranger for one in self._all)
         if not stack or not _is_meeting(stack[-1]):
             return False
         name, local = stack[-1].f_code.co_qualname, variables_of(stack[-1])
         for_tasks = name in ("_wait", "wait_for", "_cancel_and_wait")
         waited = (local["fs"] if name == "_wait" else [local["fut"]]) if for_tasks else ()
+        done = [one for one in waited if one.done()]
+        is_unnoticed = local.get("counter", 1) > len(waited) - len(done)  # `_wait` counts those that it still expects
+        if is_unnoticed and not all(isinstance(one, asyncio.Task) for one in done):
+            return False  # the callback that wakes it is already scheduled
         if for_tasks and all(one.done() or self._of_the_run(one) for one in waited):
             return True
-        caller = next((frame for frame in reversed(stack) if not _is_meeting(frame)), None)
+        caller = _caller(stack)
         if caller is not None and is_library(caller.f_globals, self._tree.package):
             return str(caller.f_globals["__name__"]).partition(".")[0] in _AMONG_THEMSELVES
         if name in _TURNS:  # other jobs may share it
@@ -217,7 +221,7 @@ class BranchStates:
     @cached_property
     def _lent_threads(self) -> int:
         stacks = (self._stack(one) for one in self._all if one.task is not None and one.call is None)
-        return sum(bool(stack) and stack[-1].f_code.co_name == _IN_THREAD for stack in stacks)
+        return sum(map(_is_in_thread, stacks))
 
     @cached_property
     def _held(self) -> set[int]:
@@ -262,6 +266,16 @@ class BranchStates:
 def awaits_thread(coroutine: Any) -> bool:
     """Whether the suspended *coroutine* waits for a thread of anyio."""
     return any((frame := frame_of(link)) and frame.f_code.co_name == _IN_THREAD for link in awaited_chain(coroutine))
+
+
+def _is_in_thread(stack: list[FrameType]) -> bool:
+    """Whether a task with this *stack* waits for a thread of anyio, directly or through `asyncio.wait`."""
+    return (caller := _caller(stack)) is not None and caller.f_code.co_name == _IN_THREAD
+
+
+def _caller(stack: list[FrameType]) -> FrameType | None:
+    """The innermost frame that is not part of a wait for other tasks."""
+    return next((frame for frame in reversed(stack) if not _is_meeting(frame)), None)
 
 
 def _is_meeting(frame: FrameType) -> bool:
