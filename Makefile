@@ -25,7 +25,7 @@ More tests (see tests/README.md)
   make test-all       all tests, except those that need a program that is missing
   make test-release   what CI leaves out: version matrices and slow tests (40 to 90 minutes)
   make chaos          half an hour of faults under load, then the mixer; ARGS='--seconds 60 --seed 7' for less
-  make bad-neighbours ten minutes of healthy jobs next to kinds that hang, crash and leak, here and on 0.5.0
+  make bad-neighbours ten minutes of healthy jobs next to kinds that hang, crash and leak, here and on 0.6.0
   make mixer          half an hour of random jobs, options, commands, kills and deploys; the same ARGS
   make chat-kills     the chat example in Chromium, while 50 workers are killed in the middle of an answer
 
@@ -167,7 +167,7 @@ chaos:
 .PHONY: bad-neighbours
 bad-neighbours:
 	@sh scripts/venv.sh dev
-	@.venv/bin/python -m tests.chaos.neighbours --release 0.5.0 $(ARGS)
+	@.venv/bin/python -m tests.chaos.neighbours --release 0.6.0 $(ARGS)
 
 mixer:
 	@sh scripts/venv.sh dev

@@ -1,15 +1,12 @@
 """The tests of earlier releases that must fail, that are not run, or that need an edit, each with its reason.
 
-Each key begins with the releases to which it applies: "45" stands for 0.4.0 and 0.5.0. The beginning of a test's id
+Each key begins with the releases to which it applies: "56" stands for 0.5.0 and 0.6.0. The beginning of a test's id
 follows, in which `pg18` stands for all versions of PostgreSQL.
 
 The tests in CORRECTED, ADDED, WORDING and INTERNAL are run. If all tests of an entry pass, `make released` fails.
 """
 
 CORRECTED = {
-    "4 process/test_guest.py::test_a_program_in_a_session_of_its_own_outlives_the_worker"
-    "[pg18-0.3": "as release 0.3, a subprocess outlived its worker, which it did not under 0.3.0",
-    "4 dashboard/test_journal.py::test_the_page_of_a_job_that_waits": "'Run now' was offered where it has no effect",
     **dict.fromkeys(
         (
             "5 follow_ups/test_compensation.py::test_a_step_that_was_renamed_is_not_skipped",
@@ -21,14 +18,10 @@ CORRECTED = {
 """These expect a wrong result."""
 
 ADDED = {
-    "45 e2e/test_check.py::test_a_machine_that_cannot_refuse_calls_is_told": "only replays need to block the network",
-    "4 celery/test_sending.py::test_what_cannot_work_is_refused": "`inspect` and `purge` now work",
-    "45 doctor/test_command.py::test_the_page_names_every_check": "there are more checks",
-    "45 db/test_roles.py::test_the_page_gives_a_role_to_every_command": "there are more commands",
-    "45 e2e/test_cli.py::test_version_completion_and_typing_errors": "there is a further command, `jobs compensate`",
-    "4 durable/test_deadlines.py::test_a_bad_timeout_is_refused_before_the_function_is_called[pg18-0": "it times out",
-    "4 durable/test_deadlines.py::test_a_bad_timeout_is_refused_before_the_function_is_called[pg18--1": "it times out",
-    "4 upgrade/test_compatibility.py::test_a_handler_may_catch_a_refusal_of_a_step[pg18-time": "it ends at once",
+    "5 e2e/test_check.py::test_a_machine_that_cannot_refuse_calls_is_told": "only replays need to block the network",
+    "5 doctor/test_command.py::test_the_page_names_every_check": "there are more checks",
+    "5 db/test_roles.py::test_the_page_gives_a_role_to_every_command": "there are more commands",
+    "5 e2e/test_cli.py::test_version_completion_and_typing_errors": "there is a further command, `jobs compensate`",
     "5 durable/test_workflow.py::test_a_result_that_would_change_its_type_stops_only_a_workflow"
     "[pg18-value6": "a StrEnum is converted to str",
     "5 durable/test_workflow.py::test_a_result_that_would_change_its_type_stops_only_a_workflow"
@@ -37,13 +30,10 @@ ADDED = {
 """These expect that something is missing or refused."""
 
 WORDING = {
-    "4 process/test_steps.py::test_a_dead_job_begins_again_where_it_is_told_to": "the suggested retry has --dry-run",
-    "4 durable/test_agents.py::test_wrong_answers_end_the_job_at_once": "the suggested retry has --dry-run",
-    "4 durable/test_repair.py::test_an_answer_can_be_corrected": "the suggested retry has --dry-run",
     **dict.fromkeys(
         (
-            "45 dashboard/test_timeline.py::test_ten_jobs_tell_their_stories",
-            "45 e2e/test_tutorial.py::test_a_newcomer_builds_the_shop",
+            "5 dashboard/test_timeline.py::test_ten_jobs_tell_their_stories",
+            "5 e2e/test_tutorial.py::test_a_newcomer_builds_the_shop",
         ),
         "a job's page shows its steps above the timeline, and no longer in it",
     ),
@@ -51,96 +41,82 @@ WORDING = {
 """These expect the words of a text for people."""
 
 INTERNAL = {
-    "45 e2e/test_install.py::test_an_installation_is_whole_and_gets_extras_without_its_source[pg18-uv-git": '"git"',
+    "56 e2e/test_install.py::test_an_installation_is_whole_and_gets_extras_without_its_source[pg18-uv-git": '"git"',
 }
 """These depend on internals in a way that usage.py cannot see. The value is the text in the test's file that does."""
 
 NOT_RUN = {
     **dict.fromkeys(
-        ("45 bench/", "45 unit/test_bench_", "45 e2e/test_bench.py"), ("it tests the release's benchmarks", "bench")
+        ("56 bench/", "56 unit/test_bench_", "56 e2e/test_bench.py"), ("it tests the release's benchmarks", "bench")
     ),
-    "45 deploy/": ("it tests the release's deployment files", "deploy"),
-    "45 manual/": ("it tests the release's manual", "docs"),
-    "45 pictures/": ("it tests the pictures of the release's manual", "pictures"),
-    "45 chaos/": ("it tests the release's chaos run", "tests.chaos"),
-    "45 mixer/": ("it tests the release's mixer", "tests.mixer"),
-    "5 process/test_head_start.py::test_the_imports_before": ("it counts the release's modules", "<= budget"),
-    "45 observe/test_numbers.py::test_each_outcome": ("pacing may release jobs, which the tally counts", "sum(n)"),
-    "45 process/test_drain.py::test_workers_of_a_killed_parent_finish_or": (
+    "56 deploy/": ("it tests the release's deployment files", "deploy"),
+    "56 manual/": ("it tests the release's manual", "docs"),
+    "56 pictures/": ("it tests the pictures of the release's manual", "pictures"),
+    "56 chaos/": ("it tests the release's chaos run", "tests.chaos"),
+    "56 mixer/": ("it tests the release's mixer", "tests.mixer"),
+    "56 process/test_head_start.py::test_the_imports_before": ("it counts the release's modules", "<= budget"),
+    "5 observe/test_numbers.py::test_each_outcome": ("pacing may release jobs, which the tally counts", "sum(n)"),
+    "5 process/test_drain.py::test_workers_of_a_killed_parent_finish_or": (
         "pacing may start its waiting jobs before those of a higher priority",
         "len(waiting), 3)",
     ),
-    "45 process/test_two_services.py::test_in_a_rolling_deploy_the_old": (
+    "5 process/test_two_services.py::test_in_a_rolling_deploy_the_old": (
         "pacing may release jobs, and it counts their claims",
         "distinct claims",
     ),
-    "5 costs/": ("it tests the release's cost budgets", "budgets"),
-    "4 durable/test_programs.py::test_programs_find_the_faults": ("it runs the code of 0.2.0", "--previous"),
-    "5 durable/test_random_programs.py::test_programs_find_the_faults": ("it runs the code of 0.2.0", "--previous"),
-    "45 faults/test_pooled_sessions.py::test_only_modules_that": ("it checks the source", "FOR_A_SESSION.search"),
-    "45 upgrade/test_compatibility.py::test_the_manual_has": ("it tests the release's manual", "docs/upgrades.md"),
-    "45 upgrade/test_compatibility.py::test_the_changelog_asks": ("it tests the release's changelog", "CHANGELOG.md"),
-    "45 upgrade/test_rolling.py": ("`make upgrades` runs it from more releases", "releases"),
-    "45 upgrade/test_under_load.py": ("`make upgrades` runs it from more releases", "releases"),
-    "45 debezium/": ("it needs a download of Debezium", "debezium"),
-    "45 unit/test_circles.py": ("it checks the source", "grimp"),
-    "45 unit/test_names.py": ("it checks the source", 'rglob("*.py")'),
-    "5 unit/test_contributor_guides.py": ("it checks the release's guides", "CONTRIBUTING.md"),
-    "5 unit/test_released_selection.py": ("it checks the test suite", "tests.released"),
-    "5 upgrade/test_released_share.py": ("it checks the test suite", "tests.released"),
-    "45 unit/test_quick.py": ("it checks the test suite", "quick.txt"),
-    "45 unit/test_typing.py": ("it lists all public names, and the internal modules of their types", "reveal_type"),
-    "45 django/test_releases.py": ("it runs all tests of a folder, also those of internals", "pytest"),
-    "45 e2e/test_install.py::test_the_wheel_has_every": ("it checks the files that git tracks", '"git", "ls-files"'),
-    "45 e2e/test_install.py::test_no_text_sends_users": ("it checks the files that git tracks", '"git", "grep"'),
-    "45 unit/test_settings.py::test_the_page_of_settings_is": ("it tests the release's manual", "settings.md"),
+    "56 costs/": ("it tests the release's cost budgets", "budgets"),
+    "56 durable/test_random_programs.py::test_programs_find_the_faults": ("it runs the code of 0.2.0", "--previous"),
+    "56 faults/test_pooled_sessions.py::test_only_modules_that": ("it checks the source", "FOR_A_SESSION.search"),
+    "56 upgrade/test_compatibility.py::test_the_manual_has": ("it tests the release's manual", "docs/"),
+    "56 upgrade/test_compatibility.py::test_the_changelog_asks": ("it tests the release's changelog", "CHANGELOG.md"),
+    "56 upgrade/test_rolling.py": ("`make upgrades` runs it from more releases", "releases"),
+    "56 upgrade/test_under_load.py": ("`make upgrades` runs it from more releases", "releases"),
+    "56 debezium/": ("it needs a download of Debezium", "debezium"),
+    "56 unit/test_circles.py": ("it checks the source", "grimp"),
+    "56 unit/test_names.py": ("it checks the source", 'rglob("*.py")'),
+    "56 unit/test_contributor_guides.py": ("it checks the release's guides", "CONTRIBUTING.md"),
+    "56 unit/test_released_selection.py": ("it checks the test suite", "tests.released"),
+    "56 upgrade/test_released_share.py": ("it checks the test suite", "tests.released"),
+    "56 unit/test_quick.py": ("it checks the test suite", "quick"),
+    "56 unit/test_typing.py": ("it lists all public names, and the internal modules of their types", "reveal_type"),
+    "56 django/test_releases.py": ("it runs all tests of a folder, also those of internals", "pytest"),
+    "56 e2e/test_install.py::test_the_wheel_has_every": ("it checks the files that git tracks", '"git", "ls-files"'),
+    "56 e2e/test_install.py::test_no_text_sends_users": ("it checks the files that git tracks", '"git", "grep"'),
+    "56 unit/test_settings.py::test_the_page_of_settings_is": ("it tests the release's manual", "settings.md"),
 }
 """Folders, files and tests that are not run: the reason, and a text in their source that confirms it."""
 
 EDITS = {
     # The package is a link here. Without this edit, each command that starts another would import everything again.
-    "45 support/warm/forks.py": ("__path__[0]).resolve().parent", "__path__[0]).parent.resolve()"),
-    # Type checkers print the name of a subclass of Handler.
-    "4 e2e/test_namesake.py": (r"Handler\[.*to: int", r"HandlerWithResult\[.*to: int"),
+    "56 support/warm/forks.py": ("__path__[0]).resolve().parent", "__path__[0]).parent.resolve()"),
     # It compares an upgraded database with a new one, including the record of which release ran each migration.
-    "45 db/test_schema_script.py": (
+    "56 db/test_schema_script.py": (
         '"select version, name, functions, functions_by, roles from supervisor.migration order by version"',
         '"select version, name, roles, case when version = max(version) over () then (functions, functions_by) end "'
         '"from supervisor.migration order by version"',
     ),
-    # It counts the rows of an internal table, which has a row for each kind in a database that comes from 0.3.0.
-    "4 faults/test_endings.py": ("from supervisor.follow_up", "from supervisor.follow_up where job ? 'job'"),
-    # In an upgraded database, a note lists the behaviour that is kept.
-    "4 doctor/test_server.py": ('"drain", "horizon", "presence",', '"drain", "horizon", "presence", "release",'),
     # Its supervisor has t.noop without that schedule. A removed schedule must not fire once more.
     "5 doctor/test_cron.py": (
         '"t.noop", cron="* * * * * *"), kinds=("t.noop",)',
         '"t.other", cron="* * * * * *"), kinds=("t.other",)',
     ),
-    "4 doctor/test_schedules.py": (
-        '"t.noop", cron="* * * * * *"), kinds=("t.noop",)',
-        '"t.other", cron="* * * * * *"), kinds=("t.other",)',
-    ),
     # A supervisor's schedules now expire when it exits, so the next tick may not be due yet.
-    **dict.fromkeys(
-        ("5 cron/test_service.py", "4 process/test_cron.py"),
-        (
-            'assert stored(db, "k", "next_at") < now(db)',
-            """db.wait_for("select next_at < now() from supervisor.schedule where name = 'k'", True)""",
-        ),
+    "5 cron/test_service.py": (
+        'assert stored(db, "k", "next_at") < now(db)',
+        """db.wait_for("select next_at < now() from supervisor.schedule where name = 'k'", True)""",
     ),
     # After the first kill, the jobs run in extra workers, which these tests do not know.
-    "45 dashboard/test_chat.py": ("SUPERVISOR_DATABASE_URL=", 'SUPERVISOR_EXTRA_WORKERS="0", SUPERVISOR_DATABASE_URL='),
+    "5 dashboard/test_chat.py": ("SUPERVISOR_DATABASE_URL=", 'SUPERVISOR_EXTRA_WORKERS="0", SUPERVISOR_DATABASE_URL='),
     **dict.fromkeys(
-        ("45 durable/test_streams_service.py", "45 observe/test_recycles.py", "45 process/test_kills.py"),
+        ("5 durable/test_streams_service.py", "5 observe/test_recycles.py", "5 process/test_kills.py"),
         ("restart_budget=10_000", "restart_budget=10_000, extra_workers=0"),
     ),
-    "45 e2e/test_handlers.py": (
+    "5 e2e/test_handlers.py": (
         "[worker] = first.worker_pids()",
         '[worker] = [one["pid"] for one in first.events("extra_worker.started")] or first.worker_pids()',
     ),
     # Pacing may start the crashing job before its neighbours. A suspect waits only if there are no extra workers.
-    "45 process/test_suspects.py": (
+    "5 process/test_suspects.py": (
         '    [bad] = enqueue(db, "t.segv_read_sync", max_crashes=2, priority=1)\n',
         "",
         "concurrency=6, retry_base_s=0.02)",
@@ -151,7 +127,7 @@ EDITS = {
         "12.0})\n    one = service(extra_workers=0, ",
     ),
     # Its baseline lacks the series that come from the next reading of the tables, and there are more of those now.
-    "45 observe/test_labels.py": (
+    "5 observe/test_labels.py": (
         "restart_budget=1000",
         "restart_budget=1000, watch_every_s=0.5",
         "before = one.get(",
@@ -160,7 +136,7 @@ EDITS = {
     ),
     # Two cases quote a page that has moved. rewordings.json would need its whole path, which no file may name.
     # The first edit keeps a killed job out of an extra worker.
-    "45 process/test_traces.py": (
+    "5 process/test_traces.py": (
         "traced(drain_timeout_s=1)",
         "traced(drain_timeout_s=1, extra_workers=0)",
         'traces.md"),\n        (f"{TRACED}:missing"',

@@ -29,8 +29,15 @@ from tests.support.logins import OWNER
 from tests.support.service import ROOT, Service
 from tests.support.tools import require
 
-COMMITS = {"0.1.0": "ecd97b6", "0.2.0": "9163243", "0.3.0": "ab3f33cb", "0.4.0": "e6fb3796", "0.5.0": "01deaffa"}
-SCHEMAS = {"0.1.0": 11, "0.2.0": 29, "0.3.0": 42, "0.4.0": 48, "0.5.0": 48}
+COMMITS = {
+    "0.1.0": "ecd97b6",
+    "0.2.0": "9163243",
+    "0.3.0": "ab3f33cb",
+    "0.4.0": "e6fb3796",
+    "0.5.0": "01deaffa",
+    "0.6.0": "15379b18",
+}
+SCHEMAS = {"0.1.0": 11, "0.2.0": 29, "0.3.0": 42, "0.4.0": 48, "0.5.0": 48, "0.6.0": 51}
 *_, PUBLISHED = COMMITS.values()
 BESIDE = [os.environ["TEST_UPGRADE_FROM"]] if os.environ.get("TEST_UPGRADE_FROM") else list(COMMITS)[1:]
 MIGRATIONS = "supervisor/db/schema/migrations"
