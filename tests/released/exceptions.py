@@ -77,7 +77,7 @@ NOT_RUN = {
     "56 unit/test_contributor_guides.py": ("it checks the release's guides", "CONTRIBUTING.md"),
     "56 unit/test_released_selection.py": ("it checks the test suite", "tests.released"),
     "56 upgrade/test_released_share.py": ("it checks the test suite", "tests.released"),
-    "56 unit/test_quick.py": ("it checks the test suite", "quick"),
+    "5 unit/test_quick.py": ("it checks the test suite", "quick.txt"),
     "56 unit/test_typing.py": ("it lists all public names, and the internal modules of their types", "reveal_type"),
     "56 django/test_releases.py": ("it runs all tests of a folder, also those of internals", "pytest"),
     "56 e2e/test_install.py::test_the_wheel_has_every": ("it checks the files that git tracks", '"git", "ls-files"'),

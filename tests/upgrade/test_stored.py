@@ -311,6 +311,8 @@ def test_encrypted_jobs_go_on_in_the_middle_of_their_steps_and_no_step_runs_agai
     orders, parts, mails = (stored.value(of_kind, [kind]) for kind in ("rel.order", "rel.part", "rel.mail"))
     signalled, gathering, sleeping, in_doubt = orders
     done = "select count(*)::int from supervisor.history where id = any(%s)"
+    claims = "select claims from supervisor.job where id = %s"
+    claims_before = stored.value(claims, [sleeping])
     service = Service(stored, handlers=HANDLERS, processes=1, payload_keys=KEY)
     for words in (
         ("signal", "approval:1", '"yes"'),
@@ -325,7 +327,7 @@ def test_encrypted_jobs_go_on_in_the_middle_of_their_steps_and_no_step_runs_agai
     with service:
         service.wait_ready()
         stored.wait_for(done, 6, 30, [[signalled, gathering, in_doubt, *mails]])
-        assert stored.value("select claims from supervisor.job where id = %s", [sleeping]) == 1, "it has not woken"
+        assert stored.value(claims, [sleeping]) == claims_before, "it has not woken"
         end_sleep(stored, sleeping)
         stored.wait_for(done, 1, 30, [[sleeping]])
         assert service.stop() == exit_codes.OK
