@@ -17,8 +17,9 @@ renews the leases. If `ps` cannot tell whether a pid still belongs to the same p
 
 Windows cannot run a supervisor. See windows.py for what is rejected there, and loops.py for its event loops.
 
-Always true: implementations are chosen by feature detection. No other package uses these facilities directly. Every
-module here can be imported on Windows.
+Always true: implementations are chosen by feature detection. A file, line or field that /proc or a cgroup lacks, as
+under gVisor, means that the fact is unknown, and the fallback applies. No other package uses these facilities directly.
+Every module here can be imported on Windows.
 
 Elsewhere: limitations for users (docs/job-reference.md); workers without a fork (parent/workers/spare.py).
 """

@@ -9,7 +9,9 @@ Elsewhere: avoiding the kernel's OOM killer (parent/workers/memory_pressure.py).
 """
 
 import math
+import os
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -25,15 +27,25 @@ _RECLAIMABLE: Final = {
 }
 
 
+def _own_groups(root: Path, own: Path, controller: str) -> list[tuple[Path, Path]]:
+    """Return each tree that may have the files of *controller*, with the path of this process's cgroup in it."""
+    try:
+        lines = [line.split(":", 2) for line in os.fsdecode(own.read_bytes()).splitlines() if line.count(":") >= 2]
+    except OSError:
+        return []
+    groups = {name: path for _, names, path in lines for name in names.split(",")}
+    return [(root / name, Path(groups[name].lstrip("/"))) for name in ("", controller) if name in groups]
+
+
 def directories(root: Path = ROOT, own: Path = _OWN) -> tuple[Path, ...]:
     """Return where the memory files may be: this process's cgroup, then the root (often the same in a container)."""
-    try:
-        lines = [line.split(":", 2) for line in own.read_text("utf-8").splitlines()]
-    except OSError:
-        return ()
-    trees = {"": root, "memory": root / "memory"}
-    groups = {name: path for _, names, path in lines for name in names.split(",") if name in trees}
-    return tuple(place for name in trees if name in groups for place in (trees[name] / groups[name][1:], trees[name]))
+    return tuple(place for tree, group in _own_groups(root, own, "memory") for place in (tree / group, tree))
+
+
+def _enclosing(root: Path, own: Path, controller: str) -> set[Path]:
+    """Return the directories of all cgroups that contain this process. The limits of each of them apply."""
+    groups = _own_groups(root, own, controller)
+    return {root, root / controller, *(tree / one for tree, group in groups for one in (group, *group.parents))}
 
 
 class Memory(NamedTuple):
@@ -56,26 +68,26 @@ def memory(places: Sequence[Path] | None = None) -> Memory | None:
         ):
             try:
                 most = int((place / limit).read_bytes())
-                if most >= _NO_LIMIT:
+                if not 0 < most < _NO_LIMIT:
                     continue
                 used = int((place / current).read_bytes())
                 numbers = dict(line.split() for line in (place / "memory.stat").read_bytes().splitlines())
+                cache = [int(numbers[name]) for name in _RECLAIMABLE[version] if name in numbers]
             except (OSError, ValueError):  # no such file, or "max"
                 continue
-            return Memory(most, used - sum(int(numbers.get(name, 0)) for name in _RECLAIMABLE[version]))
+            if cache:  # otherwise the page cache would count as used, and workers would be killed for it
+                return Memory(most, used - sum(cache))
     return None
 
 
-def memory_limit_mb(root: Path) -> int | None:
-    """The memory limit of this container in MiB, or None."""
-    for name in ("memory.max", "memory/memory.limit_in_bytes"):
-        try:
-            text = (root / name).read_text("utf-8").strip()
-        except OSError:
-            continue
-        if text.isdigit() and int(text) < _NO_LIMIT:
-            return int(text) // 2**20
-    return None
+def memory_limit_mb(root: Path, own: Path = _OWN) -> int | None:
+    """The tightest memory limit of this process in MiB, or None."""
+    limits = []
+    for place in _enclosing(root, own, "memory"):
+        for name in ("memory.max", "memory.limit_in_bytes"):
+            with suppress(OSError, ValueError):  # the other cgroup version, or no limit ("max")
+                limits.append(int((place / name).read_bytes()))
+    return min((limit // 2**20 for limit in limits if 0 < limit < _NO_LIMIT), default=None)
 
 
 def oom_kills() -> int:
@@ -85,24 +97,24 @@ def oom_kills() -> int:
             try:
                 lines = (place / name).read_text("utf-8").splitlines()
                 return next((int(line.split()[1]) for line in lines if line.startswith("oom_kill ")), 0)
-            except (OSError, ValueError):  # no such file here; the root may have one
+            except (OSError, IndexError, ValueError):  # no such file here; the root may have one
                 continue
     return 0
 
 
-def usable_cpus(root: Path = ROOT) -> int:
-    """How many processors this process may use, by its affinity mask and its container's quota, rounded up.
+def cpu_limit(root: Path = ROOT, own: Path = _OWN) -> float | None:
+    """The tightest CPU quota of this process in cores, or None."""
+    limits = []
+    for place in _enclosing(root, own, "cpu"):
+        # cgroup version 2 has the quota in one file, version 1 in two.
+        for names in (("cpu.max",), ("cpu.cfs_quota_us", "cpu.cfs_period_us")):
+            with suppress(OSError, ValueError):  # the other cgroup version, or no quota ("max")
+                quota, period = map(int, b" ".join((place / name).read_bytes() for name in names).split())
+                if quota > 0 and period > 0:  # version 1 writes -1 if there is no quota
+                    limits.append(quota / period)
+    return min(limits, default=None)
 
-    Args:
-        root: The directory of the control groups.
-    """
-    count = processors()
-    # cgroup version 2 has the quota in one file, version 1 in two.
-    for names in (("cpu.max",), ("cpu/cpu.cfs_quota_us", "cpu/cpu.cfs_period_us")):
-        try:
-            quota, period = " ".join((root / name).read_text("utf-8") for name in names).split()
-            if int(quota) > 0:  # version 1 writes -1 if there is no quota
-                return max(1, min(count, math.ceil(int(quota) / int(period))))
-        except (OSError, ValueError):  # the other cgroup version, or no quota ("max")
-            continue
-    return count
+
+def usable_cpus(root: Path = ROOT, own: Path = _OWN) -> int:
+    """How many processors this process may use, by its affinity mask and its `cpu_limit`, rounded up."""
+    return math.ceil(min(processors(), cpu_limit(root, own) or math.inf))

@@ -32,6 +32,8 @@ def file_system(place: Path) -> str:
         return ""
     for line in lines:
         mount, _, kind = line.partition(" - ")
+        if len(mount.split()) < 5 or not kind.split():
+            continue
         point = mount.split()[4].encode("utf-8", "surrogateescape").decode("unicode_escape")
         inside = point == "/" or real_path == point or real_path.startswith(f"{point}/")
         if inside and len(point) >= best:  # if two are mounted on one directory, the later one covers the other

@@ -14,6 +14,7 @@ Elsewhere: what the numbers mean (wire/program_marks.py); who gets which (worker
 """
 
 import contextlib
+import functools
 import os
 import re
 from pathlib import Path
@@ -134,11 +135,25 @@ _directory: Path | None = None
 def keep_notes_in(directory: Path) -> None:
     """Set the directory for this supervisor's notes. The parent and each worker call this at startup."""
     global _directory
-    if not has_proc():
+    if not _has_limit():
         directory.mkdir(exist_ok=True)
         _directory = directory
 
 
 def way() -> LimitMarks | NotedMarks:
     """Return the implementation for this system."""
-    return LimitMarks() if has_proc() else NotedMarks(_directory)
+    return LimitMarks() if _has_limit() else NotedMarks(_directory)
+
+
+@functools.cache
+def _has_limit() -> bool:
+    """Whether marks can be kept in the limit. gVisor refuses to set it, even to its current value."""
+    if not has_proc():
+        return False
+    import resource
+
+    try:
+        resource.prlimit(0, LIMIT, resource.getrlimit(LIMIT))
+    except (OSError, ValueError):
+        return False
+    return True

@@ -33,7 +33,7 @@ def status(pid: int) -> ProcessStatus | None:
         words = rest.split()
         ended = words[0] in "ZX" and int(words[17]) <= 1  # the state is that of the first thread only
         return ProcessStatus(head.partition("(")[2], ended, int(words[1]), words[19])
-    except (OSError, IndexError):
+    except (OSError, IndexError, ValueError):
         return None
 
 
@@ -54,7 +54,7 @@ def command_line(pid: int) -> str | None:
     try:
         return os.fsdecode(Path(f"/proc/{pid}/cmdline").read_bytes().replace(b"\0", b" ")).strip() or None
     except OSError:
-        return None
+        return None if started(pid) is None else ""
 
 
 def _ask_ps(pid: int, column: str) -> str | None:
@@ -101,7 +101,7 @@ def resident_bytes(pid: int) -> int:
     """Return the resident memory, with shared pages. It is 0 for a process that has ended, and without /proc."""
     try:
         return int(Path(f"/proc/{pid}/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
-    except (OSError, IndexError):
+    except (OSError, IndexError, ValueError):
         return 0
 
 
@@ -119,7 +119,7 @@ def private_bytes(pid: int) -> int:
 
     If the kernel does not tell, it is `anonymous_bytes`.
     """
-    with contextlib.suppress(OSError):
+    with contextlib.suppress(OSError, IndexError, ValueError):
         for line in Path(f"/proc/{pid}/smaps_rollup").read_bytes().splitlines():
             if line.startswith(b"Private_Dirty:"):
                 return min(int(line.split()[1]) * 1024, anonymous_bytes(pid))

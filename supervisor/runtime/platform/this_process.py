@@ -13,6 +13,8 @@ _USUAL_OPEN_FILES: Final = 1024  # also the most that `select` can watch
 _STDERR: Final = 2
 _MOST_TRIED: Final = 4096
 _PATH_BYTES: Final = 1024
+_UNKNOWN: Final = (FileNotFoundError, PermissionError, IndexError, ValueError)
+"""What reading a fact raises if /proc lacks or hides it."""
 
 
 def resident_bytes() -> int:
@@ -22,7 +24,7 @@ def resident_bytes() -> int:
         OSError: EMFILE, if no descriptor is left.
     """
     if has_proc():
-        with open("/proc/self/statm", "rb") as file:
+        with contextlib.suppress(*_UNKNOWN), open("/proc/self/statm", "rb") as file:
             return int(file.read().split()[1]) * os.sysconf("SC_PAGE_SIZE")
     os.close(os.open(os.devnull, os.O_RDONLY))
     return peak_resident_bytes()
@@ -44,11 +46,19 @@ def pid_namespace() -> int:
 
 
 def handles(number: int) -> bool:
-    """Whether this signal has a handler. Without /proc, one that was installed from C is not seen."""
-    if not has_proc():
-        return signal.getsignal(number) not in (signal.SIG_DFL, signal.SIG_IGN)
-    caught = Path("/proc/self/status").read_bytes().partition(b"\nSigCgt:")[2].split()[0]
-    return bool(int(caught, 16) >> number - 1 & 1)
+    """Whether this signal has a handler. Unless /proc tells, one that was installed from C is not seen."""
+    if has_proc():
+        with contextlib.suppress(*_UNKNOWN):
+            caught = Path("/proc/self/status").read_bytes().partition(b"\nSigCgt:")[2].split()[0]
+            return bool(int(caught, 16) >> number - 1 & 1)
+    return signal.getsignal(number) not in (signal.SIG_DFL, signal.SIG_IGN)
+
+
+def _numbers_in(directory: str) -> list[int]:
+    try:
+        return [int(name) for name in os.listdir(directory) if name.isdigit()] if has_proc() else []
+    except _UNKNOWN:
+        return []
 
 
 # ---- descriptors
@@ -83,7 +93,7 @@ def open_standard_streams() -> bool:
 def descriptors() -> dict[int, os.stat_result]:
     """Return the open descriptors with their status. Without /proc, only the first 4096 numbers are tried."""
     found = {}
-    for fd in map(int, os.listdir("/proc/self/fd")) if has_proc() else range(_MOST_TRIED):
+    for fd in _numbers_in("/proc/self/fd") or range(_MOST_TRIED):
         try:
             found[fd] = os.fstat(fd)
         except OSError:  # not open, such as the one that listdir used
@@ -116,9 +126,10 @@ def is_of_a_process(path: Path) -> bool:
 
 
 def mapped_files() -> frozenset[str]:
-    """Return the files that are mapped into memory. Needs /proc."""
-    with open("/proc/self/maps", encoding="utf-8", errors="surrogateescape") as file:
-        return frozenset(line.rstrip("\n").split(maxsplit=5)[5] for line in file if "/" in line)
+    """Return the files that are mapped into memory, as far as /proc lists them."""
+    with contextlib.suppress(*_UNKNOWN), open("/proc/self/maps", encoding="utf-8", errors="surrogateescape") as file:
+        return frozenset(line.rstrip("\n").split(maxsplit=5)[-1] for line in file if "/" in line)
+    return frozenset()
 
 
 # ---- threads and children (always empty without /proc)
@@ -126,15 +137,15 @@ def mapped_files() -> frozenset[str]:
 
 def threads() -> list[int]:
     """Return the native ids of all threads, also of those that Python does not know."""
-    return [int(name) for name in os.listdir("/proc/self/task")] if has_proc() else []
+    return _numbers_in("/proc/self/task")
 
 
 def thread_name(thread: int) -> str | None:
-    """Return the native name of a thread; None if it has ended."""
+    """Return the native name of a thread. It is "" if it is unknown, and None if the thread has ended."""
     try:
         return Path(f"/proc/self/task/{thread}/comm").read_text(encoding="utf-8", errors="replace").strip()
     except OSError:
-        return None
+        return "" if os.path.exists(f"/proc/self/task/{thread}") else None
 
 
 def children() -> list[int]:
@@ -146,8 +157,19 @@ def children_of_thread(thread: int) -> list[int]:
     """Return those of `children` that one thread has started. The main thread also has the adopted ones."""
     try:
         return [int(pid) for pid in Path(f"/proc/self/task/{thread}/children").read_bytes().split()]
+    except _UNKNOWN:  # this file is optional in Linux, and gVisor has none
+        return _searched_children() if thread == os.getpid() else []
     except OSError:
         return []
+
+
+def _searched_children() -> list[int]:
+    found = []
+    for pid in _numbers_in("/proc") if has_children() else ():
+        with contextlib.suppress(OSError, *_UNKNOWN):
+            if int(Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[1]) == os.getpid():
+                found.append(pid)
+    return found
 
 
 def has_children() -> bool:
