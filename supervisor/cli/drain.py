@@ -39,15 +39,16 @@ def drain(
     """
     import signal
 
-    from supervisor.cli import output
+    from supervisor.cli import early_drain, output
     from supervisor.cli.common import load
     from supervisor.cli.error_report import CommandFailed
 
     refuse_on_windows("a supervisor", "run this command in the WSL or the container where it runs")
     settings = load(several=True, run_dir=run_dir)
-    found = _choose(settings.run_dir, pid, settings.database_name)
+    early = early_drain.signalled.pop() if early_drain.signalled else None
+    found = early or _choose(settings.run_dir, pid, settings.database_name)
     pid, began = int(found["pid"]), time.monotonic()
-    if found.get("state") != "drained":
+    if not early and found.get("state") != "drained":
         try:
             os.kill(pid, signal.SIGUSR1)
         except ProcessLookupError:
@@ -79,14 +80,10 @@ def drain(
 
 
 def _choose(run_dir: Path, pid: int | None, database: str | None) -> dict[str, Any]:
+    from supervisor.cli.early_drain import candidates
     from supervisor.cli.error_report import CommandFailed
-    from supervisor.parent.reporting.runfile import living
 
-    found = living(run_dir)
-    if pid is not None:
-        found = [facts for facts in found if facts["pid"] == pid]
-    if database is not None:
-        found = [facts for facts in found if facts.get("database") == database]
+    found = candidates(run_dir, pid, database)
     if not found:
         which = f"with pid {pid} " if pid is not None else ""
         which += f"of database {database} " if database is not None else ""

@@ -1,6 +1,6 @@
-"""The entry point of the command `supervisor`. It gives `supervisor run` a head start before the slow imports.
+"""The entry point of the command `supervisor`. It gives `run` and `drain` a head start before the slow imports.
 
-Elsewhere: the commands (app.py); the head start (parent/workers/head_start.py).
+Elsewhere: the commands (app.py); the head starts (parent/workers/head_start.py, early_drain.py).
 """
 
 import os
@@ -12,7 +12,7 @@ from supervisor.runtime.lasting_imports import lasting_imports
 from supervisor.runtime.platform import has_proc
 from supervisor.runtime.platform.this_process import open_standard_streams
 from supervisor.runtime.platform.windows import is_windows
-from supervisor.runtime.this_command import starts_workers
+from supervisor.runtime.this_command import drains, starts_workers
 
 
 def main() -> None:
@@ -27,6 +27,10 @@ def _run() -> None:
     if open_standard_streams() and not is_windows():
         os.execv(sys.executable, sys.orig_argv)  # noqa: S606 - it starts only itself, so that Python opens the streams
     hide_addresses()  # early, because it may start this program again
+    if drains():
+        from supervisor.cli import early_drain
+
+        early_drain.begin(sys.argv[2:])
     if has_proc() and not is_windows() and starts_workers():
         _run_with_head_start()
     else:

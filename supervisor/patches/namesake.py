@@ -27,7 +27,7 @@ from types import ModuleType
 
 from supervisor.patches import Patch
 from supervisor.runtime.pid1 import obey_early
-from supervisor.runtime.this_command import is_command, starts_workers
+from supervisor.runtime.this_command import drains, is_command, starts_workers
 
 patch = Patch(__name__)
 
@@ -72,7 +72,7 @@ def complete(package: ModuleType) -> None:
     package.__path__ = list(dict.fromkeys([os.path.dirname(os.path.dirname(__file__)), *theirs[:1]]))
     package.__class__ = _Unloaded
     if not theirs:
-        if not (is_command() and starts_workers()):  # that command starts its fork server first (cli/entry.py)
+        if not (is_command() and (starts_workers() or drains())):  # these have something to do first (cli/entry.py)
             _import("supervisor.client")
         if "pytest" in sys.modules or "unittest" in sys.modules:  # a mock of `sys.modules` would drop a later import
             _load(package)

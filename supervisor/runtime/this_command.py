@@ -15,9 +15,18 @@ def is_command() -> bool:
     )
 
 
+def _own_words() -> list[str]:
+    """The arguments of this process. multiprocessing gives a child the `sys.argv` of its parent instead."""
+    words = sys.argv[1:]
+    return words if sys.orig_argv[-len(words) :] == words else []
+
+
+def drains() -> bool:
+    """Whether the command is `supervisor drain`."""
+    return _own_words()[:1] == ["drain"]
+
+
 def starts_workers() -> bool:
     """Guess whether the command will start workers from this process, in its present environment."""
-    words = sys.argv[1:]
-    if sys.orig_argv[-len(words) :] != words:  # multiprocessing gives a child the `sys.argv` of its parent
-        return False
+    words = _own_words()
     return words[:1] == ["run"] and not any(word.partition("=")[0] in _NOT_AT_ONCE for word in words)

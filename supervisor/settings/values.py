@@ -8,16 +8,14 @@ Elsewhere: which setting is read how (fields.py).
 from __future__ import annotations
 
 import ipaddress
-import os
 import re
-import tempfile
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from supervisor.errors import InvalidJob, SettingsInvalid
 from supervisor.model.payload import check_name
 from supervisor.runtime.durations import sum_of
-from supervisor.runtime.platform.windows import is_windows
+from supervisor.runtime.run_directory import default_run_dir
 from supervisor.settings.quoting import parts
 
 #: The wildcard in SUPERVISOR_QUEUES. It matches all queues that are not listed by name.
@@ -146,11 +144,8 @@ def is_loopback(host: str) -> bool:
 
 
 def runtime_dir() -> Path:
-    base = os.environ.get("XDG_RUNTIME_DIR")
-    if base:
-        return Path(base) / "supervisor"
     try:
-        return Path(tempfile.gettempdir()) / ("supervisor" if is_windows() else f"supervisor-{os.getuid()}")
+        return default_run_dir()
     except FileNotFoundError:  # every temporary directory is read-only
         raise SettingsInvalid(
             [

@@ -1,0 +1,56 @@
+"""Sends the signal of `supervisor drain` before the command's slow imports.
+
+A preStop hook shares its pod's processor time with the jobs. On an overloaded node, loading the command line and the
+settings can take most of the grace period, during which the supervisor would keep claiming jobs.
+
+Always true: only the supervisor that the full command would choose is signalled. In any doubt, this module does
+nothing. The full command (drain.py) runs afterwards in every case, and reports all errors.
+"""
+
+import os
+import signal
+from collections.abc import Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from supervisor.parent.reporting.runfile import living
+from supervisor.runtime.run_directory import default_run_dir
+
+signalled: list[dict[str, Any]] = []
+"""The run file of the supervisor that was signalled. That supervisor may exit before the full command looks for it."""
+
+
+def candidates(run_dir: Path, pid: int | None, database: str | None) -> list[dict[str, Any]]:
+    """Return the run files of the running supervisors that match *pid* and *database*."""
+    return [one for one in living(run_dir) if pid in (None, one["pid"]) and database in (None, one.get("database"))]
+
+
+def begin(words: Sequence[str]) -> None:
+    """Signal the supervisor that the options in *words* select, if there is exactly one."""
+    if not hasattr(signal, "SIGUSR1"):
+        return
+    variables = {name.upper(): value for name, value in os.environ.items() if value}
+    with suppress(OSError, ValueError):  # the full command meets the same error, and explains it
+        given = _options(words)
+        float(given.get("--timeout", 0))
+        found = candidates(
+            Path(given.get("--run-dir") or variables.get("SUPERVISOR_RUN_DIR") or default_run_dir()),
+            int(given["--pid"]) if "--pid" in given else None,
+            given.get("--database") or variables.get("SUPERVISOR_DATABASE_NAME"),
+        )
+        if len(found) == 1 and found[0].get("state") != "drained":
+            os.kill(found[0]["pid"], signal.SIGUSR1)
+            signalled.extend(found)
+
+
+def _options(words: Sequence[str]) -> dict[str, str]:
+    """Return the options that have values. Raises ValueError for any word that needs the real parser."""
+    given, rest = {}, iter(words)
+    for word in rest:
+        if word not in ("--wait", "--json"):
+            name, equals, value = word.partition("=")
+            given[name] = value if equals else next(rest, "")
+            if name not in ("--timeout", "--pid", "--run-dir", "--database") or not given[name]:
+                raise ValueError(word)
+    return given
