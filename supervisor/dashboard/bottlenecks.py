@@ -35,10 +35,14 @@ _MAX_RUNNING: Final = Cause("max_running", "the queue's concurrency limit", "rai
 _MAX_PER_WORKER: Final = Cause("max_per_worker", "the queue's limit per worker", "raise its --max-per-worker")
 _RATE: Final = Cause("rate", "the queue's rate limit", "raise its --rate")
 _OF_WORKERS: Final = {
-    Bottleneck.PROCESSOR: Cause("processor", "processor time", "add worker processes, each with a core of its own"),
+    Bottleneck.PROCESSOR: Cause(
+        "processor", "processor time", "add worker processes, each with a core within the container's CPU limit"
+    ),
     Bottleneck.SLOTS: Cause("slots", "the workers' slots", "raise SUPERVISOR_CONCURRENCY"),
     Bottleneck.CONNECTIONS: Cause("connections", "database connections", "set SUPERVISOR_POOL_SIZE=auto"),
-    Bottleneck.SERVER_CONNECTIONS: Cause("connections", "database connections", "raise the server's max_connections"),
+    Bottleneck.SERVER_CONNECTIONS: Cause(
+        "connections", "database connections", "raise SUPERVISOR_POOL_MAX, or the limit of the pooler or the server"
+    ),
     Bottleneck.MAIN_THREAD: Cause("slots", "one job at a time in each worker", "raise SUPERVISOR_PROCESSES"),
     Bottleneck.EXTRA_WORKERS: Cause(
         "extra_workers",

@@ -41,6 +41,11 @@ class Common:
         self.lease_link = PriorityLink(
             self.new_link("pg-supervisor leases", patience_s=patience_s), self.links, patience_s=patience_s
         )
+        self.direct_link = None
+        """For renewals that the pooler does not serve."""
+        if settings.listen_database_url is not None:
+            direct_url = settings.listen_database_url.get_secret_value()
+            self.direct_link = self.new_link("pg-supervisor leases", patience_s=patience_s, url=direct_url)
         self.periodic = Periodic(self.health)
         self.idle = IdleBackoff(listening=lambda: self.health.listening)
         self.kinds = Kinds(self.links, settings, periodic=self.periodic)
@@ -50,11 +55,13 @@ class Common:
         """About how many connections the parent uses: the shared ones, LISTEN, and one for leases or maintenance."""
         return self.links.opened + 2
 
-    def new_link(self, name: str, patience_s: float = float("inf"), statement_timeout_s: float | None = None) -> Link:
+    def new_link(
+        self, name: str, patience_s: float = float("inf"), statement_timeout_s: float | None = None, url: str = ""
+    ) -> Link:
         """Return a Link with a connection of its own, which opens at its first use."""
         settings = self.settings
         return Link(
-            self.database_url,
+            url or self.database_url,
             name=name,
             statement_timeout_s=min(patience_s, statement_timeout_s or settings.statement_timeout_s),
             connect_timeout_s=min(patience_s, settings.connect_timeout_s),

@@ -196,7 +196,7 @@ class Parent:
                     "did not write the latest counts to the table tally",
                 ),
             )
-        await stopping.hang_up([common.lease_link, common.links])
+        await stopping.hang_up([common.lease_link, common.links, *filter(None, [common.direct_link])])
         workers.fleet.close()
         self._reporting.close()
         common.lifeline.remove()

@@ -111,7 +111,8 @@ class Fields(BaseSettings):
     )
     listen_database_url: SecretStr | None = _setting(
         "Connection string for `LISTEN`, which needs a direct connection to the server. Set it if "
-        "`SUPERVISOR_DATABASE_URL` points to a connection pooler in transaction mode, such as PgBouncer.",
+        "`SUPERVISOR_DATABASE_URL` points to a connection pooler in transaction mode, such as PgBouncer. Leases are "
+        "renewed over this connection string whenever the pooler is full or unavailable.",
         None,
         says="`SUPERVISOR_DATABASE_URL`",
     )
@@ -153,6 +154,15 @@ class Fields(BaseSettings):
         "connections to spare. A worker also opens up to three other connections: for claiming jobs, for workflow "
         "steps and for log lines.",
         POOL_SIZE,
+    )
+    pool_max: int | None = _setting(
+        "Maximum size of each pool with `SUPERVISOR_POOL_SIZE=auto`. If you set it, workers assume that a "
+        "[connection pooler](operations-reference.md#connection-pools) has room for pools of this size, and do not "
+        "probe the pooler.",
+        None,
+        says="the concurrency",
+        ge=POOL_SIZE,
+        le=100_000,
     )
     connect_timeout_s: Patience = _setting("Timeout for opening a database connection.", 5.0)
     statement_timeout_s: Patience = _setting("Timeout for each of the supervisor's own SQL statements.", 15.0)

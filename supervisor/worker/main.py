@@ -150,7 +150,7 @@ class Worker:
         )
         if settings.pool_size == "auto":
             read_limits = partial(worker_sql.connection_limits, schema=settings.schema_)
-            pools.size_automatically(lambda: self._executor.slots, partial(link.call, read_limits))
+            pools.size_automatically(lambda: self._executor.slots, partial(link.call, read_limits), settings.pool_max)
         weights = {queue.name: queue.weight for queue in settings.queues}
         self._marks = LaneMarks(weights, random.Random(), ageing_s=settings.ageing_s, workers=settings.processes)
         self._session = Session(

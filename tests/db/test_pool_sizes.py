@@ -88,11 +88,27 @@ async def test_a_pool_grows_only_while_connections_are_spare_and_gives_them_up_w
             await wait_until_async(pools.waiters)
             await asyncio.sleep(0.3)  # many checks of the server
             assert pools.stats() == {"open": 2, "idle": 0, "waiting": 1}
+            assert pools.remedy.startswith("raise the connection limit of the database")
             db.execute(f"alter database {db.name} connection limit 100")
             await third
         assert pools.stats()["open"] == 3
         db.execute(f"alter database {db.name} connection limit 1")
         await wait_until_async(lambda: pools.stats()["open"] == 2, 5)
+
+
+async def test_a_pool_grows_by_one_step_for_each_answer_of_the_server(db: Database) -> None:
+    answers = asyncio.Queue()
+    pools = HandlerPools(db.conninfo, name="t", size=2, timeout_s=30, connect_timeout_s=30)
+    pools.size_automatically(lambda: 100, answers.get)
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(pools.close)
+        loans = [asyncio.create_task(stack.enter_async_context(pools.connection())) for _ in range(12)]
+        for opened in (2, 10):
+            await wait_until_async(lambda: pools.stats()["open"] >= opened)  # noqa: B023 - it is awaited here
+            assert len(pools.waiters()) == 12 - opened
+            answers.put_nowait([ConnectionLimit(1000, 10, 1)])
+        await asyncio.gather(*loans)
+        assert "max_connections" not in pools.remedy
 
 
 async def test_connections_that_both_began_a_transaction_for_one_waiter_are_both_kept(db: Database) -> None:

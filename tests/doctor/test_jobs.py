@@ -124,3 +124,13 @@ def test_kinds_that_nobody_here_knows(patient: Patient, service: Start) -> None:
     assert "the jobs are marked dead after 1 d" in finding.remedy
     db.execute("delete from supervisor.job")
     assert matching(patient.ask(kinds=known), "kinds", OK)
+
+
+def test_a_job_that_is_interrupted_again_and_again(patient: Patient, service: Start) -> None:
+    [job_id] = enqueue(patient.db.connect(), kind="t.sleep", payload='{"seconds": 3600}')
+    for starts in (1, 2, 3):
+        patient.sees_nothing("leases", WARNING)
+        one = service(processes=1, drain_timeout_s=0.1)
+        patient.db.wait_for("select count(*) from effects", starts)
+        one.stop()
+    patient.finds("leases", WARNING, f"three times in a row (ids {job_id})")

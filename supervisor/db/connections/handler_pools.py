@@ -20,6 +20,7 @@ import logging
 import time
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, contextmanager
+from functools import partial
 from typing import Final
 
 import psycopg
@@ -31,6 +32,7 @@ from supervisor.db.connections.lent_connection import AsyncLentConnection, LentC
 from supervisor.db.connections.link import answered, service_conninfo
 from supervisor.db.connections.pool_limits import NAME, Waiter
 from supervisor.db.connections.pool_sizer import ConnectionLimit, PoolSizer
+from supervisor.db.connections.pooler_probe import free_connections
 from supervisor.db.connections.thread_pool import ThreadPool
 from supervisor.errors import DatabaseUnavailable
 from supervisor.patches import connection_twin, sql_text, statement_hook
@@ -109,10 +111,19 @@ class HandlerPools:
             one.patch.apply()
 
     def size_automatically(
-        self, most: Callable[[], int], read_limits: Callable[[], Awaitable[Sequence[ConnectionLimit]]]
+        self,
+        most: Callable[[], int],
+        read_limits: Callable[[], Awaitable[Sequence[ConnectionLimit]]],
+        stated_most: int | None = None,
     ) -> None:
         """Let each pool grow beyond its size while the server has connections to spare. See `PoolSizer`."""
-        self._sizer = PoolSizer((self._async, self._sync), most, read_limits)
+        probe = partial(free_connections, self._conninfo)
+        self._sizer = PoolSizer((self._async, self._sync), most, read_limits, probe, stated_most)
+
+    @property
+    def remedy(self) -> str:
+        """What to do if handlers keep waiting for connections."""
+        return "set SUPERVISOR_POOL_SIZE=auto" if self._sizer is None else self._sizer.remedy
 
     @property
     def is_automatic(self) -> bool:

@@ -20,6 +20,7 @@ LOOK_S: Final = 1.0
 """The interval at which idle connections expire."""
 MAX_IDLE_S: Final = 60.0
 MAX_EXTRA_IDLE_S: Final = 10.0
+_SHORT_IDLE_S: Final = 2.0
 _MAX_AGE_S: Final = 3600.0
 
 _log = logging.getLogger("psycopg.pool")
@@ -47,12 +48,15 @@ class PoolLimits:
         """The most connections that may be open now."""
         self.least = size
         """The configured size. Connections beyond it are closed sooner."""
+        self.closes_soon = False
+        """Whether connections beyond `least` are closed almost as soon as they are idle."""
         self.on_full: Callable[[], None] | None = None
         """Called, in any thread, when a handler has to wait and the pool may not open another connection."""
 
     def has_expired(self, idle_s: float, opened: int) -> bool:
         """Whether to close a connection that has been idle for *idle_s* seconds, if *opened* connections are open."""
-        return opened > self.size or idle_s >= (MAX_EXTRA_IDLE_S if opened > self.least else MAX_IDLE_S)
+        of_extra_s = _SHORT_IDLE_S if self.closes_soon else MAX_EXTRA_IDLE_S
+        return opened > self.size or idle_s >= (of_extra_s if opened > self.least else MAX_IDLE_S)
 
     def timed_out(self, opened: int) -> PoolTimeout:
         """The error for a handler that got no connection in time, if *opened* connections are open."""

@@ -302,6 +302,11 @@ class Asker:
         [[count, ids]] = await self._rows("doctor_leases", plans=True, late_s=late_s, limit=limit)
         return count, ids
 
+    async def restarts(self, *, limit: int) -> list[tuple[str, int, list[int]]]:
+        """Jobs that keep being interrupted: each kind, the number of its jobs, and some ids."""
+        found = await self._rows("doctor_restarts", plans=True, limit=await self._per_lane(limit))
+        return [(kind, count, ids) for kind, count, ids in found]
+
     async def due(self) -> dict[str, float]:
         """For each queue, the seconds that its first due job has waited."""
         return dict(await self._rows("doctor_due", plans=True))

@@ -182,6 +182,29 @@ select count(*), coalesce((pg_catalog.array_agg(x.id order by x.id))[1:10], '{}'
    and (s.id is null or s.closed_at < pg_catalog.clock_timestamp() - make_interval(secs => %(late_s)s))
 
 
+-- doctor_restarts: find jobs whose last three runs all ended with a lost lease or a stopped worker, within a day and
+-- without finishing a step.
+--
+-- Params   limit: the most rows read per lane, from its start, where claimed and interrupted jobs are.
+-- Returns  each kind, how many jobs it has, and the ids of some.
+-- Locks    none.
+-- Index    job_lane.
+select x.kind, count(*), (pg_catalog.array_agg(x.id order by x.id))[1:10]
+  from {schema}.lane l
+ cross join lateral (
+       select j.id, j.kind, j.errors from {schema}.job j
+        where j.queue = l.queue and j.priority = l.priority
+        order by j.run_at, j.id + 0 limit %(limit)s) x
+ cross join lateral (
+       select count(*) as runs, min((x.errors -> n ->> 'at')::timestamptz) as since from pg_catalog.generate_series(-3, -1) n
+        where x.errors -> n ->> 'error' ^@ any (
+              array['lease passed:', 'interrupted: its worker had to stop', 'interrupted (fence)', 'interrupted (drain)'])) e
+ where e.runs = 3 and e.since > pg_catalog.statement_timestamp() - interval '1 day'
+   and not exists (select from {schema}.step s where s.job_id = x.id and s.state = 'done' and s.ended_at > e.since offset 0)
+ group by x.kind
+ order by 2 desc, 1
+
+
 -- doctor_options: read the storage parameters of the queue's tables, without partitions by day.
 --
 -- Returns  table, parameters as name=value.

@@ -15,6 +15,7 @@ from psycopg import AsyncConnection
 from pydantic_core import from_json
 
 from supervisor.db.arrays import numbers, quoted, raw_numbers, raw_quoted, row_places
+from supervisor.db.connections.link import is_pooled
 from supervisor.db.connections.pool_sizer import ConnectionLimit
 from supervisor.db.connections.service_connection import ServiceConnection, prepared
 from supervisor.db.fetch import rows
@@ -195,7 +196,8 @@ async def look_past(
 
 async def connection_limits(conn: AsyncConnection, schema: str) -> list[ConnectionLimit]:
     """The limits on connections that apply to this one, and how much of each is used."""
-    return [ConnectionLimit(*row) for row in await rows(conn, schema, "connection_limits")]
+    found = await rows(conn, schema, "connection_limits", pooled=is_pooled(conn))
+    return [ConnectionLimit._make((*row, is_pooled(conn))) for row in found]
 
 
 async def take_over(

@@ -56,20 +56,24 @@ select id, claims, kind, queue, priority, payload, headers, attempts, max_attemp
 -- connection_limits: how many connections the server, this database and this role allow, and how many are open.
 --
 -- Every role can see the database and the role of each session in pg_stat_activity.
--- Returns  one row for each limit that is set: allowed, used, and the number of this queue's workers.
+-- Returns  one row for each limit that is set: allowed, used, the number of workers that share it, and its name. The
+--          workers of other queues are recognized by their application_name, unless this connection is `pooled`: a
+--          pooler's idle connections keep the name of their last client.
 with used as (
     select count(*) as of_server,
            count(*) filter (where a.datname = current_database()) as of_database,
-           count(*) filter (where a.usename = session_user) as of_role
+           count(*) filter (where a.usename = session_user) as of_role,
+           count(*) filter (where a.application_name = 'pg-supervisor worker' and not %(pooled)s) as of_workers
       from pg_catalog.pg_stat_activity a
      where a.datname is not null)
-select l.allowed, l.used, (select count(*) from {schema}.session s where s.closed_at is null)
+select l.allowed, l.used, greatest(l.workers, (select count(*) from {schema}.session s where s.closed_at is null)), l.name
   from used u, pg_catalog.pg_database d, pg_catalog.pg_roles r,
        lateral (values (current_setting('max_connections')::integer
                         - current_setting('superuser_reserved_connections')::integer
-                        - coalesce(current_setting('reserved_connections', true)::integer, 0), u.of_server),
-                       (d.datconnlimit, u.of_database),
-                       (r.rolconnlimit, u.of_role)) as l (allowed, used)
+                        - coalesce(current_setting('reserved_connections', true)::integer, 0), u.of_server,
+                        u.of_workers, 'the server''s max_connections'),
+                       (d.datconnlimit, u.of_database, 0, 'the connection limit of the database'),
+                       (r.rolconnlimit, u.of_role, 0, 'the connection limit of the role')) as l (allowed, used, workers, name)
  where d.datname = current_database() and r.rolname = session_user and l.allowed >= 0
 
 

@@ -58,17 +58,27 @@ async def presence(context: Context) -> Iterable[Verdict]:
 
 
 async def leases(context: Context) -> Iterable[Verdict]:
-    """Finds jobs that are leased to sessions that have ended. Any running supervisor's sweep queues them again."""
+    """Finds jobs that keep losing their leases, and those that are leased to sessions that have ended."""
     limits = context.limits
+    restarts = [
+        warning(
+            f"{counted(count, 'job', 'jobs')} of kind {kind} lost the lease or got interrupted three times in a row "
+            f"(ids {', '.join(map(str, ids))}), and may never finish",
+            "if the log has lease.renewal_failed, set SUPERVISOR_LISTEN_DATABASE_URL to a URL that bypasses any "
+            "pooler, or raise SUPERVISOR_LEASE_S. Otherwise see docs/service.md#long-jobs-and-frequent-deploys",
+        )
+        for kind, count, ids in (await context.db.restarts(limit=limits.sample * 10))[:_NAMES]
+    ]
     strays, examples = await context.db.stray_leases(late_s=limits.late_s, limit=limits.sample * 10)
     if not strays:
-        return [ok("every running job belongs to a live worker")]
+        return restarts or [ok("every running job belongs to a live worker")]
     return [
+        *restarts,
         problem(
             f"{counted(strays, 'job has', 'jobs have')} been leased to dead workers for more than "
             f"{length(limits.late_s)} (ids {', '.join(map(str, examples))}), and no supervisor has queued them again",
             "run a supervisor, which does that within a minute: `supervisor run`",
-        )
+        ),
     ]
 
 

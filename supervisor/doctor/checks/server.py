@@ -152,7 +152,8 @@ async def connections(context: Context) -> Iterable[Verdict]:
     needed = PARENT_CONNECTIONS + chosen.processes * (own + pool)
     sum_ = f"{PARENT_CONNECTIONS} + {chosen.processes} workers x ({own} + SUPERVISOR_POOL_SIZE={pool})"
     if chosen.pool_size == "auto":
-        sum_ += f"; with auto, each pool grows to {chosen.concurrency} only while the server has connections to spare"
+        most = min(chosen.concurrency, chosen.pool_max or chosen.concurrency)
+        sum_ += f"; with auto, each pool grows to {most} only while the server has connections to spare"
     if await context.pooled():
         return [ok(f"this supervisor opens up to {needed} connections ({sum_}), to a pooler")]
     limits = {

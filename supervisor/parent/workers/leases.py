@@ -27,9 +27,9 @@ from typing import Final, Protocol
 
 from supervisor.db.connections.link import DatabaseError, first_line
 from supervisor.db.connections.shared_links import Caller
-from supervisor.db.queries import sessions as sessions_sql
 from supervisor.errors import DatabaseUnavailable
 from supervisor.metrics import metrics
+from supervisor.parent.workers import lease_renewal
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.platform.machine import Suspensions
 from supervisor.settings import Settings
@@ -68,6 +68,7 @@ class Leases:
         on_closed: Called with a worker whose session is closed for good.
         on_fenced: Called with True when running jobs are stopped because no renewal succeeded, and with False after the
             next one that succeeds.
+        direct: A link that bypasses the pooler, if there is a URL for that.
     """
 
     def __init__(
@@ -78,8 +79,10 @@ class Leases:
         holders: Callable[[], Iterable[LeaseHolder]],
         on_closed: Callable[[LeaseHolder, int], None],
         on_fenced: Callable[[bool], None],
+        direct: Caller | None = None,
     ) -> None:
         self._link = link
+        self._direct = direct
         self._settings = settings
         self._holders = holders
         self._on_closed = on_closed
@@ -142,11 +145,7 @@ class Leases:
         if holders:
             lease_s = self._settings.lease_s
             try:
-                alive = await self._link.call(
-                    lambda conn: sessions_sql.renew(
-                        conn, self._settings.schema_, sessions=list(holders), lease_s=lease_s
-                    )
-                )
+                alive = await lease_renewal.renew(self._link, self._direct, self._settings, list(holders))
             except (DatabaseUnavailable, DatabaseError) as error:
                 self._notice()
                 metrics().errors.labels("renew").inc()

@@ -86,6 +86,7 @@ class Workers:
             holders=self.fleet.living,
             on_closed=self._session_closed,
             on_fenced=lambda fenced: common.health.set_degraded(Degraded.FENCED, fenced),
+            direct=common.direct_link,
         )
         self.slots = WorkerSlots(settings, self.fleet)
         room = ExtraRoom(settings, self.fleet, lambda: common.connections)

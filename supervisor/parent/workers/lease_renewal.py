@@ -1,0 +1,39 @@
+"""Sends one renewal of leases. If a pooler delays or refuses it, it is sent over the direct URL too.
+
+Always true: the direct URL is used only after the main URL, so a wrong or outdated one does no harm while the main URL
+works. Its answer counts only if it knows one of the sessions, which shows that it leads to the same database.
+
+Elsewhere: when to renew, and what follows if that fails (leases.py).
+"""
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from supervisor.db.connections.link import DatabaseError
+from supervisor.db.connections.shared_links import Caller
+from supervisor.db.queries import sessions as sessions_sql
+from supervisor.errors import DatabaseUnavailable
+from supervisor.settings import Settings
+
+_DIRECT_AFTER: Final = 0.03  # fraction of a lease
+
+
+async def renew(main: Caller, direct: Caller | None, settings: Settings, sessions: Sequence[int]) -> set[int]:
+    """Return those of *sessions* that were renewed. If neither URL works, raise the error of *main*."""
+    work = partial(sessions_sql.renew, schema=settings.schema_, sessions=sessions, lease_s=settings.lease_s)
+    if direct is None:
+        return await main.call(work)
+    usual = asyncio.create_task(main.call(work))
+    try:
+        await asyncio.wait([usual], timeout=_DIRECT_AFTER * settings.lease_s)
+        if not usual.done() or usual.exception() is not None:
+            with suppress(DatabaseUnavailable, DatabaseError):  # the listener reports a direct URL that fails
+                if alive := await direct.call(work):
+                    return alive
+        return await usual
+    finally:
+        usual.cancel()
+        await asyncio.gather(usual, return_exceptions=True)
