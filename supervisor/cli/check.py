@@ -21,6 +21,10 @@ _WITH_NETWORK: Final = (
     "The handlers could not be imported with the network blocked. "
     "Importing them as `supervisor run` does, with the network and a writable database."
 )
+_WITHOUT_NETWORK: Final = (
+    "The handlers could not be imported with the network blocked. "
+    "If their import needs the network, and may change your database, add --import-network."
+)
 
 
 def check(
@@ -62,6 +66,15 @@ def check(
     strict: Annotated[
         bool, typer.Option("--strict", help="Show which handlers would have to change for SUPERVISOR_REPLAY=strict.")
     ] = False,
+    import_network: Annotated[
+        bool | None,
+        typer.Option(
+            "--import-network/--no-import-network",
+            help="Whether an import that fails with the network blocked is repeated with the network and a writable "
+            "database. By default it is, unless the database comes directly from release 0.5.0 or earlier.",
+            show_default=False,
+        ),
+    ] = None,
     skip_down: SkipDown = False,
     database_url: DatabaseUrl = None,
     schema: Schema = None,
@@ -70,8 +83,8 @@ def check(
     """Check that new code can run the jobs that are already queued, before you deploy it.
 
     The command blocks the network and changes nothing. If your code cannot be imported that way, the command says so
-    and imports it as `run` does, with the network. It exits with 0 if all is well, 3 for warnings and 4 for problems.
-    With --json, the `check` field gives the type of each finding.
+    and may import it as `run` does, with the network. --no-import-network forbids that. The command exits with 0 if all
+    is well, 3 for warnings and 4 for problems. With --json, the `check` field gives the type of each finding.
 
     Problems: `kind` means that the new code has no handler for a job. `payload` means that the handler does not accept
     the job's arguments. `key` means that an encryption key is missing. `step` means that a recorded step cannot be read
@@ -116,16 +129,23 @@ def check(
         replay="strict" if strict else None,
     )
     room = threading.Semaphore(_AT_ONCE)
-    wanted, first_notice = Wanted(queue or [], ignore_kind or [], dead), threading.Lock()
+    wanted, notices = Wanted(queue or [], ignore_kind or [], dead), {True: _WITH_NETWORK, False: _WITHOUT_NETWORK}
 
-    def on_network() -> None:
-        if first_notice.acquire(blocking=False):  # once for all databases
-            typer.echo(_WITH_NETWORK, err=True)
+    def on_failed_import(is_repeated: bool) -> None:
+        if notice := notices.pop(is_repeated, ""):  # once for all databases
+            typer.echo(notice, err=True)
 
     def work(one: Settings) -> Findings:
         with database(one) as url, room:
             try:
-                return caller.check(url, one, wanted, limit_s=time_limit, on_network=on_network)
+                return caller.check(
+                    url,
+                    one,
+                    wanted,
+                    limit_s=time_limit,
+                    import_network=import_network,
+                    on_failed_import=on_failed_import,
+                )
             except SchemaMissing:
                 if not if_migrated:
                     raise

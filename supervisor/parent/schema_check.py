@@ -4,7 +4,7 @@ Elsewhere: which schema versions are compatible (db/schema/migrate.py).
 """
 
 import asyncio
-from typing import Final
+from typing import Final, NamedTuple
 
 from supervisor import compatibility
 from supervisor.db.connections.driver_check import check_driver
@@ -20,19 +20,27 @@ from supervisor.parent.periodic import Periodic
 from supervisor.runtime import id_ranges
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.pauses import Pauses, wait_at_most
+from supervisor.settings import Settings
 
 _MISSING: Final = ("42P01", "42703", "3F000")
 
 log = get_logger("parent")
 
 
+class Expected(NamedTuple):
+    """What the applications of a database expect (db/schema/expected_release.py)."""
+
+    release: str
+    skipped_0_6: bool
+
+
 async def schema_ready(
     link: Caller, schema: str, name: str | None, *, periodic: Periodic, health: HealthState, until: asyncio.Event
-) -> str | None:
+) -> Expected | None:
     """Wait until the database answers, however long that takes, or until *until* is set.
 
     Returns:
-        The release whose behaviour the database expects. None if it has not answered.
+        The behaviour that the database expects. None if it has not answered.
 
     Raises:
         SchemaMissing: the schema does not exist or is too old.
@@ -46,6 +54,7 @@ async def schema_ready(
             await check_driver(link)
             found = await link.call(lambda conn: parent_sql.version(conn, schema))
             release = await link.call(lambda conn: expected_release.read_async(conn, schema))
+            skipped = await link.call(lambda conn: expected_release.skipped_0_6_async(conn, schema))
             citus = await link.call(lambda conn: citus_sql.facts(conn, schema))
             identity = None if name is None else await link.call(lambda conn: naming.identity_async(conn, schema))
         except DatabaseUnavailable as error:
@@ -78,7 +87,7 @@ async def schema_ready(
                     reason="this Citus coordinator commits a node's rows before the queue's: a crash can lose a job",
                     remedy="run `supervisor migrate`",
                 )
-            return release
+            return Expected(release, skipped)
         health.tick()
         await wait_at_most(until, pauses.next_s())
     return None
@@ -94,3 +103,17 @@ def release_to_expect(chosen: str | None, stored: str) -> str:
             f"you want that of {chosen}.0, `supervisor migrate --as-release {chosen}` turns this warning off",
         )
     return chosen or stored
+
+
+def extra_workers_allowed(settings: Settings, expected: Expected) -> int:
+    """Return the limit on automatic extra workers. Before release 0.6.0, SUPERVISOR_PROCESSES=1 meant one process."""
+    chosen = settings.model_fields_set
+    if not expected.skipped_0_6 or settings.processes != 1 or "processes" not in chosen or "extra_workers" in chosen:
+        return settings.extra_workers
+    log.info(
+        "extra_workers.off",
+        reason="SUPERVISOR_PROCESSES is 1, and this database was upgraded from a release that then used one process",
+        did="starting no extra workers for quarantine, after a crash, or for recycling",
+        remedy=f"if your handlers can run in several processes, set SUPERVISOR_EXTRA_WORKERS={settings.extra_workers}",
+    )
+    return 0

@@ -32,7 +32,7 @@ from supervisor.parent.health import Degraded, ServiceState
 from supervisor.parent.maintenance.maintenance import Maintenance
 from supervisor.parent.reporting.reporting import Reporting
 from supervisor.parent.reporting.startup_banner import greet
-from supervisor.parent.schema_check import release_to_expect, schema_ready
+from supervisor.parent.schema_check import extra_workers_allowed, release_to_expect, schema_ready
 from supervisor.parent.shutdown_cleanup import ShutdownCleanup
 from supervisor.parent.shutdown_signals import ShutdownSignals
 from supervisor.parent.until_idle import UntilIdle
@@ -116,7 +116,8 @@ class Parent:
                 until=self._requests.exit,
             )
             if stored is not None and not self._requests.exit.is_set():
-                self._workers.as_release = release_to_expect(self._settings.as_release, stored)
+                self._workers.as_release = release_to_expect(self._settings.as_release, stored.release)
+                self._workers.room.limit = extra_workers_allowed(self._settings, stored)
                 await self._serve(started)
         except (SchemaMissing, CitusUnsupported, DriverUnsupported, SettingsInvalid) as error:
             log.error("supervisor.refused", reason=str(error))
@@ -129,6 +130,7 @@ class Parent:
         return code
 
     async def _serve(self, started: float) -> None:
+        await self._workers.quarantines.load()
         self._begun = True
         for group in self._groups:
             group.start()

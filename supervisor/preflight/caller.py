@@ -1,7 +1,7 @@
 """Checks a release against the jobs that wait: starts the processes that do it, and adds up what they find.
 
 Always true: jobs that no process has reported on are a problem, never a pass. The handlers are imported with the
-network only after an import without it has failed.
+network only after an import without it has failed, and only if that is allowed.
 
 Elsewhere: the command (cli/check.py).
 """
@@ -19,6 +19,7 @@ from typing import IO, TYPE_CHECKING, Any, Final
 
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.queries import preflight as preflight_sql
+from supervisor.db.schema import expected_release
 from supervisor.errors import HandlersFailed, SupervisorError
 from supervisor.preflight.findings import Findings, Misfit
 from supervisor.runtime.package import interpreter
@@ -45,11 +46,20 @@ class _NotImported(Exception):
 
 
 def check(
-    url: str, settings: Settings, wanted: preflight_sql.Wanted, *, limit_s: float, on_network: Callable[[], None]
+    url: str,
+    settings: Settings,
+    wanted: preflight_sql.Wanted,
+    *,
+    limit_s: float,
+    import_network: bool | None,
+    on_failed_import: Callable[[bool], None],
 ) -> Findings:
     """Check the handlers of *settings* against the *wanted* jobs, and against the added schedules.
 
-    *on_network* is called before the handlers are imported with the network.
+    Args:
+        import_network: Whether an import that fails without the network is repeated with it. None leaves that to the
+            database: releases before 0.6.0 never did.
+        on_failed_import: Called after such a failure, with whether the import is repeated.
 
     Raises:
         CheckFailed: The calls of handlers cannot be refused, or the jobs cannot be read.
@@ -57,13 +67,15 @@ def check(
     """
     refuse_on_windows("a check of a release")
     until, schema = time.monotonic() + limit_s, settings.schema_
-    # An import may wait forever for the network. Leave time for a second one, but do not give up on a slow import.
-    import_until = time.monotonic() + max(limit_s / 2, _LEAST_IMPORT_S)
     patience = {"statement_timeout_s": settings.statement_timeout_s}
     with operator_sql.connect(
         url, schema, connect_timeout_s=settings.connect_timeout_s, name=settings.database_name, **patience
     ) as conn:
         jobs, last_id = preflight_sql.extent(conn, schema, wanted)
+        if import_network is None:
+            import_network = not expected_release.skipped_0_6(conn, schema)
+    # An import may wait forever for the network. Leave time for a second one, but do not give up on a slow import.
+    import_until = time.monotonic() + max(limit_s / 2, _LEAST_IMPORT_S) if import_network else until
     count = max(1, min(_MOST_PROCESSES, usable_cpus(), jobs // _JOBS_FOR_A_PROCESS))
     keys = None if settings.payload_keys is None else settings.payload_keys.get_secret_value()
     asked = {"url": url, "schema": schema, "handlers": list(settings.modules), "keys": keys, **patience}
@@ -90,9 +102,14 @@ def check(
                 return in_processes(count, network=network)
         return in_processes(1, network=network)
 
-    with suppress(HandlersFailed, _NotImported):
+    try:
         return attempt(network=False)
-    on_network()
+    except (HandlersFailed, _NotImported) as error:
+        on_failed_import(import_network)
+        if not import_network:
+            if isinstance(error, HandlersFailed):
+                raise
+            raise CheckFailed("the import has ended its process, or this system cannot block the network") from None
     return attempt(network=True)
 
 

@@ -201,3 +201,22 @@ def test_the_status_shows_the_replacement_worker_without_waiting_for_the_next_he
     quarantine(db, one)
     replacement = one.wait_event("worker.ready", DEADLINE_S, count=2)["pid"]
     db.wait_for("select detail #> '{workers,0,pid}' from supervisor.parent", replacement, DEADLINE_S)
+
+
+def test_other_supervisors_and_the_next_deploy_adopt_a_quarantine_without_extending_it(db, service):
+    rare_beats = {"lease_s": 900, "renew_every_s": 300}
+    first, other = start(service, **rare_beats), start(service, queues="other", **rare_beats)
+    quarantine(db, first)
+    other.wait_event("kind.quarantined", DEADLINE_S, kind="a.fragile", cause="crash")
+    expiry = db.value("select expires_at from supervisor.quarantine")
+    assert first.stop() == other.stop() == exit_codes.OK
+
+    jobs = enqueue(db, "a.fragile")
+    deployed = start(service, health_port="auto")
+    wait_status(db, jobs, "done")
+
+    assert pids(db, jobs) != deployed.worker_pids()
+    assert deployed.metric("supervisor_quarantined", kind="a.fragile") == 1
+    db.wait_for("select expires_at from supervisor.quarantine where has_run", expiry, DEADLINE_S)
+    wait_status(db, enqueue(db, "a.fragile", {"how": "crash"}), "dead")
+    db.wait_for("select expires_at > %s and not has_run from supervisor.quarantine", True, DEADLINE_S, [expiry])

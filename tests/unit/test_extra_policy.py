@@ -1,9 +1,11 @@
 """When an extra worker may start, where a quarantined job goes, and how long a quarantine lasts."""
 
 import math
+from datetime import UTC, datetime
 
 import pytest
 
+from supervisor.db.queries.isolation import StoredQuarantine
 from supervisor.parent.workers.extra_policy import Headroom, host_for, may_isolate, shortage, suspects_allowed
 from supervisor.parent.workers.quarantine import Quarantine
 
@@ -77,3 +79,32 @@ def test_the_period_doubles_for_a_kind_that_returns_within_a_day():
         assert quarantine.causes
         quarantine.release_due(now + period_s, observed=False)
         assert not quarantine.causes
+
+
+def stored(*, left_s, has_run=False, kill=1):
+    return StoredQuarantine("feed", "crash", 600, datetime.fromtimestamp(kill, UTC), left_s, has_run)
+
+
+def test_a_run_in_any_supervisor_ends_a_shared_quarantine_unless_a_kill_has_followed_it():
+    quarantine = Quarantine(600)
+    quarantine.learn(stored(left_s=100), now=0)
+    quarantine.ran("feed")
+    assert quarantine.learn(stored(left_s=90), now=10), "the run has to be stored"
+
+    assert not quarantine.learn(stored(left_s=600, kill=2), now=20)
+    quarantine.release_due(700, observed=True)
+    assert quarantine.causes
+    quarantine.learn(stored(left_s=-80, kill=2, has_run=True), now=700)
+    quarantine.release_due(700, observed=True)
+    assert not quarantine.causes
+
+
+def test_an_expired_quarantine_is_not_adopted_but_doubles_the_next_period():
+    quarantine = Quarantine(600)
+    quarantine.learn(stored(left_s=-1), now=0)
+    assert not quarantine.causes
+
+    quarantine.killed("feed", "timeout", now=0)
+    quarantine.learn(stored(left_s=-1), now=0)  # read before the kill was written
+
+    assert quarantine.terms["feed"].until == 1200

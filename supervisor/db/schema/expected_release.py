@@ -5,6 +5,9 @@ Always true: an upgrade does not change it. Until a migration has stored it, it 
 The release is the greatest value of the column `as_release`. The row of version 1 has the value EXACT instead, if the
 database came straight from that release or its owner chose it. Release 0.4.0 ignores that value and never stores it.
 
+That row also records whether the schema has *skipped 0.6.0*: a later release has upgraded it from an earlier one. Two
+defaults depend on that, because 0.6.0 contradicts its predecessors (parent/schema_check.py, preflight/caller.py).
+
 Elsewhere: what depends on it (supervisor/compatibility.py).
 """
 
@@ -26,8 +29,13 @@ select coalesce(max(to_jsonb(m) ->> 'as_release')
   from {{schema}}.migration m"""
 """A query for the expected release that works with the schema of any release."""
 
-NOTE: Final = f"perform set_config('pg_supervisor.as_release', ({QUERY}), true);"
-"""PL/pgSQL that comes before the migrations. The one that adds the column stores this value."""
+_SKIPPED_0_6: Final = """
+select (max(m.version) < 49 or bool_or(to_jsonb(m) -> 'skipped_0_6' = 'true')) is true from {schema}.migration m"""
+
+NOTE: Final = f"""
+    perform set_config('pg_supervisor.as_release', ({QUERY}), true),
+            set_config('pg_supervisor.skipped_0_6', ({_SKIPPED_0_6})::text, true);"""
+"""PL/pgSQL that comes before the migrations. Those that add the columns store these values."""
 
 MARK_EXACT: Final = f"""
     update {{schema}}.migration set as_release = '{EXACT}'
@@ -53,3 +61,16 @@ async def read_async(conn: AsyncConnection[Any], schema: str) -> str:
     cur = await conn.cursor(row_factory=tuple_row).execute(statements.render(QUERY, schema).encode())
     [(release,)] = await cur.fetchall()
     return str(release)
+
+
+def skipped_0_6(conn: Connection[Any], schema: str) -> bool:
+    """Whether the schema is older than that of release 0.6.0, or was upgraded from such a schema by a later release."""
+    [(skipped,)] = conn.cursor(row_factory=tuple_row).execute(statements.render(_SKIPPED_0_6, schema).encode())
+    return bool(skipped)
+
+
+async def skipped_0_6_async(conn: AsyncConnection[Any], schema: str) -> bool:
+    """Do what `skipped_0_6` does, on an async connection."""
+    cur = await conn.cursor(row_factory=tuple_row).execute(statements.render(_SKIPPED_0_6, schema).encode())
+    [(skipped,)] = await cur.fetchall()
+    return bool(skipped)

@@ -52,6 +52,7 @@ TABLES: Final[dict[str, Access]] = {
     "history_default": Access(worker="select", look="select"),
     "tally": Access(worker="select, insert, update", look="select"),
     "rare_event": Access(worker="select, insert, update", look="select"),
+    "quarantine": Access(worker="select, insert, update, delete", look="select"),
     "run_stats": Access(worker="select, insert, update", look="select"),
     "queue": Access(worker="select, update", look="select"),
     "place": Access(worker="select, insert, delete", look="select"),

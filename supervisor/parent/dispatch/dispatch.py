@@ -115,6 +115,8 @@ class Dispatch:
         fleet.on_due.add(self.waker.due_in)
         workers.on_idle.add(self.heartbeat.worker_idle)
         workers.on_look.add(lambda: self.poller.look_now() if fleet.recycling.needs_poll else None)
+        self.notifications.on_quarantine.add(workers.quarantines.refresh)
+        self.on_listening_again.add(workers.quarantines.refresh)
         common.kinds.on_foreign.add(self._foreign_known)
 
     # ---- lifecycle

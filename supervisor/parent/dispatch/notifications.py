@@ -8,6 +8,7 @@
                                     --look------> parent/reporting/running_jobs.py
                                     --stack-----> parent/features.py
                                     --slots-----> heartbeat, which learns the slots of the workers
+                                    --quarantine> parent/workers/shared_quarantine.py
 
 Always true: a malformed notification is counted and ignored, because any client of the database can send one.
 
@@ -79,6 +80,8 @@ class Notifications:
         """Called when someone is viewing the running jobs, with the number of seconds to keep reporting them."""
         self.on_settings: Callbacks[[str, dict[str, Any]]] = Callbacks()
         """Called with a queue and its new settings."""
+        self.on_quarantine: Callbacks[[]] = Callbacks()
+        """Called when a supervisor has changed the table `quarantine`."""
         self.on_stack: Callbacks[[int]] = Callbacks()
         """Called with a job's id when its stack trace is requested."""
 
@@ -111,6 +114,8 @@ class Notifications:
             self._kinds.ask()
         elif "slots" in message:
             self._heartbeat.beat_now()
+        elif "quarantine" in message:
+            self.on_quarantine()
         elif "cancel" in message:
             kill_s = None if message.get("kill") is None else float(message["kill"])
             run = int(message["cancel"]), int(message["session"]), int(message["claims"])

@@ -35,6 +35,8 @@ class ExtraRoom:
 
     def __init__(self, settings: Settings, fleet: Fleet, parent_connections: Callable[[], int]) -> None:
         self._settings = settings
+        self.limit = settings.extra_workers
+        """The maximum number of automatic extra workers."""
         self._fleet = fleet
         self._parent_connections = parent_connections
         self._pauses = {True: Pauses(*_HOOK_PAUSE_S), False: Pauses(*_OTHER_PAUSE_S)}
@@ -91,7 +93,7 @@ class ExtraRoom:
             if worker.role is not Role.ISOLATED:
                 used += max(0, opened - (1 if worker.role is Role.REGULAR else CONNECTIONS))
         allowed = _PARENT_CONNECTIONS + settings.processes * each
-        return Headroom(settings.extra_workers - len(automatic), allowed - used, self.memory())
+        return Headroom(self.limit - len(automatic), allowed - used, self.memory())
 
     def memory(self, growth_mb: int = 0) -> float:
         """For how many more workers the container has memory, if each also grows by *growth_mb*."""

@@ -100,6 +100,7 @@ class ExtraWorkers:
         self._full: dict[str, HandOver] = {}
         self._told = Apart()
         self._repeats = LogThrottle(600.0)
+        self.quarantine.on_change.add(self._tell_apart)
         fleet.on_hand_over.add(self._received)
         fleet.on_ready.add(lambda _, message: self.quarantine.declare(message.kinds))
         fleet.on_ready.add(lambda worker, _: worker.tell(self._told) if self._told != Apart() else None)
@@ -242,7 +243,7 @@ class ExtraWorkers:
         quarantined = tuple(self.quarantine.causes)
         has_turns = bool(self.count(Role.QUARANTINE) or self.count(Role.SUSPECT))
         if quarantined and (self._room.paused or not has_turns) and (reason := self.shortage(is_first=True)):
-            if self._settings.extra_workers and not self._room.paused:
+            if self._room.limit and not self._room.paused:
                 self._repeats.tell(
                     log.warning,
                     "quarantine.no_room",
@@ -331,9 +332,8 @@ class ExtraWorkers:
         self.on_room()
 
     def _blame(self, worker: WorkerProcess, kind: str, cause: str) -> None:
-        if worker.role is not Role.ISOLATED and self._settings.extra_workers:
+        if worker.role is not Role.ISOLATED and self._room.limit:
             self.quarantine.killed(kind, cause, time.monotonic())
-            self._tell_apart()
 
     def _narrow_down(self, worker: WorkerProcess, kinds: frozenset[str]) -> None:
         if (kind := self.quarantine.narrow_down(kinds, time.monotonic())) is not None:

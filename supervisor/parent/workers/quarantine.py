@@ -6,16 +6,18 @@
 A kind that hangs once a night must not be released only because time has passed, hence the run. The period doubles each
 time that a released kind is quarantined again, up to a day.
 
-Always true: this is the memory of one parent process. Other supervisors learn from their own workers.
+Always true: only a kill extends a quarantine. A supervisor adopts a stored quarantine only before it has expired.
 
-Elsewhere: where these jobs run (extra_workers.py).
+Elsewhere: where these jobs run (extra_workers.py); storing them (shared_quarantine.py).
 """
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from datetime import datetime
 from typing import Final
 
-from supervisor.metrics import bounded_label, metrics
+from supervisor.db.queries.isolation import StoredQuarantine
+from supervisor.metrics import bounded_label, metrics, register_labels
 from supervisor.runtime.callbacks import Callbacks
 from supervisor.runtime.log import get_logger
 from supervisor.wire.scoreboard_layout import kind_on_board
@@ -26,11 +28,15 @@ log = get_logger("fleet")
 
 
 @dataclass(slots=True)
-class _Term:
+class Term:
+    """The quarantine that follows one kill. *expires_at* is that of its row, once the row has been read."""
+
     cause: str
     period_s: float
     until: float
     has_run: bool = False
+    is_stored: bool = False
+    expires_at: datetime | None = None
 
 
 class Quarantine:
@@ -38,18 +44,20 @@ class Quarantine:
 
     def __init__(self, period_s: float) -> None:
         self._period_s = period_s
-        self._terms: dict[str, _Term] = {}
-        self._earlier: dict[str, _Term] = {}
+        self.terms: dict[str, Term] = {}
+        self._earlier: dict[str, Term] = {}
         self._declared: tuple[str, ...] = ()
         self._unproven: frozenset[str] = frozenset()
         self._unproven_until = 0.0
         self.on_change: Callbacks[[]] = Callbacks()
         """Called when a kind is quarantined or released."""
+        self.on_news: Callbacks[[]] = Callbacks()
+        """Called when something has happened here that other supervisors should know."""
 
     @property
     def causes(self) -> dict[str, str]:
         """The quarantined kinds, each with the cause of its last kill: timeout or crash."""
-        return {kind: term.cause for kind, term in sorted(self._terms.items())}
+        return {kind: term.cause for kind, term in sorted(self.terms.items())}
 
     def declare(self, kinds: Iterable[str]) -> None:
         """Note the kinds that have handlers, in order to complete the names that a scoreboard has cut."""
@@ -60,24 +68,44 @@ class Quarantine:
         if cause == "crash":
             self._unproven = frozenset()  # this kind explains the earlier crashes
         for kind in [one for one in self._declared if kind_on_board(one) == on_board] or [on_board]:
-            if (term := self._terms.get(kind)) is None:
+            if (term := self.terms.get(kind)) is None:
                 earlier = self._earlier.pop(kind, None)
                 again = earlier is not None and now < earlier.until + _LONGEST_S
                 period_s = max(self._period_s, min(2 * earlier.period_s, _LONGEST_S) if earlier and again else 0.0)
-                metrics().quarantined.labels(bounded_label("kind", kind)).inc()
-                log.warning(
-                    "kind.quarantined",
-                    kind=kind,
-                    cause=cause,
-                    for_s=period_s,
-                    did="running its jobs apart from other kinds, until they have behaved for this long",
-                    remedy="fix the handler, or declare it with isolated=True",
-                )
             else:
                 period_s = term.period_s
-            self._terms[kind] = _Term(cause, period_s, now + period_s)
-            if term is None:
-                self.on_change()
+            self._begin(kind, Term(cause, period_s, now + period_s), for_s=period_s)
+        self.on_news()
+
+    def learn(self, stored: StoredQuarantine, now: float) -> bool:
+        """Adopt a row of the table. Return whether it lacks a run that has ended here."""
+        kind, until = stored.kind, now + stored.left_s
+        term = self.terms.get(kind) or self._earlier.get(kind)
+        if term is not None and term.is_stored and term.expires_at in (None, stored.expires_at):
+            term.expires_at, term.until = stored.expires_at, until
+            term.has_run |= stored.has_run
+            return term.has_run and not stored.has_run
+        new = Term(stored.cause, stored.period_s, until, stored.has_run, True, stored.expires_at)
+        if kind not in self.terms and stored.left_s <= 0:
+            self._earlier[kind] = new
+        elif kind not in self.terms or self.terms[kind].is_stored:  # otherwise a later kill is about to be written
+            self._begin(kind, new, for_s=round(stored.left_s, 1), reason="another supervisor has quarantined it")
+        return False
+
+    def _begin(self, kind: str, term: Term, **facts: object) -> None:
+        is_new, self.terms[kind] = kind not in self.terms, term
+        if is_new:
+            register_labels("kind", [kind])  # no worker may have declared it yet
+            metrics().quarantined.labels(bounded_label("kind", kind)).inc()
+            log.warning(
+                "kind.quarantined",
+                kind=kind,
+                cause=term.cause,
+                **facts,
+                did="running its jobs apart from other kinds, until they have behaved for this long",
+                remedy="fix the handler, or declare it with isolated=True",
+            )
+            self.on_change()
 
     def narrow_down(self, kinds: frozenset[str], now: float) -> str | None:
         """Note a crash in which *kinds* died next to others. Return the only kind that died in the crashes before too.
@@ -93,14 +121,15 @@ class Quarantine:
 
     def ran(self, kind: str) -> None:
         """Note that a run of *kind* has ended, and its worker has survived."""
-        if (term := self._terms.get(kind) or self._terms.get(kind_on_board(kind))) is not None:
+        if (term := self.terms.get(kind) or self.terms.get(kind_on_board(kind))) is not None and not term.has_run:
             term.has_run = True
+            self.on_news()
 
     def release_due(self, now: float, *, observed: bool) -> None:
         """Release the kinds that have behaved. Unless their runs are *observed*, in extra workers, time is enough."""
-        for kind, term in list(self._terms.items()):
+        for kind, term in list(self.terms.items()):
             if now >= term.until and (term.has_run or not observed):
-                self._earlier[kind] = self._terms.pop(kind)
+                self._earlier[kind] = self.terms.pop(kind)
                 metrics().quarantined.labels(bounded_label("kind", kind)).dec()
                 log.info("kind.released", kind=kind, did="running its jobs in the regular workers again")
                 self.on_change()

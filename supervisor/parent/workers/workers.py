@@ -3,6 +3,7 @@
     fleet             starts, watches and ends workers, and passes on their messages
     leases            renews their leases
     extra_workers     runs suspects, quarantined kinds and isolated jobs in temporary workers
+    shared_quarantine tells other supervisors of quarantined kinds, and learns of theirs
     crash_suspects    asks workers for the jobs that may have killed a worker
     unstarted_jobs, timeout_watchdog, stuck_workers, memory_pressure, run_memory
                       release the jobs of a worker in trouble, or kill it
@@ -35,6 +36,7 @@ from supervisor.parent.workers.leases import LeaseHolder, Leases
 from supervisor.parent.workers.lost_claims import LostClaims
 from supervisor.parent.workers.memory_pressure import MemoryWatch
 from supervisor.parent.workers.run_memory import RunMemoryWatch
+from supervisor.parent.workers.shared_quarantine import SharedQuarantine
 from supervisor.parent.workers.side_process import SideProcess, side_processes
 from supervisor.parent.workers.spare import Spare
 from supervisor.parent.workers.timeout_watchdog import TimeoutWatchdog
@@ -89,8 +91,9 @@ class Workers:
             direct=common.direct_link,
         )
         self.slots = WorkerSlots(settings, self.fleet)
-        room = ExtraRoom(settings, self.fleet, lambda: common.connections)
+        self.room = room = ExtraRoom(settings, self.fleet, lambda: common.connections)
         self.extras = ExtraWorkers(settings, self.fleet, room)
+        self.quarantines = SharedQuarantine(common, self.extras.quarantine, applies=lambda: room.limit > 0)
         self.suspects = SuspectTurns(self.fleet, self.extras, self.slots, settings.processes)
         self.fleet.on_extra_failed.add(lambda reason, lasting: room.failed(reason, lasting=lasting))
         self.fleet.may_retire = lambda: not self.extras.shortage(is_first=Role.RETIRED not in self.fleet.extra_roles())
@@ -120,6 +123,7 @@ class Workers:
         )
         start("leases", self.leases.run, longest_pause_s=common.settings.renew_every_s / 10)
         start("house", housekeeping.run)
+        start("quarantine", self.quarantines.run)
         start("giveback", unstarted.run)
         start("suspects", lambda: self.suspects.watch_risk(common.periodic, self._suspect_at_risk))
         start("deadlines", TimeoutWatchdog(fleet.living, self.slots, unstarted.blocked).run)
