@@ -34,7 +34,7 @@ from supervisor.db.connections.service_connection import ServiceConnection
 from supervisor.db.queries import sessions as sessions_sql
 from supervisor.db.queries import worker as worker_sql
 from supervisor.model.claims import Ack, ClaimedJob, Lane, Mark
-from supervisor.worker.claim_order import LaneMarks
+from supervisor.worker.claiming.claim_order import LaneMarks
 
 HELP: Final = "a claim behind 100,000 jobs that may not run (gates, steps, paused, limited), against one without"
 SCHEMA: Final = "supervisor"

@@ -32,9 +32,9 @@ from supervisor.metrics import metrics
 from supervisor.model.claims import Lane, Mark
 from supervisor.model.handler import registry
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.executor import Executor
+from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.run import Run
-from supervisor.worker.run_metrics import RunMetrics
+from supervisor.worker.running.executor import Executor
 from supervisor.worker.shared_services import SharedServices
 from supervisor.worker.transactions import Transactions
 

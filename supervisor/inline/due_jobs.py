@@ -39,7 +39,7 @@ from supervisor.model.job_options import MAX_DELAY_S, check_int, check_seconds
 from supervisor.model.outcome import REJECTED, Outcome
 from supervisor.model.payload import check_name
 from supervisor.model.transitions import JobEvent
-from supervisor.worker.result_writer import settlement_of
+from supervisor.worker.results.result_writer import settlement_of
 
 if TYPE_CHECKING:
     from supervisor.adapters import Adapter

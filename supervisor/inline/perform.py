@@ -28,9 +28,9 @@ from supervisor.model.inherited import handed_on_by_all
 from supervisor.model.outcome import Outcome
 from supervisor.model.progress_timeout import progress_timeout_of
 from supervisor.worker.hooks import CallPlain, RunningHooks, directly, in_one_context
-from supervisor.worker.invoke import check_begun, failure_of, job_of, judge
 from supervisor.worker.job_services import WorkerRunServices
 from supervisor.worker.run import Run
+from supervisor.worker.running.invoke import check_begun, failure_of, job_of, judge
 
 if TYPE_CHECKING:
     from supervisor.inline.job_services import InTest

@@ -17,8 +17,8 @@ exception that the handler raises applies to all jobs.
 
 Always true: an item is validated when it is written and when it is read back, like the arguments of other handlers.
 
-Elsewhere: parameters of other handlers (signature.py); which jobs are called together (worker/executor.py); the call
-(worker/batch_call.py).
+Elsewhere: parameters of other handlers (signature.py); which jobs are called together (running/executor.py); the call
+(worker/running/batch_call.py).
 """
 
 from __future__ import annotations

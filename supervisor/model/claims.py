@@ -100,7 +100,7 @@ class UnfinishedLane(NamedTuple):
 
 
 class Guard(NamedTuple):
-    """Only the first *startable* jobs of a claim may be of these *kinds* (worker/prefetch_guard.py)."""
+    """Only the first *startable* jobs of a claim may be of these *kinds* (worker/claiming/prefetch_guard.py)."""
 
     kinds: frozenset[str]
     startable: int

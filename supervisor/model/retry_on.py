@@ -8,7 +8,7 @@ Otherwise the longest delay wins.
 
 Always true: the keys are exception classes that have no fixed outcome.
 
-Elsewhere: errors with a fixed outcome, such as Retry (outcome.py); where the rules are applied (worker/invoke.py).
+Elsewhere: errors with a fixed outcome, such as Retry (outcome.py); where the rules are applied (running/invoke.py).
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ Always true: a kind is foreign only while another supervisor declares it. A kind
 some worker claims its jobs and reports them. Workers claim nothing before the first query for the foreign kinds.
 
 Elsewhere: which declaration counts (db/schema/functions/025_kinds.sql); cron entries (features/cron/parent.py);
-claims (worker/claim_order.py).
+claims (worker/claiming/claim_order.py).
 """
 
 import asyncio

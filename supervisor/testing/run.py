@@ -18,7 +18,7 @@ from supervisor.model.job_options import check_int
 from supervisor.model.outcome import REJECTED, Outcome
 from supervisor.model.progress_timeout import PROGRESS_HEADER
 from supervisor.model.transitions import JobEvent, Status, apply
-from supervisor.worker.result_writer import settlement_of
+from supervisor.worker.results.result_writer import settlement_of
 
 if TYPE_CHECKING:
     from supervisor.model.new_job import NewJob

@@ -59,30 +59,30 @@ from supervisor.wire.messages import (
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
 from supervisor.wire.worker_config import Role, WorkerConfig
 from supervisor.worker import celery_companion, legacy_overrides, tracing, workflow_engine
-from supervisor.worker.claim_loop import ClaimLoop
-from supervisor.worker.claim_order import LaneMarks
-from supervisor.worker.claim_reports import ClaimReports
-from supervisor.worker.crash_suspects import isolate
+from supervisor.worker.claiming.claim_loop import ClaimLoop
+from supervisor.worker.claiming.claim_order import LaneMarks
+from supervisor.worker.claiming.claim_reports import ClaimReports
+from supervisor.worker.claiming.prefetch_guard import PrefetchGuard, guarded_kinds
+from supervisor.worker.claiming.session import Session
 from supervisor.worker.drain import WorkerDrain, quietly
-from supervisor.worker.executor import Executor
 from supervisor.worker.features import WorkerFeatures, declarations
-from supervisor.worker.hand_overs import HandOvers
 from supervisor.worker.hooks import RunningHooks, in_one_context
+from supervisor.worker.isolation.crash_suspects import isolate
+from supervisor.worker.isolation.hand_overs import HandOvers
+from supervisor.worker.isolation.taken_calls import TakenCalls
 from supervisor.worker.leftovers import subprocesses
-from supervisor.worker.main_thread import MainThread, needs_main_thread
-from supervisor.worker.main_thread_executor import MainThreadExecutor
 from supervisor.worker.orphan import keep_alive
-from supervisor.worker.prefetch_guard import PrefetchGuard, guarded_kinds
 from supervisor.worker.progress import Progress
 from supervisor.worker.recycling import WorkerLimits
-from supervisor.worker.run_metrics import RunMetrics
-from supervisor.worker.session import Session
+from supervisor.worker.results.run_metrics import RunMetrics
+from supervisor.worker.running.executor import Executor
+from supervisor.worker.running.main_thread import MainThread, needs_main_thread
+from supervisor.worker.running.main_thread_executor import MainThreadExecutor
+from supervisor.worker.running.timeouts import RunTimeouts
 from supervisor.worker.shared_services import SharedServices
 from supervisor.worker.starting import gevent_check
 from supervisor.worker.starting.patch_probes import probe_patches
 from supervisor.worker.starting.start_hooks import StartHooks
-from supervisor.worker.taken_calls import TakenCalls
-from supervisor.worker.timeouts import RunTimeouts
 from supervisor.worker.transactions import Transactions
 from supervisor.worker.vitals import Vitals
 

@@ -19,7 +19,7 @@ from supervisor.worker import orm_statements
 from supervisor.worker.frameworks import atomic_blocks, give_back_connections
 from supervisor.worker.hooks import RunningHooks
 from supervisor.worker.run import Run
-from supervisor.worker.timeouts import RunTimeouts
+from supervisor.worker.running.timeouts import RunTimeouts
 from supervisor.worker.tracing import Traces
 from supervisor.worker.transactions import StepCommit, Transactions
 

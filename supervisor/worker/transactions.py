@@ -39,7 +39,7 @@ from supervisor.db.queries.run_ends import Cost, finishing, note_spent, note_spe
 from supervisor.errors import LeaseLost
 from supervisor.model.run_services import Lend
 from supervisor.worker.run import Run
-from supervisor.worker.timeouts import RunTimeouts
+from supervisor.worker.running.timeouts import RunTimeouts
 
 if TYPE_CHECKING:
     from supervisor.durable.calls.steps import WorkerSteps

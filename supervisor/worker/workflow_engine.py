@@ -29,10 +29,10 @@ if TYPE_CHECKING:
     from supervisor.db.connections.link import Link
     from supervisor.durable.host import Store
     from supervisor.model.handler import Handler
+    from supervisor.worker.claiming.session import Session
     from supervisor.worker.job_services import WorkerRunServices
-    from supervisor.worker.run_metrics import RunMetrics
-    from supervisor.worker.session import Session
-    from supervisor.worker.timeouts import RunTimeouts
+    from supervisor.worker.results.run_metrics import RunMetrics
+    from supervisor.worker.running.timeouts import RunTimeouts
 
 _PACKAGE: Final = Path(__file__).parents[1]
 _ENGINE: Final = (

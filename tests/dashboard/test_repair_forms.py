@@ -158,7 +158,7 @@ def test_every_offer_of_a_retry_says_that_a_compensated_step_gets_a_new_key(db, 
 
 
 def test_a_traceback_of_an_earlier_release_is_folded(db, dashboard):
-    ours = f'  File "{supervisor.__path__[0]}/worker/executor.py", line 1, in _call\n    await run()\n' * 9
+    ours = f'  File "{supervisor.__path__[0]}/worker/running/executor.py", line 1, in _call\n    await run()\n' * 9
     error = f'KeyError: 7\nTraceback (most recent call last):\n{ours}  File "/app/shop.py", line 8, in pay\n    x[7]\n'
     one, _ = dead(db, "k")
     db.execute("update supervisor.dead_letter set last_error = %s", [error])

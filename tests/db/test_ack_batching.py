@@ -4,9 +4,9 @@ import asyncio
 
 from supervisor import Job, handler
 from supervisor.client.enqueueing import NewJob, enqueue_many
-from supervisor.worker import result_writer
-from supervisor.worker.claim_size import Capacity
-from supervisor.worker.executor import Executor
+from supervisor.worker.claiming.claim_size import Capacity
+from supervisor.worker.results import result_writer
+from supervisor.worker.running.executor import Executor
 from tests.support.database import Database
 from tests.support.inside import worker
 from tests.support.waiting import wait_until_async

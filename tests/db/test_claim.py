@@ -15,7 +15,7 @@ import pytest
 from supervisor.db.queries import parent as parent_sql
 from supervisor.db.statements import statement
 from supervisor.model.claims import Lane, Mark
-from supervisor.worker.claim_order import LOOKBACK_S, LaneMarks
+from supervisor.worker.claiming.claim_order import LOOKBACK_S, LaneMarks
 from tests.db.shared import own_db, shares_db
 from tests.support.database import Database
 from tests.support.queue import (

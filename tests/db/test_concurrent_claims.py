@@ -3,8 +3,8 @@
 import pytest
 
 from supervisor.model.claims import Lane, Mark
-from supervisor.worker import claim_order
-from supervisor.worker.claim_order import LaneMarks
+from supervisor.worker.claiming import claim_order
+from supervisor.worker.claiming.claim_order import LaneMarks
 from tests.support.database import Database
 from tests.support.queue import Holder
 

@@ -12,7 +12,7 @@ from supervisor.db.queries.parent import leased_of, sweep_ended
 from supervisor.db.statements import statement
 from supervisor.model.claims import Lane, Mark, epoch_us
 from supervisor.parent.dispatch.own_marks import OwnMarks
-from supervisor.worker.claim_order import LaneMarks
+from supervisor.worker.claiming.claim_order import LaneMarks
 from tests.db.shared import own_db, shares_db
 from tests.support.database import Database
 from tests.support.queue import Holder, close_session, stored

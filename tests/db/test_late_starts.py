@@ -8,7 +8,8 @@ import pytest
 
 from supervisor.model.claims import ClaimedJob
 from supervisor.runtime.platform import threads
-from supervisor.worker import claim_size, late_starts, pacing
+from supervisor.worker import late_starts, pacing
+from supervisor.worker.claiming import claim_size
 from supervisor.worker.late_starts import TURNED_BACK, LateStarts
 from supervisor.worker.pacer import Pacer
 from supervisor.worker.run import Run

@@ -7,10 +7,10 @@ import pytest
 
 from supervisor.db.connections.link import Link
 from supervisor.model.claims import Lane, Mark, mark_at
-from supervisor.worker import skipping
-from supervisor.worker.claim_order import LaneMarks
+from supervisor.worker.claiming import skipping
+from supervisor.worker.claiming.claim_order import LaneMarks
+from supervisor.worker.claiming.skipping import Detour, Skipping
 from supervisor.worker.pacing import Avoided
-from supervisor.worker.skipping import Detour, Skipping
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 

@@ -1,6 +1,6 @@
 """Which jobs come first when more wait than can run: shares by weight, priorities, ageing. By count of claims.
 
-A worker's own plan (supervisor/worker/claim_order.py) and the real work(), with the published marks of a tender each
+A worker's own plan (supervisor/claiming/claim_order.py) and the real work(), with the published marks of a tender each
 second.
 
 Elsewhere: the plan alone (tests/unit/test_lane_marks.py); services (tests/queue_limits/test_rate_service.py).
@@ -14,7 +14,7 @@ import pytest
 
 from supervisor.model.claims import Lane, Mark, WorkAnswer
 from supervisor.settings import parse_queues
-from supervisor.worker.claim_order import AGEING_EVERY, LaneMarks
+from supervisor.worker.claiming.claim_order import AGEING_EVERY, LaneMarks
 from tests.db.test_plans import buffers
 from tests.support.database import Database
 from tests.support.queue import Claim, Held, Holder, work

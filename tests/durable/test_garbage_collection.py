@@ -17,8 +17,8 @@ from supervisor.features.needs.worker import KnownNeeds
 from supervisor.metrics import metrics
 from supervisor.model.handler import registry
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.executor import Executor
-from supervisor.worker.run_metrics import RunMetrics
+from supervisor.worker.results.run_metrics import RunMetrics
+from supervisor.worker.running.executor import Executor
 from supervisor.worker.shared_services import SharedServices
 from tests.support.database import Database
 from tests.support.jobs import enqueue

@@ -25,7 +25,7 @@ MOVED: dict[str, str | None] = {
     "supervisor.parent.states:State": "supervisor.parent.workers.worker_states:ProcessState",
     "supervisor.parent.parts:Parts": "supervisor.parent.background_tasks:BackgroundTasks",
     "supervisor.worker.starting:probes": "supervisor.worker.starting:patch_probes",
-    "supervisor.worker:lane_marks": "supervisor.worker:claim_order",
+    "supervisor.worker:lane_marks": "supervisor.worker.claiming:claim_order",
     "supervisor.worker:log_store": "supervisor.features.job_logs:worker",
     "supervisor.doctor:Limits": "supervisor.doctor:Thresholds",
     "supervisor.job:Event": "supervisor.model.transitions:JobEvent",

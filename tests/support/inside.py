@@ -20,12 +20,12 @@ from supervisor.model.claims import Lane, Mark, mark_at
 from supervisor.model.handler import registry
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.claim_loop import ClaimLoop
-from supervisor.worker.claim_order import LaneMarks
-from supervisor.worker.executor import Executor
+from supervisor.worker.claiming.claim_loop import ClaimLoop
+from supervisor.worker.claiming.claim_order import LaneMarks
+from supervisor.worker.claiming.session import Session
 from supervisor.worker.recycling import WorkerLimits
-from supervisor.worker.run_metrics import RunMetrics
-from supervisor.worker.session import Session
+from supervisor.worker.results.run_metrics import RunMetrics
+from supervisor.worker.running.executor import Executor
 from supervisor.worker.shared_services import SharedServices
 from supervisor.worker.transactions import Transactions
 

@@ -58,7 +58,7 @@ def read(path: Path) -> str:
 
 
 def test_a_wrong_path_is_found(known: set[str]) -> None:
-    text = "worker/executor.py, parent/executor.py (gone.sql), features/cron/ and `features/gone/`"
+    text = "worker/running/executor.py, parent/executor.py (gone.sql), features/cron/ and `features/gone/`"
     assert missing(text, known) == ["features/gone/", "gone.sql", "parent/executor.py"]
 
 

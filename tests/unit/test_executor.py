@@ -27,11 +27,11 @@ from supervisor.settings import PREFETCH, PREFETCH_SHORT
 from supervisor.wire.hand_over_messages import Apart, HandlerCall, HandOver
 from supervisor.wire.scoreboard import Phase, Scoreboard
 from supervisor.wire.worker_config import Role
-from supervisor.worker.executor import Executor
-from supervisor.worker.hand_overs import HandOvers
+from supervisor.worker.claiming.session_recovery import SessionRecovery
+from supervisor.worker.isolation.hand_overs import HandOvers
+from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.run import Run
-from supervisor.worker.run_metrics import RunMetrics
-from supervisor.worker.session_recovery import SessionRecovery
+from supervisor.worker.running.executor import Executor
 from supervisor.worker.shared_services import SharedServices
 from tests.support.waiting import wait_until_async
 

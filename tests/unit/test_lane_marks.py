@@ -4,7 +4,7 @@ import random
 from collections.abc import Sequence
 
 from supervisor.model.claims import ClaimedJob, Lane, Mark, WorkAnswer, epoch_us, mark_at
-from supervisor.worker.claim_order import LOOKBACK_S, LaneMarks
+from supervisor.worker.claiming.claim_order import LOOKBACK_S, LaneMarks
 
 A, B, C = Lane("a", 0), Lane("a", 5), Lane("b", 0)
 T0 = 1_800_000_000_000_000

@@ -24,9 +24,9 @@ from supervisor.parent.reporting.database_metrics import of_gates, of_queues, of
 from supervisor.parent.workers.crash_policy import uncounted
 from supervisor.parent.workers.exit_reasons import death_word
 from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardEntry
-from supervisor.worker import run_metrics
+from supervisor.worker.results import run_metrics
+from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.run import Run
-from supervisor.worker.run_metrics import RunMetrics
 from tests.unit.test_executor import claimed
 
 BOUNDS = (0.1, 1.0, 5.0)

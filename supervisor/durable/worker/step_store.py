@@ -41,7 +41,7 @@ from supervisor.errors import DatabaseUnavailable, InvalidStep, LeaseLost, Schem
 from supervisor.model.steps import WAITS
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.worker.run import Run
-from supervisor.worker.timeouts import RunTimeouts
+from supervisor.worker.running.timeouts import RunTimeouts
 
 T = TypeVar("T")
 

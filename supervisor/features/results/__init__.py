@@ -7,5 +7,5 @@
 Always true: a caller that stops waiting does not affect the job.
 
 Elsewhere: the guide (docs/handlers.md#results); encoding a return value (model/return_values.py); the acknowledgement
-(worker/result_writer.py).
+(worker/results/result_writer.py).
 """

@@ -15,7 +15,7 @@ direct address is better. A proxy that preserves sessions must be listed in SUPE
 
 Always true: the result reflects how the job itself finished. A caller that stops waiting does not affect the job.
 
-Elsewhere: storing results (worker/result_writer.py); listening (queries.py); the guide (docs/handlers.md#results).
+Elsewhere: storing results (results/result_writer.py); listening (queries.py); the guide (docs/handlers.md#results).
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ Always true: the higher marks match the current foreign kinds. A job that appear
 which starts at the published mark again. These scans take at most 2% of the time.
 
 Elsewhere: which kinds are foreign (parent/kinds.py); published marks (parent/maintenance/sweeper.py); marks of workers
-(worker/claim_order.py).
+(worker/claiming/claim_order.py).
 """
 
 import time

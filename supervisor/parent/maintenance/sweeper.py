@@ -29,7 +29,7 @@ The maximum delay of a job that no notification announced, once it is its lane's
 
 An idle supervisor still reaps other supervisors' leases promptly, because each tick reads when the next one expires.
 
-Elsewhere: the statements (db/queries/parent.py); what workers do with marks (worker/claim_order.py).
+Elsewhere: the statements (db/queries/parent.py); what workers do with marks (worker/claiming/claim_order.py).
 """
 
 import time
@@ -281,7 +281,7 @@ class Sweeper:
         return [parent_sql.SweepRange(lane, lo, cuts.get(lane, end), None) for lane, lo in starts.items()], cuts
 
     def _tells_age(self, water: parent_sql.LowWater, published: Mark, clock: float) -> bool:
-        """Whether to publish the mark so that workers see how old the lane's first job is (worker/claim_order.py).
+        """Whether to publish the mark so that workers see how old the lane's first job is (claiming/claim_order.py).
 
         It is published once the job has waited for the ageing time, and then whenever it has advanced by a tenth of
         that time. So a lane of recent jobs never looks old.

@@ -4,7 +4,7 @@
 
 Always true: a worker that starts later gets the current value. It never exceeds the capacity of the scoreboards.
 
-Elsewhere: reading the operator's value (parent/dispatch/heartbeat.py); one worker's slots (worker/executor.py).
+Elsewhere: reading the operator's value (parent/dispatch/heartbeat.py); one worker's slots (worker/running/executor.py).
 """
 
 from supervisor.parent.workers.fleet import Fleet

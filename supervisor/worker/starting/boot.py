@@ -39,7 +39,7 @@ from supervisor.wire.worker_config import COMPANION, WorkerConfig
 from supervisor.worker import celery_companion, legacy_overrides
 from supervisor.worker.leftovers import forks, subprocesses
 from supervisor.worker.main import Worker
-from supervisor.worker.main_thread import MainThread, needs_main_thread
+from supervisor.worker.running.main_thread import MainThread, needs_main_thread
 
 _LEAST_EXIT_S: Final = 0.5
 

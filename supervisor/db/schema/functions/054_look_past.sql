@@ -1,4 +1,4 @@
--- Finding jobs behind those that a worker cannot start now (worker/skipping.py).
+-- Finding jobs behind those that a worker cannot start now (worker/claiming/skipping.py).
 
 -- look_past: find the first due jobs whose kinds are not skipped, without claiming them.
 --

@@ -13,9 +13,9 @@ from typing import Any
 from supervisor.model.bottleneck import Bottleneck
 from supervisor.model.handler import Handler
 from supervisor.wire.hand_over_messages import CallKey, HandlerCall
-from supervisor.worker.executor import Executor
-from supervisor.worker.main_thread import MainThread
 from supervisor.worker.run import Run
+from supervisor.worker.running.executor import Executor
+from supervisor.worker.running.main_thread import MainThread
 
 
 class MainThreadExecutor(Executor):

@@ -14,7 +14,7 @@ from typing import Final, NamedTuple
 from supervisor.db.connections.link import Link
 from supervisor.db.queries import worker as worker_sql
 from supervisor.model.claims import Lane, Mark
-from supervisor.worker.claim_order import LOOKBACK_S, LaneMarks
+from supervisor.worker.claiming.claim_order import LOOKBACK_S, LaneMarks
 from supervisor.worker.pacing import Avoided
 
 _ROWS: Final = 5000

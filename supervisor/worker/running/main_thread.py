@@ -18,7 +18,7 @@ from supervisor.model.handler import Handler
 from supervisor.settings import Settings
 from supervisor.worker.frameworks import IDLE_S, give_back_connections
 from supervisor.worker.leftovers import subprocesses
-from supervisor.worker.threads import Threads
+from supervisor.worker.running.threads import Threads
 
 
 def needs_main_thread(settings: Settings, handler: Handler[...]) -> bool:

@@ -23,8 +23,8 @@ from supervisor.model.handler import Handler
 from supervisor.model.inherited import handed_on_by_all
 from supervisor.runtime.log import bind
 from supervisor.worker.hooks import HandlerThread, Layers
-from supervisor.worker.invoke import Invoker
 from supervisor.worker.run import Run
+from supervisor.worker.running.invoke import Invoker
 from supervisor.worker.tracing import RunSpan
 
 _MOST_LOGGED = 20

@@ -35,16 +35,16 @@ from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.settings import Settings
 from supervisor.wire.hand_over_messages import TakeOver
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.claim_order import LaneMarks
+from supervisor.worker.claiming.claim_order import LaneMarks
+from supervisor.worker.claiming.session import Session
+from supervisor.worker.claiming.session_recovery import SessionRecovery
+from supervisor.worker.claiming.skipping import Detour, Skipping
+from supervisor.worker.claiming.unknown_floods import UnknownFloods
+from supervisor.worker.isolation.taken_calls import TakenCalls
 from supervisor.worker.pacing import Avoided
-from supervisor.worker.result_writer import ResultWriter, acks_of
+from supervisor.worker.results.result_writer import ResultWriter, acks_of
+from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.run import Run, RunKey
-from supervisor.worker.run_metrics import RunMetrics
-from supervisor.worker.session import Session
-from supervisor.worker.session_recovery import SessionRecovery
-from supervisor.worker.skipping import Detour, Skipping
-from supervisor.worker.taken_calls import TakenCalls
-from supervisor.worker.unknown_floods import UnknownFloods
 
 _PAUSE_S: Final = (0.05, 2.0)  # the shortest and the longest pause after a failure
 

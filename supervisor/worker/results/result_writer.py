@@ -40,10 +40,10 @@ from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.tracebacks import cut_middle
 from supervisor.settings import Settings
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.outcome_log import OutcomeLog
+from supervisor.worker.claiming.session import Session
+from supervisor.worker.results.outcome_log import OutcomeLog
+from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.run import Run
-from supervisor.worker.run_metrics import RunMetrics
-from supervisor.worker.session import Session
 
 _MOST: Final = 500
 _MOST_TURNS: Final = 30

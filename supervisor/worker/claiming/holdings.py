@@ -16,11 +16,11 @@ from collections import Counter, deque
 from collections.abc import Callable, Set
 
 from supervisor.model.claims import Guard
-from supervisor.worker.claim_size import Capacity
-from supervisor.worker.hand_overs import HandOvers
+from supervisor.worker.claiming.claim_size import Capacity
+from supervisor.worker.claiming.prefetch_guard import PrefetchGuard
+from supervisor.worker.isolation.hand_overs import HandOvers
 from supervisor.worker.pacer import Pacer
 from supervisor.worker.pacing import Avoided
-from supervisor.worker.prefetch_guard import PrefetchGuard
 from supervisor.worker.recycling import WorkerLimits
 from supervisor.worker.run import Run, RunKey
 

@@ -54,25 +54,25 @@ from supervisor.runtime.log import LogThrottle, enabled, get_logger
 from supervisor.wire.hand_over_messages import CallKey, HandlerCall
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker import pacing
-from supervisor.worker.batch_call import call_together
-from supervisor.worker.call_ends import CallEnds
+from supervisor.worker.claiming.holdings import Holdings
+from supervisor.worker.claiming.prefetch_guard import PrefetchGuard
 from supervisor.worker.features import KnownNeeds
 from supervisor.worker.frameworks import IDLE_S, give_back_connections, give_back_pooled_connections
-from supervisor.worker.hand_overs import HandOvers, call_of
-from supervisor.worker.holdings import Holdings
 from supervisor.worker.hooks import HandlerThread, in_thread
 from supervisor.worker.interpreter_use import this_thread
-from supervisor.worker.invoke import Invoker
+from supervisor.worker.isolation.hand_overs import HandOvers, call_of
 from supervisor.worker.late_starts import LATE_ON_LOOP_S, LATE_S, TURNED_BACK, LateStarts
 from supervisor.worker.leftovers import context
 from supervisor.worker.leftovers.directory import Directory
 from supervisor.worker.pacer import Pacer
-from supervisor.worker.prefetch_guard import PrefetchGuard
 from supervisor.worker.recycling import WorkerLimits
+from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.run import Run
-from supervisor.worker.run_metrics import RunMetrics
+from supervisor.worker.running.batch_call import call_together
+from supervisor.worker.running.call_ends import CallEnds
+from supervisor.worker.running.invoke import Invoker
+from supervisor.worker.running.threads import NoThread, Threads
 from supervisor.worker.shared_services import SharedServices
-from supervisor.worker.threads import NoThread, Threads
 
 _LEASE_RECHECK_S = 0.05
 _CUT_FOR_S = 1.5

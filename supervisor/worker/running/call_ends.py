@@ -19,9 +19,9 @@ from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.wire.scoreboard import Scoreboard
-from supervisor.worker.invoke import Invoker
 from supervisor.worker.leftovers.subprocesses import Programs
 from supervisor.worker.run import Run, RunKey
+from supervisor.worker.running.invoke import Invoker
 
 _NO_MEMORY_RETRY_S = 0.05
 _UNKNOWN_END = Outcome(

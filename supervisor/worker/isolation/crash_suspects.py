@@ -11,8 +11,8 @@ Elsewhere: which worker is asked, and when (parent/workers/crash_suspects.py); t
 """
 
 from supervisor.wire.messages import Isolated
-from supervisor.worker.claim_loop import ClaimLoop
-from supervisor.worker.executor import Executor
+from supervisor.worker.claiming.claim_loop import ClaimLoop
+from supervisor.worker.running.executor import Executor
 
 
 async def isolate(executor: Executor, claim_loop: ClaimLoop, *, here: bool) -> Isolated:

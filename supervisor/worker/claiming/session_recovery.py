@@ -12,9 +12,9 @@ from collections.abc import Callable
 from typing import Protocol
 
 from supervisor.runtime.log import get_logger
-from supervisor.worker.result_writer import ResultWriter
+from supervisor.worker.claiming.session import Session
+from supervisor.worker.results.result_writer import ResultWriter
 from supervisor.worker.run import Run
-from supervisor.worker.session import Session
 
 log = get_logger("worker")
 

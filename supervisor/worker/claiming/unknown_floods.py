@@ -13,7 +13,7 @@ from supervisor.db.queries import worker as worker_sql
 from supervisor.metrics import metrics
 from supervisor.model.transitions import JobEvent
 from supervisor.settings import Settings
-from supervisor.worker.claim_order import LaneMarks
+from supervisor.worker.claiming.claim_order import LaneMarks
 from supervisor.worker.run import Run
 
 _FLOOD: Final = 10  # a batch with at least this many jobs of unknown kinds can count as a flood

@@ -1,0 +1,1 @@
+"""What a worker claims, and when."""

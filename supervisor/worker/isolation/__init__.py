@@ -1,0 +1,1 @@
+"""Which of a worker's jobs run in another process."""

@@ -1,0 +1,1 @@
+"""How a worker stores and reports the outcomes of its runs."""

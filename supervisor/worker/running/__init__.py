@@ -1,0 +1,1 @@
+"""How a worker calls and stops handlers."""
