@@ -22,6 +22,7 @@ from itertools import product
 
 from supervisor import compatibility
 from supervisor.durable.branches.tree import Tree
+from supervisor.durable.journal.arguments import DigestWithFields, as_recorded
 from supervisor.durable.journal.call import CANCELLED, TIMER, Call, Unsure, label_of, step_of
 from supervisor.durable.journal.origin import (
     FORGOTTEN,
@@ -161,6 +162,10 @@ class Journal:
         if self._tree.renames is not None and len(self._tree.renames) > self._renamed:
             self._rename(dict(self._tree.renames))
         entry = self.entry_of(call)
+        if entry is not None and (call.bound or call.digest != entry.origin.digest):
+            known = entry.step.identity or {}
+            call.digest = as_recorded(call.digest, entry.origin.digest, known.get("fields"))
+            call.bound = call.bound and as_recorded(call.bound, known.get("bound", ""), known.get("bound_fields"))
         if self.past and (call.replaces or (entry is not None and self._drop_outdated(call, entry))):
             return False
         taken = (
@@ -366,7 +371,11 @@ class Journal:
         if call.compensation is not None:
             identity["compensation"] = True
         if call.bound is not None:
-            identity["bound"] = call.bound
+            identity["bound"] = str(call.bound)
+            if type(call.bound) is DigestWithFields:
+                identity["bound_fields"] = call.bound.fields
+        if type(call.digest) is DigestWithFields:
+            identity["fields"] = call.digest.fields
         if self.has_reworded_error:
             identity["worded"] = True
         if call.job_digests:

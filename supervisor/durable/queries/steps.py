@@ -33,6 +33,7 @@ class Identity(TypedDict, total=False):
         key: Its `step_key`.
         compensation: Its workflow declared a compensation for it.
         bound: As `Call.bound`.
+        fields, bound_fields: The `Fields` of its arguments, and of those in `bound` (journal/arguments.py).
         item, use: The item that the step is for, and the occurrence of the step's name for that item.
         item_path: The item's identifier in the database.
         at: When the handler received its outcome, in seconds since 1970.
@@ -49,6 +50,8 @@ class Identity(TypedDict, total=False):
     key: str
     compensation: bool
     bound: str
+    fields: dict[str, str]
+    bound_fields: dict[str, str]
     item: int | str
     use: int
     item_path: str
