@@ -21,11 +21,12 @@ from supervisor.features.needs.call_sites import StepCalls
 from supervisor.features.needs.worker import KnownNeeds, as_outage
 from supervisor.features.stacks.collect import last_stack
 from supervisor.features.stacks.worker import answer_requests
-from supervisor.model.handler import Handler
+from supervisor.model.handler import Handler, registry
 from supervisor.model.outcome import Outcome
 from supervisor.runtime import log
 from supervisor.wire.messages import Message, NeedStates
 from supervisor.wire.worker_config import WorkerConfig
+from supervisor.worker import orm_statements
 
 if TYPE_CHECKING:
     from supervisor.worker.run import Run, RunKey
@@ -55,6 +56,8 @@ class WorkerFeatures:
     def start(self, stack_socket: socket.socket, running: Mapping[RunKey, Run]) -> None:
         """Called after the application's start hooks, before the first claim."""
         answer_requests(stack_socket, running)
+        if any(one.is_workflow for one in registry().values()):
+            orm_statements.watch_sqlalchemy()
 
     def on_message(self, message: Message) -> None:
         """Called with each message of the parent that the core does not handle."""

@@ -1,7 +1,7 @@
 """Tells the running workflow about each statement that Django or SQLAlchemy sends, through their public hooks.
 
-Always true: nothing is installed before the first run of a workflow, and neither library is imported here. Outside a
-workflow, a statement costs one look at a context variable.
+Always true: nothing is installed in a process without workflows, and neither library is imported here. Outside a
+workflow, a statement costs one look at a context variable. A library that cannot be watched only loses its warnings.
 
 Elsewhere: what the workflow makes of it (durable/calls/mistakes.py).
 """
@@ -12,28 +12,46 @@ from functools import cache
 from typing import Any
 
 from supervisor.model.steps import inside_workflow
+from supervisor.runtime.log import get_logger
 from supervisor.worker.frameworks import django_connections
 
 
-def watch() -> None:
-    """Watch the libraries that are loaded. That includes the Django connections that this thread already has."""
+def watch_sqlalchemy() -> None:
+    """Watch SQLAlchemy if it is loaded. Call this while no job runs: a new listener can fail a running statement."""
     if "sqlalchemy" in sys.modules:
-        _watch_sqlalchemy()
-    if "django.db" in sys.modules and (connections := django_connections()) is not None:
-        _watch_django()
-        for connection in connections.all(initialized_only=True):
-            _wrap(connection)
+        try:
+            _listen_to_engines()
+        except Exception as error:
+            _report("SQLAlchemy", repr(error))
+
+
+def watch_django() -> None:
+    """Watch Django if it is loaded. That includes the connections that this thread already has."""
+    try:
+        if "django.db" in sys.modules and (connections := django_connections()) is not None:
+            _listen_to_connections()
+            for connection in connections.all(initialized_only=True):
+                _wrap(connection)
+    except Exception as error:
+        _report("Django", repr(error))
 
 
 @cache
-def _watch_sqlalchemy() -> None:
-    from sqlalchemy import Engine, event
+def _report(library: str, reason: str) -> None:
+    did = "does not warn about its queries outside steps"
+    get_logger("worker").warning("workflow.unwatched", library=library, reason=reason, did=did)
+
+
+@cache
+def _listen_to_engines() -> None:
+    from sqlalchemy import event
+    from sqlalchemy.engine import Engine
 
     event.listen(Engine, "before_cursor_execute", _of_sqlalchemy)
 
 
 @cache
-def _watch_django() -> None:
+def _listen_to_connections() -> None:
     from django.db.backends.signals import connection_created
 
     connection_created.connect(_wrap)

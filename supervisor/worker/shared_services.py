@@ -91,7 +91,9 @@ class SharedServices:
 
     def watch_statements(self) -> None:
         """Make ORMs report their statements to workflows."""
-        orm_statements.watch()
+        orm_statements.watch_django()
+        if self.steps.in_test:  # a worker has done this before its first job
+            orm_statements.watch_sqlalchemy()
 
     def bypasses_test(self, connection: Any) -> bool:
         """Whether a test has a transaction on this database, but on another thread's Django connection."""

@@ -1,15 +1,19 @@
 """Effects outside steps and replays that end early get a warning, and right workflows get none."""
 
 import inspect
+from types import SimpleNamespace
 
 import pytest
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import create_async_engine
 from sqlalchemy.orm import Session
+from structlog.testing import capture_logs
 
 from supervisor import AsyncJob, Job, Reject, SyncJob, enqueue, handler, signal, workflow
 from supervisor.errors import WorkflowWarning
 from supervisor.testing import drain
+from supervisor.worker import orm_statements
+from supervisor.worker.shared_services import SharedServices
 from tests.durable.stage import stage  # noqa: F401
 from tests.support.libraries import url
 from tests.support.library_fixtures import engine, shop  # noqa: F401
@@ -177,3 +181,21 @@ def test_branches_that_are_left_behind_on_purpose_are_not_reported(stage):
 
     stage.play(flow, {"reject": False}, declare=workflow).done()
     assert stage.play(flow, {"reject": True}, declare=workflow).status == "cancelled"
+
+
+@pytest.mark.parametrize(("missing", "reports"), [("sqlalchemy.Engine", 0), ("sqlalchemy.event.listen", 1)])
+def test_a_library_with_other_hooks_fails_no_workflow(stage, monkeypatch, missing, reports):
+    def flow(job: SyncJob) -> int:
+        return job.step("count", int)
+
+    monkeypatch.delattr(missing)  # SQLAlchemy 1.4 lacks the first
+    orm_statements._listen_to_engines.cache_clear()
+    with capture_logs() as logs:
+        assert stage.play(flow, declare=workflow).result == 0
+    assert [one["event"] for one in logs].count("workflow.unwatched") == reports
+
+
+def test_a_worker_adds_no_listener_while_other_jobs_may_run_statements():
+    orm_statements._listen_to_engines.cache_clear()
+    SharedServices.watch_statements(SimpleNamespace(steps=SimpleNamespace(in_test=False)))
+    assert orm_statements._listen_to_engines.cache_info().misses == 0

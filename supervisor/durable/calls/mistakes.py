@@ -75,11 +75,12 @@ class Mistakes:
         what = "uses the database outside a step, so each replay repeats the write or may read something else"
         self._outside(what, statement)
 
-    def _outside(self, what: str, statement: str = "") -> None:
+    def _outside(self, what: str, statement: object = None) -> None:
         if inside_step.get() is not None or self._tree.over:
             return
         kind, (file, line) = self._run.job.kind, self._definition()
-        told = f"{what} (the statement begins with {str(statement)[:_QUOTED]!r})" if statement else what
+        is_text = isinstance(statement, str) and statement  # drivers also take objects, whose code must not run here
+        told = f"{what} (the statement begins with {str(statement)[:_QUOTED]!r})" if is_text else what
         if self._host.steps.in_test:
             self.found.setdefault(told, Mistake(file, line, f"workflow {kind!r} {told}. {_IN_A_STEP}"))
         elif (kind, what) not in _logged:
