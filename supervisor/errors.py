@@ -251,7 +251,7 @@ class InvalidStep(_KindError, ValueError):
     """A workflow step cannot be run, recorded or replayed.
 
     Typical causes are a result that cannot be stored as JSON, and a replay that diverges from the recorded steps. The
-    job becomes dead without a retry. Do not catch this exception.
+    job becomes dead without a retry, and its compensations are held. Do not catch this exception.
 
     Attributes:
         kind: The job's kind.
@@ -260,7 +260,6 @@ class InvalidStep(_KindError, ValueError):
     """
 
     _is_step = True  # false if `step` is the name of a misused method of Job
-    _diverged = False  # true if the code does not match what the job has recorded
 
     def __init__(self, kind: str, step: str, reason: str) -> None:
         super().__init__(kind, reason)

@@ -115,7 +115,7 @@ def show(db: DatabaseOptions, job_id: JobId, decrypt: Decrypt = False, as_json: 
             raise no_such_job(job_id, db)
         row, steps, mailbox = job.row, job.steps, job.mailbox
         gate = gates_sql.of_job(conn, db.schema, job_id)
-        will_run = forecast_sql.forecast_of(conn, db.schema, job_id) if job.is_unfinished else None
+        will_run = forecast_sql.forecast_of(conn, db.schema, job_id) if job.can_run else None
         row["need"] = needs_sql.of_job(conn, db.schema, job_id) if job.is_unfinished else None
         aside = set_aside_sql.of_job(conn, db.schema, row, (step["signal"] for step in steps if step["signal"]))
     if decrypt:
@@ -257,6 +257,9 @@ def _show(
     grid.add_row("crashes", crashes + (", suspect: runs alone next" if row["suspect"] else ""))
     if gate is not None and gate.words:
         grid.add_row("waits for", output.cell(gate.words + (f"; {gate.whom}" if gate.whom else "")))
+    if (version := row["missing_version"]) is not None:
+        needed = f"a deploy with version {version} or higher: it started under that version, which was rolled back"
+        grid.add_row("waits for", output.cell(needed, "yellow"))
     if row["waits_for"] == "resume":
         grid.add_row("waits for", "its kind to be resumed: supervisor kinds paused")
     elif row["need"] is not None:
@@ -273,7 +276,7 @@ def _show(
         grid.add_row("ordering key", output.cell(f"{gate.ordering_key} ({held})", "yellow"))
     if row["compensation_held"]:
         held = (
-            f"held, because the code does not match the recorded steps. To resume the workflow, deploy the right code "
+            f"held, because the deployed code cannot continue it. To resume the workflow, deploy the right code "
             f"and run: supervisor jobs retry {row['id']}. To reverse it, run: supervisor jobs compensate {row['id']}"
         )
         grid.add_row("compensation", output.cell(held, "yellow"))

@@ -37,6 +37,11 @@ class JobDescription(NamedTuple):
         """Whether the job is queued or running."""
         return self.row["status"] in ("queued", "running")
 
+    @property
+    def can_run(self) -> bool:
+        """Whether the job is unfinished, and does not wait for a newer version of its workflow."""
+        return self.is_unfinished and self.row["missing_version"] is None
+
     def story(self, now: datetime) -> Story:
         """The job's event history, as of *now*."""
         more = {"steps": self.steps, "messages": self.mailbox.first, "follow_up_kind": self.follow_up_kind}

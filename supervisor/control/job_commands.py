@@ -104,7 +104,7 @@ class CancelJobs(JobCommand):
 class CompensateJobs(JobCommand):
     """Run the held compensations of dead workflows, which reverses their steps.
 
-    The compensations of a workflow are held if it is dead because the code does not match its recorded steps. To resume
+    The compensations of a workflow are held if it is dead because the deployed code cannot continue it. To resume
     the workflow instead, deploy the right code and retry it.
     """
 

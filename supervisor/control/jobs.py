@@ -254,7 +254,7 @@ def compensate_jobs(
 ) -> int | Coroutine[Any, Any, int]:
     """Run the held compensations of dead workflows.
 
-    The compensations of a workflow are held if it is dead because the code does not match its recorded steps. To resume
+    The compensations of a workflow are held if it is dead because the deployed code cannot continue it. To resume
     the workflow instead, deploy the right code and call `retry_jobs`. The arguments are described under `cancel_jobs`.
 
     Returns:

@@ -247,7 +247,7 @@ def _entry(entry: Mapping[str, Any]) -> Step:
     if event == "dead" and str(entry.get("error")).partition(":")[0] == "Reject":
         sentence = "attempt {attempt} ended with a rejection"
     if entry.get("diverged"):
-        sentence = "attempt {attempt} failed, because its replay does not match the recorded steps"
+        sentence = "attempt {attempt} failed, because the deployed code cannot continue the workflow"
     if event == "cancelled" and "parent" in entry:
         sentence = "cancelled, because job {parent} no longer waits for it"
     if event == "rescheduled" and facts.get("was", "").startswith(str(_NEVER)):

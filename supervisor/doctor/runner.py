@@ -92,6 +92,7 @@ CHECKS: Final[tuple[Check, ...]] = (
     Check("parents", Prerequisite.SCHEMA, gates.parents),
     Check("follow-ups", Prerequisite.SCHEMA, follow_ups.blocking),
     Check("compensations", Prerequisite.SCHEMA, follow_ups.held),
+    Check("rollbacks", Prerequisite.SCHEMA, follow_ups.stranded),
     Check("gates", Prerequisite.SCHEMA, gates.odd),
     Check("set-aside", Prerequisite.SCHEMA, gates.set_aside),
     Check("schedules", Prerequisite.SCHEMA, schedules.schedules),

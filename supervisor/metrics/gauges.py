@@ -83,7 +83,7 @@ _OF_DATABASE: Final = (
     ),
     (
         "held_compensations",
-        "Workflows that are dead because the code does not match their recorded steps, and whose compensations wait "
+        "Workflows that are dead because the deployed code cannot continue them, and whose compensations wait "
         "for a person. The count is capped at 10,000.",
         ("kind",),
     ),

@@ -68,6 +68,11 @@ RULES: Final = {
         "could not be replayed to the last recorded step",
         "move the handler's I/O and slow work into steps, and connect clients on first use",
     ),
+    "version": Rule(
+        "warning",
+        "would wait until a newer version is deployed again",
+        "keep the higher `version` and its steps, and revert only the faulty change",
+    ),
     "shared": Rule(
         "warning",
         "would fail permanently on reaching two steps that share a name",

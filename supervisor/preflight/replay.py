@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from supervisor.durable.branches.tree import lineages_of
 from supervisor.durable.journal.call import CANCELLED, TIMER, Call
-from supervisor.durable.journal.origin import FORGOTTEN, Origin
+from supervisor.durable.journal.origin import FORGOTTEN, OUT_OF_TURN, Origin
+from supervisor.durable.journal.versions import version_of
 from supervisor.errors import CannotDecrypt, InvalidStep
 from supervisor.inline.job_services import OneRun, without_database
 from supervisor.inline.perform import Performance
@@ -129,6 +130,9 @@ class Replay(Performance):
     def found(self) -> Misfit | None:
         """What a deploy would do wrong with the job, if anything."""
         error = self.exception
+        own = (self.run.handler and self.run.handler.version) or 1
+        if (needed := version_of(self._steps) or own) > own:
+            return Misfit("version", f"started under version {needed}, and this code has version {own}")
         if self._instead is not None:
             return self._instead
         if self.store.needs_results:
@@ -183,6 +187,8 @@ class Replay(Performance):
 
 def _counts(step: StoredStep) -> bool:
     if step.kind == "branch" or step.name == TIMER or step.origin == FORGOTTEN:
+        return False
+    if Origin.of(step).code.endswith(OUT_OF_TURN):  # the compensated steps before it run again first
         return False
     if step.kind == "step":  # however its function has ended, unless an operator has said that it had no effect
         return not (step.state == "failed" and step.value is None and step.again == "next")

@@ -1,10 +1,12 @@
 """A workflow that the deployed code cannot continue is dead, but its compensations wait for a person."""
 
 import pytest
+from cryptography.fernet import Fernet
 
 from supervisor import (
     Cancel,
     Ended,
+    NewJob,
     Reject,
     SyncJob,
     cancel_jobs,
@@ -13,14 +15,17 @@ from supervisor import (
     delete_jobs,
     handler,
     retry_jobs,
+    send,
+    send_or_start,
     signal,
     workflow,
 )
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.control import consequences
 from supervisor.control.job_commands import CompensateJobs
-from supervisor.errors import JobsFailed, WorkflowWarning
+from supervisor.errors import JobsFailed, MessageRefused, WorkflowWarning
 from supervisor.model.handler import _registry
+from supervisor.runtime import encryption
 from tests.db.shared import shares_db
 from tests.durable.stage import DAY, db, key, shared_dbs, stage  # noqa: F401
 
@@ -390,3 +395,79 @@ def test_compensating_a_workflow_includes_its_held_descendants(stage, shop):
     assert {(one.kind, one.effect) for one in found} == {("parent", "compensated"), ("order", "compensated")}
     assert compensate_jobs(stage.conn, stage.id) == 1
     assert (sorted(stage.go().effects[2:]), shop.held()) == (["refund 1", "refund 9"], 0)
+
+
+def row_count() -> None:
+    return 1
+
+
+def caught(job):
+    try:
+        job.step("book", row_count)
+    except Exception as error:
+        raise Reject("cannot be booked") from error
+
+
+REFUSED = {
+    "result": lambda job: job.step("book", row_count),
+    "caught": caught,
+    "lambda": lambda job: job.step("book", lambda: 1),
+    "option": lambda job: job.sleep("rest", "long"),
+    "children": lambda job: job.gather("all", [1]),
+    "restart": lambda job: job.restart(unknown=1),
+}
+
+
+@pytest.mark.parametrize("refused", REFUSED)
+def test_whatever_the_engine_refuses_in_new_work_is_held(stage, shop, refused):
+    shop.start()
+    shop.break_it(lambda shop, job, order: (shop.original(job, order), REFUSED[refused](job)))
+    stage.error("step")
+    assert (stage.effects, shop.held()) == (["charge 1", "ship 1"], 1)
+
+
+def test_a_workflow_whose_own_result_is_refused_is_held(stage, shop):
+    def fulfil(job: SyncJob):
+        job.step("charge", shop.charge, 1)
+        return object()
+
+    stage.play(fulfil, declare=workflow, compensate={"charge": shop.refund}).error("result")
+    assert (stage.effects, shop.held()) == (["charge 1"], 1)
+
+
+def test_a_child_job_whose_arguments_are_refused_does_not_refund_its_parent(stage, shop):
+    child = NewJob("order", {"order": "seven"})
+    shop.deploy(lambda job, order: (job.step("charge", shop.charge, order), job.gather("all", [child])))
+    shop.start()
+    stage.error("jobs")
+    assert (stage.effects, shop.held()) == (["charge 1"], 1)
+
+
+def test_a_workflow_whose_encryption_key_is_gone_is_held(stage, shop, key):
+    shop.start()
+    encryption.use(Fernet.generate_key().decode())
+    stage.conn.execute("update supervisor.job set unknown_since = now() - interval '2 days'")
+    stage.signal("approval:1").error("no_key")
+    assert shop.held() == 1
+
+
+@pytest.mark.parametrize("way", ["id", "key", "no compensation"])
+def test_a_workflow_that_waits_for_other_code_accepts_messages(stage, way):
+    shop = Shop(stage, **{"compensate": None} if way == "no compensation" else {})
+    shop.start(unique_key="customer")
+    shop.break_it()
+    if way == "key":
+        sent = send_or_start(stage.conn, shop.workflow.at(unique_key="customer").new_job(1), "wish", "cancel")
+        assert (sent.id, sent.created) == (stage.id, False)
+    else:
+        send(stage.conn, stage.id, "wish", "cancel")
+    shop.deploy(lambda job, order: (shop.original(job, order), job.step("obey", stage.do, job.receive("wish"))))
+    assert stage.go().retry().done() == ["charge 1", "ship 1", "cancel"]
+
+
+def test_a_compensated_workflow_refuses_messages(stage, shop):
+    shop.start()
+    shop.break_it()
+    compensate_jobs(stage.conn, stage.id)
+    with pytest.raises(MessageRefused):
+        send(stage.conn, stage.id, "wish")

@@ -16,7 +16,7 @@ async def refund(job: AsyncJob, *, trip: int) -> None:
         await note(conn, trip, "refund")
 
 
-@workflow("trip", compensate={"charge": refund})
+@workflow("trip", compensate={"charge": refund}, version=int(os.environ.get("TEST_VERSION", "1")))
 async def book(job: AsyncJob, trip: int) -> None:
     if os.environ.get("TEST_NEW_STEP"):
         await job.step("log", int)

@@ -149,7 +149,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
     chart = StepChart(steps, row["follow_up"], reversals, datetime.now(UTC))
     headers = row["headers"] or {}
     living = job.is_unfinished
-    will_run = await answers.pool.look(forecast_sql.forecast_of, job_id) if living else None
+    will_run = await answers.pool.look(forecast_sql.forecast_of, job_id) if job.can_run else None
     stuck = [one for one in await answers.stuck_jobs() if one.id == job_id] if row["status"] == "running" else []
     sleeps = any(
         step.waits and step.kind in ("step", "sleep") and step.name.partition("#")[0] != TIMER_STEP for step in steps
@@ -173,7 +173,9 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "story": story.document(),
             "steps": [asdict(step) for step in steps],
             "signals": awaited(row, found, datetime.now(UTC)),
-            "topics": list(dict.fromkeys(one["name"] for one in found if one["kind"] == "message")) if living else [],
+            "topics": list(dict.fromkeys(one["name"] for one in found if one["kind"] == "message"))
+            if living or row["compensation_held"]
+            else [],
             "messages": [{"topic": one.topic, "sent_at": one.sent_at, "text": one.line} for one in mailbox.first],
             "repeats": await retry.repeats(answers, job_id) if can_retry and steps else None,
             "messages_all": mailbox.total,

@@ -22,6 +22,7 @@ _SHOWN: Final = 50
 _DEAD_SHOWN: Final = 5
 _STUCK_SHOWN: Final = 3
 _LATE_S: Final = 60.0
+_STRANDED_S: Final = 15.0
 
 
 async def page(answers: SharedAnswers) -> Page:
@@ -42,7 +43,9 @@ async def _gather(answers: SharedAnswers) -> dict[str, Any]:
     running = sum(worker["running"] for one in supervisors for worker in one["workers"])
     stuck = await answers.stuck_jobs() if running else []
     held = await answers.read(held_sql.held) if any(one.dead for one in depths) else []
+    stranded = await answers.shared("stranded", _STRANDED_S, lambda: answers.read(held_sql.stranded))
     data = {
+        "stranded": [one._asdict() | {"words": one.words} for one in stranded[:_DEAD_SHOWN]],
         "held_compensations": [one._asdict() | {"words": one.words} for one in held[:_DEAD_SHOWN]],
         "stuck": [one._asdict() | {"words": one.words} for one in stuck[:_SHOWN]],
         "stuck_all": len(stuck),
@@ -115,6 +118,8 @@ def _remarks(data: dict[str, Any]) -> Iterator[dict[str, str]]:
     for one in data["held_compensations"]:
         path = f"/jobs?{urlencode({'status': 'dead', 'compensation': 'held', 'kind': one['kind']})}"
         yield {"level": "bad", "text": f"{one['words']}. Retry with the right code, or compensate.", "path": path}
+    for one in data["stranded"]:
+        yield {"level": "bad", "text": f"{one['words']}. Deploy that version again.", "path": f"/jobs/{one['first']}"}
     for one in data["stuck"][:_STUCK_SHOWN]:
         text = f"Job {one['id']} ({one['kind']}) may be stuck: it {one['words']}. See its stack."
         yield {"level": "bad", "text": text, "path": f"/jobs/{one['id']}#where"}

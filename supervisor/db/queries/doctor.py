@@ -27,7 +27,7 @@ from supervisor.db.queries import citus as citus_sql
 from supervisor.db.queries import database_health as health_sql
 from supervisor.db.queries import set_aside as set_aside_sql
 from supervisor.db.queries import stuck as stuck_sql
-from supervisor.db.queries.held import MOST_HELD, HeldCompensations
+from supervisor.db.queries.held import MOST_HELD, HeldCompensations, StrandedWorkflows
 from supervisor.db.queries.status import ParentRow
 from supervisor.db.schema import expected_release, naming
 from supervisor.db.schema.migrate import Installed
@@ -346,6 +346,10 @@ class Asker:
         """Failure handlers' jobs that block other jobs. At most *limit* held keys and links between jobs are read."""
         rows = await self._rows("doctor_follow_ups", plans=True, older_s=older_s, limit=limit)
         return [BlockingFollowUp(*row) for row in rows]
+
+    async def stranded_workflows(self) -> list[StrandedWorkflows]:
+        """The workflows that need a newer version than the deployed one, by kind."""
+        return [StrandedWorkflows(*row) for row in await self._rows("stranded_workflows", plans=True, limit=MOST_HELD)]
 
     async def held_compensations(self) -> list[HeldCompensations]:
         """Dead workflows whose compensation waits for a decision, by kind."""

@@ -1,4 +1,4 @@
-"""Counts the compensations that wait for a person, for the dashboard, `supervisor doctor` and the metrics.
+"""Counts the workflows that wait for other code, for the dashboard, `supervisor doctor` and the metrics.
 
 Elsewhere: when a compensation is held (features/follow_ups/sql/held.sql).
 """
@@ -11,7 +11,7 @@ from supervisor.adapters.operation import Operation
 from supervisor.db.sending import ask
 
 MOST_HELD: Final = 10_000
-"""The most held compensations that are counted."""
+"""The most workflows that a count reads."""
 
 
 class HeldCompensations(NamedTuple):
@@ -29,9 +29,29 @@ class HeldCompensations(NamedTuple):
             if self.jobs == 1
             else f"{self.jobs:,} workflows ({self.kind}) are"
         )
-        return f"{which} dead because the code does not match the recorded steps, and nothing has been compensated yet"
+        return f"{which} dead because the deployed code cannot continue, and nothing has been compensated yet"
 
 
 def held(schema: str) -> Operation[list[HeldCompensations]]:
     """Count the held compensations by kind."""
     return [HeldCompensations(*row) for row in (yield from ask(schema, "held_compensations", limit=MOST_HELD))]
+
+
+class StrandedWorkflows(NamedTuple):
+    """The workflows of one kind that need a newer *version* than the deployed one. *first* is the lowest id."""
+
+    kind: str
+    jobs: int
+    first: int
+    version: int
+
+    @property
+    def words(self) -> str:
+        """What has happened, as a sentence without its full stop."""
+        which = f"Workflow {self.first}" if self.jobs == 1 else f"{self.jobs:,} workflows such as job {self.first}"
+        return f"{which} ({self.kind}) started under version {self.version}, and cannot resume on older code"
+
+
+def stranded(schema: str) -> Operation[list[StrandedWorkflows]]:
+    """Count the workflows that a rollback has stranded, by kind."""
+    return [StrandedWorkflows(*row) for row in (yield from ask(schema, "stranded_workflows", limit=MOST_HELD))]

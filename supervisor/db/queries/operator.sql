@@ -5,7 +5,8 @@
 --          null if none is kept, or if it is too large; result_bytes tells the two apart. No row if the job never
 --          existed, or if the history no longer has it. waiting: whether people see it as waiting. parent: the
 --          job that has enqueued it in a gather. follows, follow_up: the two ends of when_dead.
---          compensation_held: its compensation waits for a decision.
+--          compensation_held: its compensation waits for a decision. missing_version: the version under which it
+--          started, if only older code is deployed.
 -- Locks    none.
 -- Index    job_pkey, dead_letter_pkey, history_id, result_pkey.
 select id, status, queue, kind, priority, attempts, max_attempts, crashes, max_crashes, suspect, claims,
@@ -26,7 +27,9 @@ select id, status, queue, kind, priority, attempts, max_attempts, crashes, max_c
        (select j.finish_by from {schema}.job j where j.id = %(id)s::bigint) as finish_by,
        (select j.start_by from {schema}.job j where j.id = %(id)s::bigint) as start_by, {row_is_waiting} as waiting,
        exists (select from (select jobs.status, jobs.headers) d
-                where d.status in ('dead', 'cancelled') and {is_held}) as compensation_held
+                where d.status in ('dead', 'cancelled') and {is_held}) as compensation_held,
+       (select {begun_version} from {schema}.job j join {schema}.follow_up f on f.kind = j.kind
+         where j.id = %(id)s::bigint and {begun_version} > {deployed_version}) as missing_version
   from {schema}.jobs_of(array[%(id)s::bigint]) jobs
   left join {schema}.result r on r.job_id = %(id)s::bigint and r.expires_at > now()
 

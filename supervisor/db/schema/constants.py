@@ -146,6 +146,14 @@ PLACEHOLDERS: Final = {
     # Whether d, a row of dead_letter, is a workflow whose compensation waits for a decision.
     "is_held": """(d.headers -> {follow_up_header} @> '{"held": true}' and exists (select from {schema}.job h"""
     " where h.id = substring(d.headers -> {follow_up_header} ->> 'id' from '^[0-9]{1,18}$')::bigint offset 0))",
+    # The version under which the workflow j, a row of job, has started (durable/journal/versions.py).
+    "begun_version": "(select min({step_version}) from {schema}.step s"
+    " where s.job_id = j.id and s.origin is distinct from {forgotten_origin})",
+    "step_version": "coalesce(substring(split_part(s.origin, ' ', 3) from '^[sv]([0-9]+)[.]')::bigint, 1)",
+    # For f, a row of follow_up: the highest version among the running supervisors, or else the last declared one.
+    "deployed_version": "coalesce((select max((v.kinds -> f.kind -> 'when_dead' ->> 'version')::bigint)"
+    " from {schema}.parent p join {schema}.handler_version v on v.digest = p.detail ->> 'handlers'"
+    " where p.expires_at > now()), (f.job ->> 'version')::bigint)",
     "read_jobs_values": ", ".join(READ_JOBS_VALUES),
     **{name: f"${position}" for position, name in enumerate(READ_JOBS_VALUES, 1)},
     "jitter": f"({1 - JITTER:g} + {2 * JITTER:g} * random())",

@@ -1,4 +1,4 @@
-"""Checks of held compensations, and of failure handlers (`when_dead`) that have blocked other jobs for long."""
+"""Checks of workflows that wait for other code, and of failure handlers that have blocked other jobs for long."""
 
 from collections.abc import Iterable
 from typing import Final
@@ -21,6 +21,17 @@ async def held(context: Context) -> Iterable[Verdict]:
         )
         for one in await context.db.held_compensations()
     ] or [ok("no compensation waits for a decision")]
+
+
+async def stranded(context: Context) -> Iterable[Verdict]:
+    """Finds workflows that started under a version which has been rolled back."""
+    return [
+        warning(
+            one.words[0].lower() + one.words[1:],
+            f"deploy the workflow with version={one.version} or higher. The jobs then resume by themselves",
+        )
+        for one in await context.db.stranded_workflows()
+    ] or [ok("no workflow waits for a newer version")]
 
 
 async def blocking(context: Context) -> Iterable[Verdict]:

@@ -99,11 +99,11 @@ async def end(steps: WorkerSteps, error: BaseException | None, mistakes: Mistake
 
 
 def _has_diverged(conductor: Conductor, error: BaseException) -> bool:
-    """Return whether the run fails because the code does not match the recorded steps, and not because of its work.
+    """Return whether the run fails because the engine refuses its code or a value, and not because of its work.
 
     That is also the case if the code between the steps raises at a point that an earlier run has passed.
     """
-    if isinstance(decided := decisive(error), InvalidStep) and decided._diverged:
+    if isinstance(decisive(error), InvalidStep):
         return True
     if _has_worked(conductor) or not conductor.journal.skipped(with_retries=True):
         return False

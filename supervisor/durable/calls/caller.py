@@ -169,7 +169,7 @@ class StepCaller:
     def error_of(self, call: Call) -> BaseException:
         """Return the exception of the failed *call*: the original in the run that raised it, a copy in a replay."""
         if call.error is None:
-            refuse = partial(self.refuse, call.label, diverged=True)
+            refuse = partial(self.refuse, call.label)
             call.error = stored_errors.decode(call.stored.value or refuse(stored_errors.ONLY_TEXT), refuse)
         return call.error
 
@@ -311,10 +311,10 @@ class StepCaller:
     def _wake_timers(self, call: Call) -> None:
         """Hook: a branch starts waiting for *call* while the tree has dormant timers."""
 
-    def refuse(self, name: str, reason: str, *, is_step: bool = True, diverged: bool = False) -> NoReturn:
+    def refuse(self, name: str, reason: str, *, is_step: bool = True) -> NoReturn:
         """Halt the run, and raise InvalidStep. Unless *is_step*, *name* is a method of Job."""
         error = InvalidStep(self.run.job.kind, name, reason)
-        error._is_step, error._diverged = is_step, diverged
+        error._is_step = is_step
         self.conductor.halt(error)
         raise error
 

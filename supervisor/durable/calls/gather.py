@@ -27,7 +27,6 @@ from typing import TYPE_CHECKING, Any, Final
 from pydantic_core import from_json, to_json
 
 from supervisor.durable.host import Store
-from supervisor.durable.journal.call import mismatch
 from supervisor.errors import FailedJob, InvalidJob, InvalidStep, JobsFailed
 from supervisor.model.handler import Handler, registry
 from supervisor.model.new_job import NewJob
@@ -139,7 +138,7 @@ def value(run: HostedRun, name: str, state: str, text: str, handlers: Mapping[st
         ]
     except Unstorable as error:
         reason = f"{error}. Change the type back, or {_again(run, name)}"
-        raise mismatch(InvalidStep(run.job.kind, name, reason)) from error
+        raise InvalidStep(run.job.kind, name, reason) from error
 
 
 def _with_kind(job: GatheredJob, kind: str) -> GatheredJob:

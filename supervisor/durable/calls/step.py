@@ -33,7 +33,7 @@ from supervisor.durable.branches.tree import follow, here
 from supervisor.durable.calls.caller import StepCaller, named
 from supervisor.durable.calls.one_try import Try
 from supervisor.durable.calls.stream import trying
-from supervisor.durable.journal.call import UNSTORABLE, Call, Unsure, mismatch
+from supervisor.durable.journal.call import UNSTORABLE, Call, Unsure
 from supervisor.durable.values import stored_errors
 from supervisor.durable.values.forms import ANYTHING, misuse_of
 from supervisor.durable.values.losses import PLAIN_DATA, first_loss, first_type_change, is_same_plain_data
@@ -136,9 +136,9 @@ class StepFunction:
             again = preview_retry(self.steps.run.job.id, call.label)
             unfit = call.unanswered(self.steps.run.job, f"{error}. Change the type back, or preview a retry: {again}")
             if self.steps.may_catch():
-                raise mismatch(unfit) from error
+                raise unfit from error
             call.step = call.stored._replace(again="answer")
-            await self._at_conductor(self.steps.conductor.stop_at(call, mismatch(unfit), note=True))
+            await self._at_conductor(self.steps.conductor.stop_at(call, unfit, note=True))
 
     def _check_compensation(self, compensation: Compensation) -> None:
         """Check that the compensation can be called, so that even a happy-path test catches a mistake."""

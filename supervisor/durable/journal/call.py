@@ -292,10 +292,4 @@ class Unsure(Exception):
     def for_job(self, job: ClaimedJob) -> InvalidStep:
         """Return the error with which *job* fails."""
         again = f"After you have fixed the handler, continue the job with: supervisor jobs retry {job.id}"
-        return mismatch(InvalidStep(job.kind, self.step, f"{self.reason}. {again}"))
-
-
-def mismatch(error: InvalidStep) -> InvalidStep:
-    """Mark *error* as a difference between the code and the recorded steps, for which nothing is compensated."""
-    error._diverged = True
-    return error
+        return InvalidStep(job.kind, self.step, f"{self.reason}. {again}")

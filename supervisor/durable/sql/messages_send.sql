@@ -14,7 +14,8 @@ language plpgsql {pinned_scans} as $fn$
 declare
     -- One statement reads both tables, because the job may move between them. No job moves back from the history.
     v_status constant text := coalesce((select 'living' from {schema}.job j where j.id = p_job),
-                                       (select d.status::text from {schema}.dead_letter d where d.id = p_job));
+                                       (select case when {schema}.waits_for_code(d.id) then 'living' else d.status::text end
+                                          from {schema}.dead_letter d where d.id = p_job));
 begin
     if v_status is distinct from 'living' then
         return coalesce(v_status, case when {schema}.done_at(array[p_job]) = '{}' then 'unknown' else 'done' end);
@@ -86,7 +87,7 @@ begin
 end
 $fn$;
 
--- send: send a message to a queued or running workflow.
+-- send: send a message to a workflow that is queued, running, or dead until other code is deployed.
 --
 --     select supervisor.send(17, 'reply', '{"text": "yes"}');
 --
@@ -126,6 +127,7 @@ $fn$;
 --
 -- Params   p_job: as an element of enqueue_many.
 -- Returns  refusal: as try_send.
+-- Held     A workflow whose compensation is held still has its key, so it gets the message.
 create or replace function {schema}.try_send_or_start(p_job jsonb, p_topic text, p_value json,
                                                       out id bigint, out created boolean, out refusal text)
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
@@ -134,6 +136,15 @@ declare
     v_ended bigint;
 begin
     p_job := p_job || '{"on_conflict": "skip"}';
+    v_key := {schema}.all_declared(jsonb_build_array(p_job)) -> 0 ->> 'unique_key';
+    select h.ended, false into id, created from {schema}.key_hold h
+     where h.key = v_key and not h.ordering and {schema}.held_compensation(h.ended) = h.job_id limit 1;
+    if found then
+        refusal := {schema}.add_message(id, p_topic, p_value, v_key, p_job);
+        if refusal is null or refusal = 'full' then
+            return;
+        end if;
+    end if;
     loop
         select e.id, e.created into id, created from {schema}.enqueue_many(jsonb_build_array(p_job)) e;
         exit when id = v_ended;  -- it has ended, and still holds the key

@@ -35,8 +35,11 @@ def declaration(handler: Handler[...]) -> dict[str, Any] | None:
 
 
 def for_service(handler: Handler[...]) -> dict[str, Any]:
-    """Wrap `declaration` for inclusion in what a supervisor declares about *handler*."""
-    return {"when_dead": row} if (row := declaration(handler)) else {}
+    """Wrap `declaration` for inclusion in what a supervisor declares about *handler*, and add its version."""
+    row = declaration(handler) or {}
+    if handler.is_workflow or handler.version is not None:
+        row["version"] = handler.version or 1
+    return {"when_dead": row} if row else {}
 
 
 def uses_later_option(handler: Handler[...]) -> bool:

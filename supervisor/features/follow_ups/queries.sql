@@ -12,6 +12,30 @@ select h.kind, count(*), min(h.id)
  order by 2 desc, 1
 
 
+-- stranded_workflows: count the workflows that started under a version which has been rolled back.
+--
+-- Params   limit: the most workflows that are read, the newest first.
+-- Returns  a row per kind, the largest first: kind, count, the lowest id, the highest version that is needed.
+-- Locks    none.
+-- Index    step_pkey, for one step of each workflow. All steps are read only if that one has a newer version.
+with recursive newest (id, origin, nth) as (
+    (select s.job_id, s.origin, 1 from {schema}.step s order by s.job_id desc limit 1)
+     union all
+    select s.job_id, s.origin, n.nth + 1 from newest n
+     cross join lateral (select x.job_id, x.origin from {schema}.step x where x.job_id < n.id order by x.job_id desc limit 1) s
+     where n.nth < %(limit)s),
+deployed as materialized (
+    select jsonb_object_agg(f.kind, {deployed_version}) as versions from {schema}.follow_up f where f.job ? 'version')
+select w.kind, count(*), min(w.id), max(w.version)
+  from deployed d, newest s
+ cross join lateral (
+       select j.id, j.kind, {begun_version} as version from {schema}.job j
+        where j.id = s.id and ({step_version} > (d.versions ->> j.kind)::bigint or s.origin = {forgotten_origin}) offset 0) w
+ where w.version > (d.versions ->> w.kind)::bigint
+ group by w.kind
+ order by 2 desc, 1
+
+
 -- repeated_effects: what a retry of these jobs would do a second time, or would reverse if they are compensation jobs.
 --
 -- Params   ids. step, from_start, new_keys: as in repeated_steps.

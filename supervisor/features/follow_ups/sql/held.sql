@@ -1,5 +1,5 @@
--- Held compensations. A workflow that is dead because the code does not match its recorded steps may be a perfectly
--- good order, so `compensate=` waits for a person.
+-- Held compensations. A workflow that is dead because the deployed code cannot continue it may be a perfectly
+-- good order, so `compensate=` waits for a person. diverged.sql says when.
 --
 --   follow_up_jobs --hold_compensation--> the compensation job waits, with the dead workflow as its prerequisite
 --       retry_job --withdraw_held--> it is deleted, and the workflow resumes       compensate_job --> it runs
@@ -7,47 +7,6 @@
 -- What must hold   The compensation job exists while it is held, so it reserves the workflow's keys (reserved_keys.sql).
 --                  The workflow's child jobs go on until somebody asks for the compensation.
 --                  Both decisions lock the workflow's row of dead_letter first, so only one of them takes effect.
-
--- has_diverged: whether a job is dead because the deployed code cannot continue it. Internal.
---
--- That is so if its replay diverged, if no worker accepted it after it had recorded steps, or if its handler failed
--- while one of its child jobs had diverged. A handler may turn JobsFailed into any other error.
--- Deadline  If it passed while the job was waiting for another attempt, the last run decides. A claim that only
---           noticed the deadline is not a run.
-create or replace function {schema}.has_diverged(p_id bigint) returns boolean
-language plpgsql stable {pinned_joins} as $fn$
-begin
-    return exists (
-        with recursive dead (id, reason, entry, previous) as (
-            select d.id, d.reason, d.errors -> -1, d.errors -> -2 from {schema}.dead_letter d where d.id = p_id
-             union
-            select d.id, d.reason, d.errors -> -1, d.errors -> -2
-              from dead w
-             cross join lateral (select l.parent from {schema}.job_after l
-                                  where l.child = w.id and l.failed = 'gather' offset 0) l
-             cross join lateral (select x.* from {schema}.dead_letter x where x.id = l.parent offset 0) d
-             where w.reason in ('jobs', 'cancel', 'step', 'attempts', 'no_retry'))
-        select from dead d
-         cross join lateral (
-               select case when d.reason = 'deadline' and d.entry ->> 'event' = 'expired'
-                                and (d.entry ->> 'claims')::bigint - num_nonnulls(d.entry ->> 'began')
-                                    = (d.previous ->> 'claims')::bigint then d.previous end) e (last_run)
-         where d.reason in ('step', 'attempts', 'no_retry', 'deadline') and d.entry ? 'diverged'
-            or e.last_run ? 'diverged'
-            or (d.reason in ('payload', 'unknown_kind', 'no_key') or e.last_run ->> 'event' = 'unknown')
-               and exists (select from {schema}.step s where s.job_id = d.id offset 0));
-end
-$fn$;
-
--- must_hold: whether the compensation of a job that has just moved to dead_letter waits for a person. Internal.
-create or replace function {schema}.must_hold(p_id bigint) returns boolean
-language plpgsql stable {pinned_joins} as $fn$
-begin
-    return exists (select from {schema}.dead_letter d join {schema}.follow_up f on f.kind = d.kind
-                    where d.id = p_id and d.status = 'dead' and f.job ? 'compensates')
-           and {schema}.has_diverged(p_id);
-end
-$fn$;
 
 -- hold_compensation: make the new job p_follow_up wait for a decision about the dead workflow p_id. Internal.
 create or replace function {schema}.hold_compensation(p_id bigint, p_follow_up bigint) returns boolean
@@ -57,14 +16,6 @@ begin
     update {schema}.dead_letter d set headers = jsonb_set(d.headers, array[{follow_up_header}, 'held'], 'true')
      where d.id = p_id;
     return {schema}.wait_behind(p_follow_up, array[p_id]);
-end
-$fn$;
-
--- held_compensation: the compensation job that waits for a decision about the workflow p_id, or null. Internal.
-create or replace function {schema}.held_compensation(p_id bigint) returns bigint
-language plpgsql stable {pinned_joins} as $fn$
-begin
-    return (select {schema}.pending_follow_up(d.headers) from {schema}.dead_letter d where d.id = p_id and {is_held});
 end
 $fn$;
 
@@ -151,7 +102,7 @@ $fn$;
 
 -- compensate_job: run the compensations of dead workflows that wait for a decision.
 --
--- The compensations of a workflow are held if it is dead because the code does not match its recorded steps. Its child
+-- The compensations of a workflow are held if it is dead because the deployed code cannot continue it. Its child
 -- jobs are cancelled first, and their held compensations run too. To resume the workflow instead, call `retry_job`.
 -- Returns  the ids of the workflows. A missing job has no held compensation.
 -- Rights   as retry_job.
