@@ -40,7 +40,7 @@ DEFAULT_SCHEMA: Final = "supervisor"
 _STATEMENT_FOLDERS: Final = (
     *("db/queries", "durable/queries", "outbox/queries", "celery"),
     *("features/cron", "features/forecast", "features/job_logs", "features/needs", "features/queue_limits"),
-    *("features/follow_ups", "features/paused_kinds", "features/stacks"),
+    *("features/follow_ups", "features/keys", "features/paused_kinds", "features/stacks"),
 )
 """The folders below supervisor/ whose SQL files have named statements."""
 

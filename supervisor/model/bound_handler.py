@@ -25,7 +25,7 @@ from typing import (
 from supervisor.errors import InvalidJob
 from supervisor.model.job_options import Enqueued
 from supervisor.model.keys import filled, filled_many, with_braces
-from supervisor.model.new_job import NewJob, SimilarJobs, explain_unknown_option, job_options
+from supervisor.model.new_job import UNDECLARED_PRIORITY, NewJob, SimilarJobs, explain_unknown_option, job_options
 from supervisor.model.options import EnqueueOptions, combined
 from supervisor.model.payload import EMPTY, JsonText
 
@@ -193,6 +193,8 @@ class BoundHandler(Generic[P]):
             explain_unknown_option(error, options)
             raise
         object.__setattr__(like, "as_given", True)
+        if not owner._has_priority and self._options.get("priority") is None:
+            object.__setattr__(like, "priority", UNDECLARED_PRIORITY)
         self._unfilled = with_braces(options)
         self._like = like
         return like

@@ -96,6 +96,7 @@ class Handler(BoundHandler[P]):
         task_rules: The rules that workers apply to a Celery task, or `None` for other handlers.
         is_workflow: Whether it was declared with `@workflow`.
         keep_payload: The value that was passed to `@workflow`, or `None` to use the supervisor's setting.
+        pass_on_priority: Whether child jobs and the compensation get the priority of the workflow's job.
         compensations: The functions in `compensate`, by step name.
         aliases, queue, priority, max_attempts, max_crashes, unique_key, replay, version, steps, main_thread: The values
             that were passed to the decorator.
@@ -143,6 +144,7 @@ class Handler(BoundHandler[P]):
     max_memory_mb: int | None
     task_rules: TaskRules | None = None
     is_workflow = False
+    pass_on_priority = False
     keep_payload: bool | None = None
     compensations: Mapping[str, Compensation] = {}
 
@@ -192,6 +194,7 @@ class Handler(BoundHandler[P]):
             # Strip the marker types of USUAL: a handler's options count as explicitly set, even the defaults.
             self.queue = str(_checked("queue", queue))
             self.priority = int(_checked("priority", priority))
+            self._has_priority = priority is not USUAL["priority"]
             self.max_attempts = int(_checked("max_attempts", max_attempts))
             self.max_crashes = int(_checked("max_crashes", max_crashes))
             self.timeout = None if timeout is None else _checked("timeout", timeout)

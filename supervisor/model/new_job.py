@@ -47,6 +47,13 @@ from supervisor.runtime import encryption
 _UNCHOSEN: Final = (UsualText, UsualNumber)
 _DELAYS: Final = ("delay", "countdown", "eta")  # what other queues call `in_` and `run_at`
 
+
+class _Undeclared(int):
+    """A value that a handler sends like any other, although nobody has chosen it."""
+
+
+UNDECLARED_PRIORITY: Final = _Undeclared(0)
+
 _LATEST: Final = datetime(9999, 12, 31, tzinfo=UTC)  # representable in every time zone; the table has the same bound
 
 
@@ -153,6 +160,14 @@ class NewJob(JobFields, Generic[Result_co]):
         own = {} if self.headers_json == EMPTY else json.loads(self.headers_json)
         made = self._copy()
         object.__setattr__(made, "headers_json", encode_headers({**own, name: value}))
+        return made
+
+    def _with_default_priority(self, priority: int) -> NewJob:
+        """Return this job with *priority*, unless one was chosen for it."""
+        if self.priority is not UNDECLARED_PRIORITY and "priority" in self.decided:
+            return self
+        made = self._copy()
+        object.__setattr__(made, "priority", priority)
         return made
 
     def with_payload(self, payload: JsonText) -> NewJob:

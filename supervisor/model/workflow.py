@@ -19,6 +19,7 @@ def workflow(
     *,
     compensate: Mapping[str, Callable[..., Any]] | None = None,
     keep_payload: bool = True,
+    pass_on_priority: bool = False,
     **options: Unpack[HandlerOptions],
 ) -> HandlerDecorator:
     """Register a function as a workflow: a job that records each step, and resumes after a crash or a wait.
@@ -47,6 +48,8 @@ def workflow(
             order. You cannot combine this with `when_dead`. See docs/endings.md.
         keep_payload: Whether the job history keeps the arguments and step results after the workflow has finished. This
             overrides `SUPERVISOR_KEEP_PAYLOAD`.
+        pass_on_priority: Give each job's priority to its child jobs (`job.gather`), and to its compensation or
+            `when_dead` handler. A job that is given a priority, or whose handler declares one, keeps that priority.
         options: Any option of `handler`, except `batch` and `batch_by`.
 
     Raises:
@@ -63,6 +66,7 @@ def workflow(
     def declare(fn: Callable[..., Any]) -> Handler[...]:
         made: Handler[...] = handler(kind, **{**given, "replay": "strict"})(fn)
         made.is_workflow, made.keep_payload = True, bool(keep_payload)
+        made.pass_on_priority = bool(pass_on_priority)
         if compensate:
             declare_compensations(made, compensate)
         return made

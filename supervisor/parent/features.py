@@ -8,6 +8,7 @@ Elsewhere: the same for a worker (worker/features.py).
 from supervisor.db.queries.depths import Depths
 from supervisor.features.cron import parent as cron
 from supervisor.features.forecast import parent as forecast
+from supervisor.features.keys import parent as keys
 from supervisor.features.needs import parent as needs
 from supervisor.features.queue_limits import parent as queue_limits
 from supervisor.features.stacks import parent as stacks
@@ -49,6 +50,10 @@ class ParentFeatures:
         need_states = needs.NeedBroadcast(fleet.living)
         maintenance.timers.on_checked.add(lambda passed: need_states.update(self._pauses.take_from(passed.needs or {})))
         dispatch.before_first_claim.add(need_states.send_to_new)
+
+        key_priority = keys.KeyPriority(links, settings)
+        maintenance.timers.before_check.append(key_priority.tick)
+        maintenance.timers.on_checked.add(lambda passed: key_priority.note_timers(passed.looked))
 
         self._stacks = stacks.StackRequests(
             links, settings, periodic=periodic, workers=fleet.living, health=common.health

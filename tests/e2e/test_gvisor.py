@@ -3,6 +3,8 @@
 import os
 import subprocess
 import sys
+import tempfile
+from pathlib import Path
 
 import psycopg
 import pytest
@@ -32,6 +34,14 @@ def scrape() -> None:
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
     assert b"supervisor_ready" in opener.open("http://127.0.0.1:9090/metrics").read()
 """
+
+
+@pytest.fixture
+def open_dir():
+    """The sandbox has its own /dev/shm, where the usual directory may be."""
+    with tempfile.TemporaryDirectory(dir="/tmp") as name:
+        Path(name).chmod(0o755)
+        yield Path(name)
 
 
 def test_isolated_jobs_subprocesses_metrics_and_the_demo(open_dir):

@@ -146,3 +146,27 @@ def test_a_job_that_is_locked_during_the_resume_is_released_later(db: Database) 
 def test_an_invalid_kind_is_refused(db: Database, kind: Any) -> None:
     with pytest.raises(InvalidJob, match="kind"):
         pause_kind(db.connect(), kind)
+
+
+def test_urgent_and_already_claimed_jobs_are_released_first(db: Database) -> None:
+    worker = Holder(db)
+    add(worker, 50)
+    claimed = worker.claim(2)
+    pause_kind(worker.conn, "mail")
+    check(db)
+    worker.settle(claimed.jobs, "released")
+    urgent = add(worker, 1, priority=-5)
+    check(db)
+    resume_kind(worker.conn, "mail")
+    assert sorted(db.value("select supervisor.pass_paused_kind('mail', 3)")) == claimed.ids + urgent
+
+
+def test_a_small_tenant_is_released_before_the_backlog_of_a_large_one(db: Database) -> None:
+    worker = Holder(db)
+    pause_kind(worker.conn, "mail")
+    add(worker, 300, fair_key="large")
+    check(db)
+    [small] = add(worker, 1, fair_key="small")
+    check(db)
+    resume_kind(worker.conn, "mail")
+    assert small in db.value("select supervisor.pass_paused_kind('mail', 150)")

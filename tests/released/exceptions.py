@@ -87,6 +87,8 @@ NOT_RUN = {
 """Folders, files and tests that are not run: the reason, and a text in their source that confirms it."""
 
 EDITS = {
+    # It builds a row of an internal table, which has gained a column.
+    "56 support/gates.py": ("null, null)::supervisor.gated", "null, null, null)::supervisor.gated"),
     # The package is a link here. Without this edit, each command that starts another would import everything again.
     "56 support/warm/forks.py": ("__path__[0]).resolve().parent", "__path__[0]).parent.resolve()"),
     # It compares an upgraded database with a new one, including the record of which release ran each migration.

@@ -47,7 +47,7 @@ def gated(
         " added as (insert into supervisor.job (kind, payload, queue, run_at, gated, max_attempts)"
         " values (%(kind)s, %(payload)s, %(queue)s, supervisor.parked_at(), true, %(max_attempts)s) returning id)"
         " select added.id, supervisor.add_gated(added.id, row(null, null, clock.due_at, %(order)s, %(hold)s, %(ckey)s,"
-        " %(climit)s, %(rkey)s, %(rlimit)s, %(rperiod)s, %(cost)s, null, null, null)::supervisor.gated,"
+        " %(climit)s, %(rkey)s, %(rlimit)s, %(rperiod)s, %(cost)s, null, null, null, null)::supervisor.gated,"
         " %(after)s, %(failed)s)"
         " from added, clock",
         {

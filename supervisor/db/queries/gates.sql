@@ -66,14 +66,21 @@ select case when not (g.gate in ({concurrency_gate}, {rate_gate}) and {in_step})
        coalesce(g.gate = {dead_gate} and g.ordering_hold and g.ordering_key is not null, false) as holds,
        g.ordering_key, g.concurrency_key, g.concurrency_limit, g.rate_key, g.rate_limit,
        extract(epoch from g.rate_period)::float8 as rate_period_s,
-       case g.gate
-           when {order_gate} then (select count(*) from (
+       case when g.gate in ({concurrency_gate}, {rate_gate}) and {key_priority_is_on} then (
+           select count(*) filter (where x.due_at <= greatest(g.due_at, now())) from (
+               select w.due_at from {schema}.gated w
+                where w.gate = g.gate and w.gate in ({concurrency_gate}, {rate_gate}) and w.priority + 0 is not null
+                  and case when w.gate = {concurrency_gate} then w.concurrency_key else w.rate_key end
+                      = case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end
+                  and (w.priority, w.due_at, w.job_id) < (g.priority, g.due_at, g.job_id)
+                order by w.priority, w.due_at, w.job_id limit %(most)s) x)
+           when g.gate = {order_gate} then (select count(*) from (
                select from {schema}.gated w where w.gate = {order_gate} and w.ordering_key = g.ordering_key and w.job_id < g.job_id
                 order by w.job_id limit %(most)s) x)
-           when {concurrency_gate} then (select count(*) from (
+           when g.gate = {concurrency_gate} then (select count(*) from (
                select from {schema}.gated w where w.gate = {concurrency_gate} and w.concurrency_key = g.concurrency_key
                   and (w.due_at, w.job_id) < (g.due_at, g.job_id) order by w.due_at, w.job_id limit %(most)s) x)
-           when {rate_gate} then (select count(*) from (
+           when g.gate = {rate_gate} then (select count(*) from (
                select from {schema}.gated w where w.gate = {rate_gate} and w.rate_key = g.rate_key
                   and (w.due_at, w.job_id) < (g.due_at, g.job_id) order by w.due_at, w.job_id limit %(most)s) x)
        end as ahead,

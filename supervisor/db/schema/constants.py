@@ -138,6 +138,8 @@ PLACEHOLDERS: Final = {
     "is_waiting": "(x.run_at = {parked_at} or x.gated and x.run_at > now() and exists (select from {schema}.step s"
     " where s.job_id = x.id and (s.state = 'waiting' or s.state = 'begun' and s.until > now()) offset 0))",
     # Whether the job of g, a row of gated, is at its gate only because a step is waiting, and not yet competing.
+    "key_priority_is_on": "exists (select from {schema}.key_priority o"
+    " where o.one and o.until > statement_timestamp())",
     "in_step": "(g.due_at > now() and exists (select from {schema}.step s"
     " where s.job_id = g.job_id and (s.state = 'waiting' or s.state = 'begun' and s.until > now()) offset 0))",
     # is_waiting for a row of the view jobs.

@@ -92,6 +92,7 @@ TABLES: Final[dict[str, Access]] = {
     "gate_note": Access(worker="select, insert, delete, update", look="select"),
     "need": Access(worker="select, insert, update, delete", look="select"),
     "need_site": Access(worker="select, insert, update", look="select"),
+    "key_priority": Access(worker="select, insert, update", look="select"),
     "paused_kind": Access(worker="select", look="select"),
     "kind_parking": Access(worker="select, update, delete", look="select"),
     "need_job": Access(worker="select, insert, update, delete", look="select"),

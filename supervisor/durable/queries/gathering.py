@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from supervisor.adapters.operation import Operation
 from supervisor.db.arrays import numbers
-from supervisor.db.sending import ask
+from supervisor.db.sending import array, ask
 from supervisor.runtime.encryption import open_
 
 
@@ -71,6 +71,11 @@ def readable(ended: Sequence[GatheredJob]) -> list[GatheredJob]:
 def kinds(schema: str, ids: Sequence[int]) -> Operation[dict[int, str]]:
     """The kinds of the jobs *ids*, omitting jobs that no longer exist."""
     return {row[0]: row[1] for row in (yield from ask(schema, "gathered_kinds", ids=numbers(ids)))}
+
+
+def kinds_with_priority(schema: str, among: Sequence[str]) -> Operation[set[str]]:
+    """The kinds *among* these whose handlers have declared a priority in the database."""
+    return {row[0] for row in (yield from ask(schema, "kinds_with_priority", kinds=array(among)))}
 
 
 def limit_lock_wait(schema: str, ms: int) -> Operation[None]:

@@ -11,5 +11,9 @@ select m.id
 select j.id, j.kind from {schema}.jobs_of(%(ids)s::bigint[]) j
 
 
+-- kinds_with_priority: those of the kinds whose handlers have declared a priority other than 0.
+select d.key from jsonb_each({schema}.declared_for(%(kinds)s::text[])) d where d.value -> 'priority' is not null
+
+
 -- limit_lock_wait: let the rest of the transaction wait for a lock for at most ms milliseconds (55P03).
 select set_config('lock_timeout', %(ms)s::text, true)

@@ -25,6 +25,8 @@ from supervisor.db.connections.refusals import of_the_moment
 from supervisor.durable.calls.gather import as_own, same_kind
 from supervisor.durable.queries import gathering
 from supervisor.errors import DatabaseUnavailable, InvalidJob, InvalidStep, LeaseLost
+from supervisor.model.claims import SUSPECTS
+from supervisor.model.handler import registry
 from supervisor.runtime.log import LogThrottle, get_logger
 
 if TYPE_CHECKING:
@@ -76,6 +78,8 @@ def _enqueue(
     begun = yield from gathering.resume(schema, session, run.job.id, run.job.token, name, number)
     if begun is None or begun:
         return begun is not None
+    if run.handler is not None and run.handler.pass_on_priority:
+        jobs = yield from _with_priority_of(run, schema, jobs)
     # Validate the jobs after storing them, when they have their handlers' keys. A rejection rolls them back.
     added = yield from adding(adapter, schema, as_own(run, name, jobs))
     members = [one.id for one in added]
@@ -94,6 +98,16 @@ def _enqueue(
                 f"({kinds[member]}) and so returns a different result: give each kind its own keys",
             )
     return True
+
+
+def _with_priority_of(run: HostedRun, schema: str, jobs: Sequence[NewJob]) -> Operation[list[NewJob]]:
+    """Give the priority of *run* to those *jobs* for which neither the caller nor their handler has chosen one."""
+    priority = run.job.priority - (SUSPECTS if run.job.priority > SUSPECTS // 2 else 0)
+    handlers, by_name = registry(), {job.kind for job in jobs if not job.as_given}
+    own = {kind for kind in by_name & handlers.keys() if handlers[kind]._has_priority}
+    if foreign := by_name - handlers.keys():
+        own |= yield from gathering.kinds_with_priority(schema, sorted(foreign))
+    return [job if job.kind in own else job._with_default_priority(priority) for job in jobs]
 
 
 def _in_circle(run: HostedRun, circle: Circle, *, created: bool) -> str:

@@ -29,6 +29,12 @@ def declaration(handler: Handler[...]) -> dict[str, Any] | None:
     row = dict(handler.follow_up or {}) | ({} if handler.alert is None else {"on_failure": handler.alert})
     if handler.compensations:
         row["compensates"] = sorted(handler.compensations)
+    if (
+        handler.pass_on_priority
+        and handler.when_dead
+        and (handler.compensations or not handler.when_dead._has_priority)
+    ):
+        row["pass_on_priority"] = True
     if compatibility.is_kept(POINT) or compatibility.chosen():  # otherwise the database's default is right
         row["as_0_3"] = keeps_follow_ups(handler)
     return row or None

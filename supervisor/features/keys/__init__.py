@@ -1,7 +1,7 @@
 """Ordering, concurrency limits, rate limits and fair scheduling by key.
 
-These are the options `ordering_key`, `concurrency_key`, `rate_key` and `fair_key`. The database does all of it, so this
-feature has only sql/. Start with sql/gates.sql. A *gate* is a condition that blocks a queued job.
+These are the options `ordering_key`, `concurrency_key`, `rate_key` and `fair_key`. The database does nearly all of it.
+Start with sql/gates.sql. A *gate* is a condition that blocks a queued job.
 
 Always true: a blocked job is parked where claims do not read it, so jobs without keys pay nothing for this feature.
 

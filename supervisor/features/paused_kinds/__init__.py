@@ -3,7 +3,7 @@
     1. From the commit on, claims skip the kind, as they skip a foreign kind.              sql/inline.sql
     2. Workers release the jobs that they have claimed but not started.                    ../needs/parent.py
     3. A timer parks the kind's due jobs, like those of an unavailable dependency.         sql/parking.sql
-    4. After the resume, the same timer releases them, oldest first.                       sql/parking.sql
+    4. After the resume, the same timer releases them, most urgent first.                  sql/parking.sql
 
 Operators use api.py, which is public as `supervisor.kinds`.
 

@@ -26,9 +26,11 @@ Elsewhere: which jobs may run (features/keys/sql/gates.sql); which expire (featu
 import asyncio
 import random
 import time
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from supervisor.db.chores import Chore
+from supervisor.db.connections.link import DatabaseError
 from supervisor.db.connections.shared_links import Caller
 from supervisor.db.queries import parent as parent_sql
 from supervisor.metrics import bounded_label, metrics
@@ -65,6 +67,8 @@ class TimerRunner:
         self._periodic = periodic
         self._clock = clock
         self._idle = idle
+        self.before_check: list[Callable[[], Awaitable[None]]] = []
+        """Awaited before each check, which takes place even if the database refuses their statements."""
         self.on_checked: Callbacks[[parent_sql.Passed]] = Callbacks()
         """Called with the result of each check."""
         self.on_admitted: Callbacks[[]] = Callbacks()
@@ -93,7 +97,7 @@ class TimerRunner:
             self._at_rest_s = 0.0
             self._now.clear()
             self._pressing.clear()
-            await self._periodic.run(self._look, "gates")
+            await self._periodic.run(self._prepare_and_look, "gates")
             rest_s = self._chore.rest_s
             await asyncio.sleep(rest_s)
             if self._chore.goes_on:
@@ -101,6 +105,15 @@ class TimerRunner:
             if self._now.is_set():
                 await wait_at_most(self._pressing, _COLLECT_S)
             await self._idle.wait(self._now, max(0.0, self._wait_s - rest_s), self._at_rest_s)
+
+    async def _prepare_and_look(self) -> None:
+        try:
+            for prepare in self.before_check:
+                await prepare()
+        except DatabaseError:
+            await self._look()
+            raise
+        await self._look()
 
     async def _look(self) -> None:
         began, clock = time.monotonic(), self._clock.now()

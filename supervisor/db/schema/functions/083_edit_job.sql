@@ -187,6 +187,7 @@ begin
                unique_key = v_keys ->> 'unique_key', fair_key = v_keys ->> 'fair_key', tags = v_tags, errors = {schema}.append_event(d.errors, v_entry)
          where d.id = p_id;
     end if;
+    update {schema}.gated g set priority = p_priority, turn = null where g.job_id = p_id and p_priority <> v_job.priority;
     if (p_retry or p_from_step is not null) and exists (select from {schema}.dead_letter d where d.id = p_id and d.reason = 'committed') then
         raise exception 'retry: job % has committed its transaction, and a retry would repeat it', p_id using errcode = '22023';
     elsif p_from_step is not null then

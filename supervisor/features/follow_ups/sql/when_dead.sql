@@ -12,6 +12,7 @@
 -- Params   p_kinds: a JSON object that maps each kind to its value for follow_up.job, or to null for no row. The value
 --          has `job` and `parameter` for a when_dead handler, the same two keys under `on_failure` for an on_failure
 --          handler, optionally `as_0_3` (keeps_follow_ups), and `compensates`, the names of the steps in `compensate=`.
+--          With `pass_on_priority`, the follow-up gets the priority of the failed job.
 create or replace function {schema}.declare_follow_ups(p_kinds jsonb) returns void
 language sql as $fn$
     with gone as (delete from {schema}.follow_up f where p_kinds -> f.kind = 'null')
@@ -63,7 +64,8 @@ declare
     v_added bigint[];
 begin
     select array_agg(d.id order by d.id),
-           jsonb_agg(jsonb_set(f.job, array['job'], {schema}.celery_follow_up(f.job -> 'job', d.queue) || coalesce(k.permit, '{}')) order by d.id)
+           jsonb_agg(jsonb_set(f.job, array['job'], {schema}.celery_follow_up(f.job -> 'job', d.queue) || coalesce(k.permit, '{}')
+                               || case when f.job ? 'pass_on_priority' then jsonb_build_object('priority', d.priority) else '{}' end) order by d.id)
       into v_ended, v_jobs
       from {schema}.dead_letter d join {schema}.follow_up f on f.kind = d.kind and f.job ? 'job'
       left join lateral (
@@ -80,7 +82,8 @@ begin
     v_added := array(select a.id from {schema}.enqueue_many((select jsonb_agg(e.job -> 'job' order by e.ord)
                          from jsonb_array_elements(v_jobs) with ordinality as e (job, ord))) a order by a.ord);
     update {schema}.gated g
-       set due_at = least(g.due_at, (select min(w.due_at) - interval '1 microsecond' from {schema}.gated w
+       set priority = -100,
+           due_at = least(g.due_at, (select min(w.due_at) - interval '1 microsecond' from {schema}.gated w
                                       where w.concurrency_key = g.concurrency_key and w.gate = {concurrency_gate}))
       from unnest(v_ended, v_added) as n (ended, added)
      where g.job_id = any (v_added) and g.job_id = n.added and g.due_at <= clock_timestamp()

@@ -133,12 +133,17 @@ begin
 end
 $fn$;
 
+-- turns_per_priority: the size of the range of gated.turn that each priority has (deal_turns). Internal.
+create or replace function {schema}.turns_per_priority() returns bigint
+language sql immutable as $fn$ select 1::bigint << 47 $fn$;
+
 -- deal_turns: set gated.turn for due jobs with a fair_key at a concurrency or rate gate. Internal; the key is locked.
 --
 -- Turns    A job comes one round after the last job of its fair_key at this gate, or after the job at the head. With
 --          weight n, a key gets n turns per round. A job loses its turn when it passes the gate or is rescheduled.
 -- Celery   Under a Celery rate limit, each priority has its own range of turns, within which the queues alternate. An
---          urgent task thus overtakes a backlog, as with a broker. All other jobs share one range.
+--          urgent task thus overtakes a backlog, as with a broker. SUPERVISOR_KEY_PRIORITY does the same for all keys.
+--          Otherwise, all jobs share one range.
 -- Locks    the jobs, with SKIP LOCKED. A timer causes another call for those that are left.
 -- Index    gated_turn_wanted, gated_turn_next; gated_turn_last once per fair_key.
 create or replace function {schema}.deal_turns(p_gate integer, p_key text, p_now timestamptz) returns void
@@ -146,8 +151,8 @@ language plpgsql {pinned_joins} set enable_sort = off as $fn$
 declare
     c_round constant integer := 2520;  -- every weight divides it
     c_most  constant integer := 1000;
-    c_range constant bigint := 1::bigint << 47;
-    v_ranks constant boolean := p_gate = {rate_gate} and starts_with(p_key, 'celery:');
+    c_range constant bigint := {schema}.turns_per_priority();
+    v_ranks boolean := p_gate = {rate_gate} and starts_with(p_key, 'celery:');
     v_ids   bigint[];
     v_dealt integer;
 begin
@@ -159,9 +164,10 @@ begin
     if v_ids = '{}' then
         return;
     end if;
+    v_ranks := v_ranks or {key_priority_is_on};
     with free as materialized (
         select j.id, coalesce(j.fair_key, (select g.fair_key from {schema}.gated g where g.job_id = j.id)) as fair_key,
-               c_round / coalesce(j.fair_weight, 1) as step, case when v_ranks then j.priority * c_range else 0 end as low
+               c_round / coalesce(j.fair_weight, 1) as step, case when v_ranks then {schema}.own_priority(j.priority) * c_range else 0 end as low
           from {schema}.job j where j.id = any (v_ids) for no key update skip locked),
     nexts as materialized (
         select r.low, r.high, coalesce((

@@ -181,7 +181,7 @@ $fn$;
 --
 -- Order    oldest due time first. A position that belongs to a job with a fair_key goes to the job whose fair turn is
 --          next (fair_scheduling.sql). Such jobs only swap with each other, so a job without a fair_key is never
---          delayed.
+--          delayed. With SUPERVISOR_KEY_PRIORITY, priorities come first (priority.sql).
 -- Params   p_most: how many jobs of each key.
 -- Returns  the jobs, in order within each key. n: the key's position in p_keys. tid: the ctid in gated. most, period:
 --          the job's limit at this gate.
@@ -203,6 +203,15 @@ declare
            and exists (select from {schema}.job j where j.id = g.job_id for no key update skip locked)
          order by g.turn, g.job_id;
 begin
+    for n in
+        select k.n from unnest(p_keys, p_most) with ordinality as k (key, most, n)
+         where {key_priority_is_on} and k.most > 0
+           and (select g.priority from {schema}.waiting_at(p_gate, k.key) g order by g.priority limit 1)
+               < (select g.priority from {schema}.waiting_at(p_gate, k.key) g order by g.priority desc limit 1)
+    loop
+        return query select n, l.* from {schema}.in_line_by_priority(p_gate, p_keys[n], p_most[n], p_now) l;
+        p_most[n] := 0;
+    end loop;
     for n, job_id, tid, most, period, cost, v_fair in
         select k.n, w.job_id, w.ctid, w.most, w.rate_period, coalesce(w.rate_cost, 1), w.fair_key is not null
           from unnest(p_keys, p_most) with ordinality as k (key, most, n)
@@ -272,15 +281,16 @@ begin
     end if;
     with added as (
         insert into {schema}.gated (job_id, gate, due_at, ordering_key, ordering_hold, concurrency_key, concurrency_limit,
-                                    rate_key, rate_limit, rate_period, rate_cost, fair_key)
+                                    rate_key, rate_limit, rate_period, rate_cost, fair_key, priority)
         select g.job_id, case when g.job_id = any (p_children) then {parents_gate}
                               else {schema}.next_gate({parents_gate}, g.ordering_key, g.concurrency_key, g.rate_key) end,
                g.due_at, g.ordering_key, coalesce(g.ordering_hold, false), g.concurrency_key, g.concurrency_limit,
                g.rate_key, g.rate_limit, g.rate_period, g.rate_cost,
                -- Tasks under a Celery rate_limit are scheduled round-robin by queue (deal_turns).
-               (select coalesce(j.fair_key, case when starts_with(g.rate_key, 'celery:') then j.queue end)
-                  from {schema}.job j where j.id = g.job_id)
+               coalesce(j.fair_key, case when starts_with(g.rate_key, 'celery:') then j.queue end),
+               coalesce({schema}.own_priority(j.priority), 0)
           from unnest(p_jobs) as g
+          left join lateral (select x.fair_key, x.queue, x.priority from {schema}.job x where x.id = g.job_id offset 0) j on true
         returning job_id)
     select array_agg(a.job_id) into v_ids from added a;
     v_at := {schema}.add_gate_timers(v_ids);

@@ -6,7 +6,7 @@
 -- Uses     the variables of add_job. Sets v_gate, v_place and p.run_at.
 if v_gated then
     v_gate := row(null, null, p.run_at, p.ordering_key, coalesce(p.on_dead = 'hold', false), p.concurrency_key, p.concurrency_limit,
-                  p.rate_key, p.rate_limit, p.rate_period, p.rate_cost, null, null, null);
+                  p.rate_key, p.rate_limit, p.rate_period, p.rate_cost, null, null, null, null);
 end if;
 -- Compute the fair position first. Moving the job later leaves a dead index entry for later enqueues to read.
 if p.fair_key is not null and not v_gated and p.run_at <= p.created_at then
@@ -42,7 +42,7 @@ if v_has.gates then
         v_failed   text[];
     begin
         select array_agg(row(v_ids[n.ord], null, n.run_at, n.ordering_key, coalesce(n.on_dead = 'hold', false), n.concurrency_key,
-                             n.concurrency_limit, n.rate_key, n.rate_limit, n.rate_period, n.rate_cost, null, null, null)::{schema}.gated
+                             n.concurrency_limit, n.rate_key, n.rate_limit, n.rate_period, n.rate_cost, null, null, null, null)::{schema}.gated
                          order by n.ord)
           into v_gates
           from {schema}.new_jobs(enqueue_many.jobs, v_each, v_now) n

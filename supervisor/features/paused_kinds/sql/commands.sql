@@ -39,7 +39,7 @@ begin
 end
 $fn$;
 
--- resume_kind: let workers claim the jobs of a paused kind again. Its backlog is released in batches, oldest first.
+-- resume_kind: let workers claim the jobs of a paused kind again. Its backlog is released in batches, by priority.
 --
 -- Returns  whether the kind was paused.
 create or replace function {schema}.resume_kind(kind text) returns boolean

@@ -9,6 +9,15 @@
 -- What must hold   A kind has a row in kind_parking while it is paused or has parked jobs. That row causes its checks.
 --                  Parking and releasing need the lock on that row, and skip the jobs that others have locked.
 
+-- release_rank: a parked job's need_job.tries, by which jobs are released. An ordinary job has 0. Internal.
+--
+-- Releasing a backlog takes a while, so the jobs that a claim would prefer go first: by priority, then those that a
+-- worker had already claimed, then the first jobs of each fair_key.
+create or replace function {schema}.release_rank(p_priority integer, p_was_claimed boolean, p_is_among_first boolean) returns integer
+language sql immutable as $fn$
+    select 3 * p_priority - case when p_was_claimed then 2 when p_is_among_first then 1 else 0 end
+$fn$;
+
 -- park_paused: park those of the given jobs that are due, and free their concurrency permits. Internal.
 --
 -- Skips    locked jobs, and jobs that wait for prerequisites or their ordering key. A lane shows them later.
@@ -20,6 +29,7 @@ declare
     v_ids   bigint[];
     v_gated bigint[];
     v_count integer;
+    v_fresh jsonb;  -- the fair keys that have few parked jobs
 begin
     v_ids := array(
         select j.id from {schema}.job j
@@ -28,23 +38,36 @@ begin
                 select from {schema}.gated g where g.job_id = j.id and g.due_at <= v_now
                    and g.gate + 0 in ({concurrency_gate}, {rate_gate}) offset 0))
            for no key update skip locked);
+    select jsonb_object_agg(k.fair_key, true) into v_fresh
+      from (select distinct x.* from (select j.queue, j.priority, j.fair_key from {schema}.job j where j.id = any (v_ids) offset 0) x
+             where x.fair_key is not null offset 0) k
+     where not exists (select from {schema}.job j
+                        where j.queue = k.queue and j.priority = k.priority and j.fair_key >= k.fair_key and j.fair_key <= k.fair_key
+                          and j.run_at = {parked_at}
+                        order by j.fair_key offset 100);  -- the order rules out job_lane
     with locked as materialized (
-        select j.ctid as tid, j.id, j.run_at, j.gated from {schema}.job j where j.id = any (v_ids)),
+        select j.ctid as tid, j.id, j.run_at, j.gated,
+               {schema}.release_rank(
+                   case when j.gated and not {key_priority_is_on} and exists (
+                            select from {schema}.gated g where g.job_id = j.id and num_nonnulls(g.concurrency_key, g.rate_key) > 0 offset 0)
+                        then 0 else {schema}.own_priority(j.priority) end,
+                   j.claims > 0 and j.attempts = 0, coalesce(v_fresh ? j.fair_key, false)) as rank
+          from {schema}.job j where j.id = any (v_ids)),
     in_lanes as (
         update {schema}.job j set run_at = {parked_at} from locked l where j.ctid = l.tid and l.run_at <= v_now
-        returning l.id, l.run_at, l.gated),
+        returning l.id, l.run_at, l.gated, l.rank),
     at_gates as (
         update {schema}.gated g set due_at = {parked_at}, turn = null
           from locked l
          cross join lateral (select x.ctid as tid, x.gate, x.due_at from {schema}.gated x where x.job_id = l.id offset 0) was
          where l.gated and g.ctid = was.tid and was.gate in ({concurrency_gate}, {rate_gate}) and was.due_at <= v_now
-        returning l.id, was.due_at, false),
+        returning l.id, was.due_at, false, l.rank),
     parked as (select * from in_lanes union all select * from at_gates),
     waiting as (
         insert into {schema}.need_job (job_id, need, waits, since, tries)
-        select p.id, {paused_prefix} || p_kind, true, p.run_at, 0 from parked p order by p.id
+        select p.id, {paused_prefix} || p_kind, true, p.run_at, p.rank from parked p order by p.id
             on conflict (job_id) do update
-           set need = excluded.need, waits = true, since = excluded.since, tries = 0, began_at = null, not_before = null)
+           set need = excluded.need, waits = true, since = excluded.since, tries = excluded.tries, began_at = null, not_before = null)
     select count(*), array_agg(p.id) filter (where p.gated) into v_count, v_gated from parked p;
     perform {schema}.go_back(g.id, {parked_at}, true) from unnest(v_gated) as g (id);
     return v_count;

@@ -1,0 +1,117 @@
+-- Priorities at a concurrency_key or a rate_key (SUPERVISOR_KEY_PRIORITY). gates.sql explains the terms.
+--
+-- Order    The jobs of one key and priority are a "level". Levels pass in ascending order, and each keeps the usual
+--          order of in_line, including fair turns.
+-- Ageing   One check in ten begins with the level of the key's oldest job, if that job has waited for the ageing time.
+--          The check's time decides which checks these are, so no counter has to be stored.
+
+-- waiting_at: the jobs that wait at a concurrency_key or a rate_key, with the columns of in_line. Internal; inlined.
+--
+-- Index    gated_by_priority.
+create or replace function {schema}.waiting_at(p_gate integer, p_key text)
+returns table (job_id bigint, tid tid, most integer, period interval, cost integer, fair boolean, priority smallint, due_at timestamptz)
+language sql stable as $fn$
+    select g.job_id, g.ctid, case when g.gate = {concurrency_gate} then g.concurrency_limit else g.rate_limit end,
+           g.rate_period, coalesce(g.rate_cost, 1), g.fair_key is not null, g.priority, g.due_at
+      from {schema}.gated g
+     where g.gate = p_gate and g.gate in ({concurrency_gate}, {rate_gate}) and g.priority + 0 is not null
+       and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
+$fn$;
+
+-- in_line_by_priority: do what in_line does, for one key. Internal.
+--
+-- Index    gated_by_priority, twice for each level; gated_turn_next.
+create or replace function {schema}.in_line_by_priority(p_gate integer, p_key text, p_most integer, p_now timestamptz)
+returns table (job_id bigint, tid tid, most integer, period interval, cost integer)
+language plpgsql {pinned_joins} set enable_sort = off as $fn$
+#variable_conflict use_column
+declare
+    v_first  smallint;  -- the level that has aged
+    v_level  smallint;
+    v_passed smallint := -32768;
+    v_taken  bigint[] := '{}';
+    v_turns  bigint[];
+    v_id     bigint;
+    v_fair   boolean;
+begin
+    if hashfloat8(date_part('epoch', p_now)) % 10 = 0 then
+        select f.priority into v_first from {schema}.longest_waiting(p_gate, p_key) f, {schema}.key_priority o
+         where o.one and o.ageing > interval '0' and f.due_at < p_now - o.ageing;
+    end if;
+    v_level := v_first;
+    while p_most > 0 loop
+        if v_level is null then
+            select g.priority into v_passed from {schema}.waiting_at(p_gate, p_key) g
+             where g.priority > v_passed order by g.priority limit 1;
+            exit when not found;
+            continue when v_passed = v_first;
+            v_level := v_passed;
+        end if;
+        v_turns := null;
+        for job_id, tid, most, period, cost, v_fair in
+            select g.job_id, g.tid, g.most, g.period, g.cost, g.fair from {schema}.waiting_at(p_gate, p_key) g
+             where g.priority = v_level and g.due_at <= p_now
+               and exists (select from {schema}.job j where j.id = g.job_id for no key update skip locked)
+             order by g.due_at, g.job_id limit p_most
+        loop
+            if v_fair then
+                if v_turns is null then
+                    perform {schema}.deal_turns(p_gate, p_key, p_now);
+                    v_turns := array(
+                        select g.job_id from {schema}.gated g
+                         where g.gate = p_gate and case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end = p_key
+                           and g.turn >= v_level * {schema}.turns_per_priority() and g.turn < (v_level + 1) * {schema}.turns_per_priority()
+                           and exists (select from {schema}.job j where j.id = g.job_id for no key update skip locked)
+                         order by g.turn, g.job_id limit p_most);
+                end if;
+                -- Turns are dealt oldest first, so an urgent job behind a new backlog has none yet.
+                v_id := coalesce(v_turns[1], job_id);
+                v_turns := v_turns[2:];
+                continue when v_id = any (v_taken);
+                v_taken := v_taken || v_id;
+                select g.job_id, g.ctid, case when p_gate = {concurrency_gate} then g.concurrency_limit else g.rate_limit end,
+                       g.rate_period, coalesce(g.rate_cost, 1)
+                  into job_id, tid, most, period, cost
+                  from {schema}.gated g where g.job_id = v_id and g.gate + 0 = p_gate and (g.due_at <= p_now) is true;
+                continue when not found;
+            end if;
+            p_most := p_most - 1;
+            return next;
+        end loop;
+        v_level := null;
+    end loop;
+end
+$fn$;
+
+-- longest_waiting: the job with the earliest due time at a concurrency_key or a rate_key. Internal; inlined.
+--
+-- Index    gated_concurrency_waiting or gated_rate_waiting.
+create or replace function {schema}.longest_waiting(p_gate integer, p_key text) returns table (priority smallint, due_at timestamptz)
+language sql stable as $fn$
+    (select g.priority, g.due_at from {schema}.gated g
+      where p_gate = {concurrency_gate} and g.gate = {concurrency_gate} and g.concurrency_key = p_key order by g.due_at, g.job_id limit 1)
+    union all
+    (select g.priority, g.due_at from {schema}.gated g
+      where p_gate = {rate_gate} and g.gate = {rate_gate} and g.rate_key = p_key order by g.due_at, g.job_id limit 1)
+$fn$;
+
+-- ignored_priority: find a job that waits for its key behind a less urgent job, among the newest 200 jobs with keys.
+--
+-- Returns  at most one row. Celery's rate limits always follow priorities (deal_turns).
+create or replace function {schema}.ignored_priority() returns table (job_id bigint, option text)
+language plpgsql stable {pinned_joins} as $fn$
+begin
+    return query
+        select w.job_id, case when w.gate = {concurrency_gate} then 'concurrency_key' else 'rate_key' end
+          from (select distinct on (n.gate, n.key) n.*
+                  from (select g.job_id, g.gate, g.priority, g.due_at,
+                               case when g.gate = {concurrency_gate} then g.concurrency_key else g.rate_key end as key
+                          from {schema}.gated g order by g.job_id desc limit 200) n
+                 where n.due_at <= statement_timestamp()
+                   and (n.gate = {concurrency_gate} or n.gate = {rate_gate} and not starts_with(n.key, 'celery:'))
+                 order by n.gate, n.key, n.priority) w
+         cross join lateral {schema}.longest_waiting(w.gate, w.key) f
+         where f.priority > w.priority and not {key_priority_is_on}
+         limit 1;
+end
+$fn$;
