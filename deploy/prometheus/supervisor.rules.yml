@@ -6,7 +6,8 @@
 # Where both would give different labels, the counter wins. The gauge waits until every instance has been scraped
 # (`offset 1m`), and yields for as long as it can show the same event (`[15m]`).
 # A supervisor reports a kind or queue that it does not know as "other". That series yields to one with the real name.
-# `last_over_time` keeps an alert pending or firing while the only supervisor is being replaced.
+# `last_over_time` keeps an alert pending or firing while the only supervisor is being replaced. For a current
+# level, it applies only while nobody reports the gauge, or a stopped supervisor's last value would outvote the current one.
 # Tests: promtool test rules deploy/prometheus/tests/*.yml
 groups:
   - name: supervisor.service
@@ -122,8 +123,8 @@ groups:
     rules:
       - alert: SupervisorJobsWaiting
         expr: >-
-          max by (job, database, queue) (last_over_time(supervisor_queue_oldest_seconds{status="due"}[2m])) > 300
-          unless on (job, database, queue) max by (job, database, queue) (last_over_time(supervisor_queue_paused{queue!="other"}[2m])) == 1
+          max by (job, database, queue) (supervisor_queue_oldest_seconds{status="due"} or last_over_time(supervisor_queue_oldest_seconds{status="due"}[2m]) unless on (job, database) supervisor_queue_oldest_seconds) > 300
+          unless on (job, database, queue) max by (job, database, queue) (supervisor_queue_paused{queue!="other"} or last_over_time(supervisor_queue_paused{queue!="other"}[2m]) unless on (job, database) supervisor_queue_paused) == 1
         for: 5m
         labels:
           severity: warning
@@ -150,7 +151,7 @@ groups:
           description: 'Workers claim no jobs of this kind until you run `supervisor kinds resume`. While it is paused, its backlog does not trigger SupervisorJobsWaiting.'
           runbook: docs/operations.md#supervisorkindpaused
       - alert: SupervisorGateWaiting
-        expr: max by (job, database, gate) (last_over_time(supervisor_gate_oldest_seconds[2m])) > 3600
+        expr: max by (job, database, gate) (supervisor_gate_oldest_seconds or last_over_time(supervisor_gate_oldest_seconds[2m]) unless on (job, database) supervisor_gate_oldest_seconds) > 3600
         for: 5m
         labels:
           severity: warning
@@ -177,7 +178,7 @@ groups:
           description: 'Jobs are still blocked even though they could run. The check that unblocks them is not running, is failing or is slow. The log gives the reason.'
           runbook: docs/operations.md#supervisorgatesunlooked
       - alert: SupervisorUpkeepLate
-        expr: max by (job, database, chore) (last_over_time(supervisor_upkeep_late_seconds[2m])) > 1800
+        expr: max by (job, database, chore) (supervisor_upkeep_late_seconds or last_over_time(supervisor_upkeep_late_seconds[2m]) unless on (job, database) supervisor_upkeep_late_seconds) > 1800
         for: 5m
         labels:
           severity: warning
@@ -215,7 +216,7 @@ groups:
           description: 'The jobs have shown no progress for far longer than the usual run time of their kind. `supervisor doctor` lists them, and `supervisor jobs stack` shows the stack trace of a job.'
           runbook: docs/operations.md#supervisorjobstuck
       - alert: SupervisorStepWaiting
-        expr: max by (job, database, waits_for) (last_over_time(supervisor_waiting_oldest_seconds[2m])) > 604800
+        expr: max by (job, database, waits_for) (supervisor_waiting_oldest_seconds or last_over_time(supervisor_waiting_oldest_seconds[2m]) unless on (job, database) supervisor_waiting_oldest_seconds) > 604800
         for: 5m
         labels:
           severity: warning
@@ -329,7 +330,7 @@ groups:
   - name: supervisor.database
     rules:
       - alert: SupervisorOldSnapshot
-        expr: max by (job, database, owner) (last_over_time(supervisor_oldest_snapshot_seconds[2m])) > 900
+        expr: max by (job, database, owner) (supervisor_oldest_snapshot_seconds or last_over_time(supervisor_oldest_snapshot_seconds[2m]) unless on (job, database) supervisor_oldest_snapshot_seconds) > 900
         for: 5m
         labels:
           severity: warning
@@ -338,7 +339,7 @@ groups:
           description: 'Until the transaction ends, vacuum cannot remove dead rows from any table of this database, and queries become slower. `supervisor doctor` and the log (snapshot.old) name the transaction.'
           runbook: docs/operations.md#supervisoroldsnapshot
       - alert: SupervisorReplicaHoldsBack
-        expr: max by (job, database, owner) (last_over_time(supervisor_oldest_snapshot_transactions{owner=~"slot|standby"}[5m])) > 1e6
+        expr: max by (job, database, owner) (supervisor_oldest_snapshot_transactions{owner=~"slot|standby"} or last_over_time(supervisor_oldest_snapshot_transactions{owner=~"slot|standby"}[5m]) unless on (job, database) supervisor_oldest_snapshot_transactions) > 1e6
         for: 15m
         labels:
           severity: warning
@@ -347,7 +348,7 @@ groups:
           description: 'Either no client is reading the replication slot, or the replica has a long-running query (hot_standby_feedback). Vacuum cannot remove dead rows until this is fixed.'
           runbook: docs/operations.md#supervisorreplicaholdsback
       - alert: SupervisorSlotKeepsLog
-        expr: max by (job, database) (last_over_time(supervisor_replication_slot_bytes[5m])) > 10e9
+        expr: max by (job, database) (supervisor_replication_slot_bytes or last_over_time(supervisor_replication_slot_bytes[5m]) unless on (job, database) supervisor_replication_slot_bytes) > 10e9
         for: 15m
         labels:
           severity: warning
@@ -356,7 +357,7 @@ groups:
           description: 'The disk of the database fills up until a client reads the slot, or until you drop the slot.'
           runbook: docs/operations.md#supervisorslotkeepslog
       - alert: SupervisorDeadRows
-        expr: max by (job, database, table) (last_over_time(supervisor_table_dead_rows{table!="history"}[5m])) > 2e5
+        expr: max by (job, database, table) (supervisor_table_dead_rows{table!="history"} or last_over_time(supervisor_table_dead_rows{table!="history"}[5m]) unless on (job, database) supervisor_table_dead_rows) > 2e5
         for: 15m
         labels:
           severity: warning
@@ -365,7 +366,7 @@ groups:
           description: 'Vacuum does not keep up, or something holds it back. See SupervisorOldSnapshot. Check that autovacuum is on and has a free worker.'
           runbook: docs/operations.md#supervisordeadrows
       - alert: SupervisorTableBloat
-        expr: max by (job, database, table) (last_over_time(supervisor_table_bloat_bytes[5m])) > 1e9
+        expr: max by (job, database, table) (supervisor_table_bloat_bytes or last_over_time(supervisor_table_bloat_bytes[5m]) unless on (job, database) supervisor_table_bloat_bytes) > 1e9
         for: 1h
         labels:
           severity: warning
@@ -374,7 +375,7 @@ groups:
           description: 'Usually a backlog or an old snapshot has caused this. New rows use the free space again. Only rewriting the table (pg_repack, vacuum full) returns the space to the operating system.'
           runbook: docs/operations.md#supervisortablebloat
       - alert: SupervisorIndexBloat
-        expr: max by (job, database, index) (last_over_time(supervisor_index_bloat_bytes[5m])) > 1e9
+        expr: max by (job, database, index) (supervisor_index_bloat_bytes or last_over_time(supervisor_index_bloat_bytes[5m]) unless on (job, database) supervisor_index_bloat_bytes) > 1e9
         for: 3h
         labels:
           severity: warning
@@ -383,7 +384,7 @@ groups:
           description: 'Supervisors normally rebuild bloated indexes automatically, but could not rebuild this one. The log gives the reason (rebuild.waits, rebuild.refused, rebuild.failed).'
           runbook: docs/operations.md#supervisorindexbloat
       - alert: SupervisorNotificationQueue
-        expr: max by (job, database) (last_over_time(supervisor_notification_queue_ratio[2m])) > 0.25
+        expr: max by (job, database) (supervisor_notification_queue_ratio or last_over_time(supervisor_notification_queue_ratio[2m]) unless on (job, database) supervisor_notification_queue_ratio) > 0.25
         for: 5m
         labels:
           severity: critical
@@ -412,7 +413,7 @@ groups:
           description: 'A supervisor is running, but it cannot write to the database, or the database rejects the job. `supervisor schedules list` shows which schedule is late.'
           runbook: docs/operations.md#supervisorschedulelate
       - alert: SupervisorScheduleBroken
-        expr: max by (job, database) (last_over_time(supervisor_schedules{state="broken"}[2m])) > 0
+        expr: max by (job, database) (supervisor_schedules{state="broken"} or last_over_time(supervisor_schedules{state="broken"}[2m]) unless on (job, database) supervisor_schedules) > 0
         for: 5m
         labels:
           severity: warning
@@ -423,7 +424,7 @@ groups:
   - name: supervisor.events
     rules:
       - alert: SupervisorOutboxLag
-        expr: max by (job, database) (last_over_time(supervisor_outbox_oldest_seconds[2m])) > 120
+        expr: max by (job, database) (supervisor_outbox_oldest_seconds or last_over_time(supervisor_outbox_oldest_seconds[2m]) unless on (job, database) supervisor_outbox_oldest_seconds) > 120
         for: 5m
         labels:
           severity: warning
@@ -432,7 +433,7 @@ groups:
           description: 'No relay is running, the relay is too slow, the broker is down, or a parked event with the same key is blocking this event. `supervisor outbox status` shows the cause.'
           runbook: docs/operations.md#supervisoroutboxlag
       - alert: SupervisorOutboxUnled
-        expr: max by (job, database) (last_over_time(supervisor_outbox_unled_parts[2m])) > 0 and max by (job, database) (last_over_time(supervisor_outbox_pending[2m])) > 0
+        expr: max by (job, database) (supervisor_outbox_unled_parts or last_over_time(supervisor_outbox_unled_parts[2m]) unless on (job, database) supervisor_outbox_unled_parts) > 0 and max by (job, database) (supervisor_outbox_pending or last_over_time(supervisor_outbox_pending[2m]) unless on (job, database) supervisor_outbox_pending) > 0
         for: 5m
         labels:
           severity: critical

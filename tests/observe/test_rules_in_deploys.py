@@ -47,8 +47,8 @@ def trouble(rule: dict[str, Any]) -> dict[str, str]:
     return found
 
 
-def assert_fires(place: Path, rule: dict[str, Any], series: dict[str, str], *at: int) -> None:
-    firing = {"expr": 'group(ALERTS{alertstate="firing"})', "exp_samples": [{"labels": "{}", "value": 1}]}
+def assert_fires(place: Path, rule: dict[str, Any], series: dict[str, str], *at: int, fires: bool = True) -> None:
+    firing = {"expr": 'group(ALERTS{alertstate="firing"})', "exp_samples": [{"labels": "{}", "value": 1}] * fires}
     case = {
         "interval": "1m",
         "input_series": [{"series": name, "values": values} for name, values in series.items()],
@@ -79,3 +79,21 @@ def test_an_alert_outlasts_its_supervisor(rule: dict[str, Any], tmp_path: Path) 
     of_the_process = rule["alert"] in ("SupervisorFenced", "SupervisorLoopLate", "SupervisorSlotsFull")
     may_start_over = of_the_process or 0 < pending <= 5
     assert_fires(tmp_path, rule, series, 2 * wait + 2, *(() if may_start_over else (wait + 1, wait + 2)))
+
+
+@pytest.mark.parametrize(
+    "rule",
+    # Counts of recent events are about the past, and for `ready`, zero is the trouble.
+    [
+        one
+        for one in alerts()
+        if minutes(one.get("for", "")) >= 5 and re.search(r"last_over_time\(supervisor_(?!recent_|ready)", one["expr"])
+    ],
+    ids=lambda rule: rule["alert"],
+)
+def test_the_last_value_of_a_stopped_supervisor_does_not_outvote_the_next(rule: dict[str, Any], tmp_path: Path) -> None:
+    pending, series = minutes(rule["for"]), {}
+    for name, values in trouble(rule).items():
+        series[name] = f"{values}x{pending - 1} stale"
+        series[name.replace('instance="', 'instance="next-')] = f"_x{pending} 0x5"
+    assert_fires(tmp_path, rule, series, pending, fires=False)
