@@ -18,10 +18,11 @@ from typing import IO, Final
 
 from supervisor.cli.error_report import CommandFailed, say, wrong_use
 from supervisor.errors import InvalidJob
-from supervisor.model.payload import NOT_AN_OBJECT, JsonText, check_json, syntax_problem
+from supervisor.model.payload import MAX_PAYLOAD_BYTES, NOT_AN_OBJECT, JsonText, check_json, syntax_problem
 
 _IN_MEMORY_BYTES: Final = 32 * 1024 * 1024
 _CHUNK_BYTES: Final = 256 * 1024
+_MOST_LINE_CHARS: Final = 3 * MAX_PAYLOAD_BYTES  # an escape such as \u00e9 is stored in a third of its length
 _LINE_END: Final = re.compile(r"\r*\n|\r")  # splitlines would also split inside of strings
 
 
@@ -136,6 +137,9 @@ def _lines(path: str) -> Iterator[tuple[int, list[str]]]:
             yield number, lines
             number, unfinished = number + len(lines), []
         unfinished.append(text[end:])
+        if sum(map(len, unfinished)) > _MOST_LINE_CHARS:
+            reason = f"is far above the limit of {MAX_PAYLOAD_BYTES // 2**20} MiB. Write one JSON object on each line"
+            raise bad_line(number, "payload", reason)
     yield number, _LINE_END.split("".join(unfinished))
 
 

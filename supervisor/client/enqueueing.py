@@ -144,8 +144,8 @@ def enqueue_many(
     keys, one last statement orders all of them, and your `statement_timeout` must allow for it.
 
     **Unique keys.** Keys are locked in a fixed order, so concurrent calls do not deadlock. They are locked one at a
-    time, which is several times slower, if a job is replaced, if `unique_states` omits `queued` or `running`, or under
-    REPEATABLE READ or SERIALIZABLE.
+    time if a job is replaced, if `unique_states` omits `queued` or `running`, or under REPEATABLE READ or SERIALIZABLE.
+    That is much slower: replacing jobs can take more than ten times as long as inserting them.
 
     Each statement with 20 or more unique keys uses a subtransaction, and so may each replaced job. Keep a transaction
     short if it has more than 64 subtransactions, because it slightly slows down reads in other sessions while it is

@@ -70,3 +70,18 @@ def test_a_failure_in_a_later_part_leaves_no_job_and_says_so(db: Database, tmp_p
             assert "--limit" not in terminal.text
         holder.rollback()
     assert db.value("select count(*) from supervisor.job") == 0
+
+
+def test_an_endless_line_is_refused_before_it_fills_the_memory(db: Database) -> None:
+    words = [sys.executable, "-m", "supervisor", "enqueue", "k", "--lines", "-"]
+    env, written = {"SUPERVISOR_DATABASE_URL": db.conninfo}, 0
+    with subprocess.Popen(
+        words, cwd=ROOT, env=env, stdin=subprocess.PIPE, stderr=subprocess.PIPE, bufsize=0
+    ) as process:
+        process.stdin.write(b"{}\n")
+        with suppress(BrokenPipeError):
+            while written < 100 * 2**20:
+                written += process.stdin.write(b"x" * 2**20)
+        _, said = process.communicate()
+    assert written < 60 * 2**20
+    assert b"line 2: payload: is far above the limit of 16 MiB" in said
