@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 
 _STOP_S: Final = 2.0
 _OF_FILES: Final = "celery.beat:PersistentScheduler"
-_OF_DJANGO: Final = "django_celery_beat.schedulers:DatabaseScheduler"
-_STORED: Final = "supervisor.celery.beat:StoredScheduler"
+OF_DJANGO: Final = "django_celery_beat.schedulers:DatabaseScheduler"
+STORED: Final = "supervisor.celery.beat:StoredScheduler"
 
 
 class StoredScheduler(Scheduler):
@@ -68,14 +68,19 @@ def has_moved(app: Any) -> bool:
         return False
 
 
+def is_guessed(app: Any) -> bool:
+    """Whether *app* names no scheduler, so that `scheduler_of` has to choose one."""
+    return bool(app.conf.beat_scheduler == _OF_FILES)
+
+
 def scheduler_of(app: Any) -> str | None:
     """The scheduler that *app* needs; None if it has no schedules."""
-    if app.conf.beat_scheduler != _OF_FILES:
+    if not is_guessed(app):
         return app.conf.beat_scheduler  # type: ignore[no-any-return]
     if "django_celery_beat.models" in sys.modules:  # projects often name it only on the command line
-        return _OF_DJANGO
+        return OF_DJANGO
     needs_cleanup = app.conf.result_backend and app.conf.result_expires and not app.backend.supports_autoexpire
-    return _STORED if app.conf.beat_schedule or needs_cleanup else None
+    return STORED if app.conf.beat_schedule or needs_cleanup else None
 
 
 def is_ours(app: Any) -> bool:

@@ -6,7 +6,8 @@ preflight/findings.py: "refused" if tasks cannot run, "ignored" if the applicati
 Always true: a setting or option is reported unless the allow-list says that it works. No finding shows the value of a
 setting that could hold a password.
 
-Elsewhere: the classifications and their texts (allow_list/); queues and routes (check_queues.py).
+Elsewhere: the classifications and their texts (allow_list/); queues and routes (check_queues.py); the guessed
+application and scheduler (check_guesses.py).
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from typing import Any, Final
 from celery import Task
 
 from supervisor import compatibility
-from supervisor.celery import beat, check_queues, internals, memory
+from supervisor.celery import beat, check_guesses, check_queues, internals, memory
 from supervisor.celery.allow_list.entry import (
     NOTE,
     PROBLEM,
@@ -58,12 +59,13 @@ _REMOTE_CONTROL: Final = (
 )
 
 
-def remarks(app: Any, settings: Settings | None = None) -> Iterator[tuple[str, str]]:
+def remarks(app: Any, settings: Settings | None = None, *, is_guessed: bool = False) -> Iterator[tuple[str, str]]:
     """Yield the rule and the text of each finding for *app*.
 
     Args:
         app: The Celery application.
         settings: The supervisor's settings. By default they are read from the environment.
+        is_guessed: Whether the user has not named the application.
     """
     settings = settings or Settings.load()
     if "drain_timeout_s" not in settings.model_fields_set:
@@ -79,6 +81,8 @@ def remarks(app: Any, settings: Settings | None = None) -> Iterator[tuple[str, s
         if entry.rule is not None and entry.unless_set not in settings.model_fields_set:
             subject = f"{feature} of {_shortened(users)}" if feature else ", ".join(users)
             yield entry.rule, f"{subject}: {entry.text}"
+    yield from check_guesses.of_other_applications(app, is_guessed=is_guessed)
+    yield from check_guesses.of_scheduler(app)
     yield from _of_schedules(app)
     yield NOTE, _REMOTE_CONTROL
     yield NOTE, _priority_order(app)

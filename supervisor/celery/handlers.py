@@ -27,14 +27,16 @@ _declared: set[str] = set()
 
 
 def declare(path: str) -> None:
-    """Declare the tasks of the application at *path*. If that is empty, it is the current application."""
+    """Declare the tasks of the application at *path*. If that is empty, it is one that sends its tasks here."""
     global _app
     if _app is None:
         with receiver_errors.collecting():
             _app = app = internals.load(path)
         database.close_own_connections()
         finders.add(lambda _: _declare_tasks())
-        advisers.append(lambda unshared: [*remarks(app), *(repeated_signals(unshared) if unshared else ())])
+        advisers.append(
+            lambda unshared: [*remarks(app, is_guessed=not path), *(repeated_signals(unshared) if unshared else ())]
+        )
         if this_worker.imports_handlers:
             lifecycle.prepare_workers(app, _declare_tasks)
     if not this_worker.imports_handlers:

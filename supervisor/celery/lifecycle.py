@@ -79,7 +79,8 @@ class _Lifecycle:
 
 def _log_findings(app: Any, settings: Settings, *, is_repeated: bool) -> None:
     try:
-        for rule, text in chain(remarks(app, settings), repeated_signals() if is_repeated else ()):
+        found = remarks(app, settings, is_guessed=settings.celery is None)
+        for rule, text in chain(found, repeated_signals() if is_repeated else ()):
             (log.info if rule == "differs" else log.warning)("celery.setting", check=rule, reason=text)
     except Exception as error:  # a setting that the check cannot read must not stop beat or `worker_ready`
         log.error("celery.check_failed", reason=repr(error), exc_info=error)

@@ -107,6 +107,10 @@ def check(
     For a Celery application, `refused` is a problem that prevents tasks from running. `ignored` is a warning about a
     setting or option that has no effect. `differs` is a note about one that works differently or is no longer needed.
     The warning `repeated` means that each new worker would send `worker_init` again. It does not affect the exit code.
+    The problem `guess` means that tasks or schedules would not run until you name the application or its scheduler. The
+    warning `module` reports a module of a Django app that cannot be imported. It does not affect the exit code.
+
+    The problem `migration` names a view or function of yours that depends on a function that `migrate` must replace.
 
     During the check, error hooks are not called, and the Django ORM can read from the database.
     """

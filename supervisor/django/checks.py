@@ -12,6 +12,7 @@
     supervisor.W005   job_atomic is used at another isolation level than READ COMMITTED
     supervisor.W006   psycopg2 is installed, but Django uses psycopg 3
     supervisor.W007   the same as E006, if the router does not follow worker_database()
+    supervisor.W008   a `tasks` module of a project that uses Celery cannot be imported
     supervisor.W001   the schema is older than this release     (checks of the database: check --database default)
 
 Always true: without --database only W004 connects, and only if the two addresses name different hosts or ports.
@@ -119,14 +120,18 @@ def _check_tasks() -> list[CheckMessage]:
     from supervisor.django.discovery import declare_tasks, import_tasks, import_urls
 
     try:
-        import_tasks()
+        skipped = import_tasks()
         import_urls()
         declare_tasks()
     except HandlersFailed as error:
         return [Error(str(error), hint=error.traceback_text, id="supervisor.E003")]
     except SupervisorError as error:
         return [Error(str(error), hint="Change the options of the task.", id="supervisor.E003")]
-    return []
+    hint = "Workers skip this module, unless Celery imports it. Fix the import if it has tasks that you need."
+    return [
+        Warning(f"{one.module} cannot be imported: {one.__cause__!r}", hint=hint, id="supervisor.W008")
+        for one in skipped
+    ]
 
 
 def _check_zones() -> list[CheckMessage]:

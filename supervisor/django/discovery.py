@@ -6,6 +6,7 @@
 
 Always true: a `tasks` module of the project that cannot be imported stops the service with the traceback. One of an
 installed package is skipped with a warning: packages bring such modules along for queues that are not installed here.
+So is one of a project that uses Celery, which may never have imported that module.
 A kind leads to an import only if the source of that module defines a function of this name and speaks of tasks.
 
 Elsewhere: the module that workers import (handlers.py); running a task (running.py).
@@ -22,33 +23,63 @@ from importlib import import_module
 from importlib.machinery import PathFinder
 from importlib.util import find_spec
 from pathlib import Path
-from typing import Any
+from typing import Any, Final
 
 from django.apps import AppConfig, apps
 from django.conf import settings
 from django.utils.module_loading import module_has_submodule
 
 from supervisor.django.tasks_release import why_no_tasks
-from supervisor.errors import HandlersFailed
-from supervisor.model.finders import finders
+from supervisor.errors import HandlersFailed, SupervisorError
+from supervisor.model.finders import advisers, finders
 from supervisor.runtime.log import get_logger
-from supervisor.worker.handler_import import import_handlers
+from supervisor.worker.handler_import import failed_imports, import_handlers
+
+_NO_APPLICATION: Final = (
+    "The settings send Celery's tasks here, but the project imports no application that reads them. Set "
+    "`SUPERVISOR_CELERY` to what you pass to `celery -A`."
+)
 
 log = get_logger("handlers")
 
 
-def import_tasks() -> None:
-    """Import the `tasks` module of each installed app. Raises HandlersFailed."""
+def import_tasks() -> list[HandlersFailed]:
+    """Import the `tasks` module of each installed app, with the modules directly in it.
+
+    Returns:
+        The failures in a project that uses Celery. Celery imports the modules that it needs itself.
+
+    Raises:
+        HandlersFailed: In any other project, or if a handler is invalid.
+    """
+    failures = []
     for app in apps.get_app_configs():
         if app.module is None or not module_has_submodule(app.module, "tasks"):
             continue
-        name = f"{app.name}.tasks"
-        try:
-            import_handlers([name])
-        except HandlersFailed as error:
-            if not _is_installed(app) or not isinstance(error.__cause__, ImportError):
-                raise
-            log.warning("tasks.skipped", module=name, reason=str(error.__cause__), did="continued without its tasks")
+        for error in failed_imports(f"{app.name}.tasks"):
+            if _is_installed(app) and isinstance(error.__cause__, ImportError):
+                log_skipped(error)
+            else:
+                failures.append(error)
+    for error in failures:
+        if not _uses_celery() or isinstance(error.__cause__, SupervisorError | KeyboardInterrupt):
+            raise error
+    return failures
+
+
+def log_skipped(error: HandlersFailed) -> None:
+    """Log that the project runs without the module of *error*."""
+    log.warning("tasks.skipped", module=error.module, reason=str(error.__cause__), did="continued without its tasks")
+
+
+def _uses_celery() -> bool:
+    return "celery" in sys.modules or _has_moved_celery()
+
+
+def _has_moved_celery() -> bool:
+    """Whether Django's settings tell Celery to send its tasks here."""
+    way = getattr(settings, "CELERY_BROKER_TRANSPORT", None) or getattr(settings, "CELERY_BROKER_URL", None)
+    return str(way).removeprefix("pg_").startswith(("supervisor.celery", "supervisor://"))
 
 
 def import_urls() -> None:
@@ -88,10 +119,12 @@ def declare_tasks() -> None:
 
 def declare_celery_tasks() -> None:
     """Make handlers of Celery's tasks, if the project has imported an application that sends them here."""
-    if (app := getattr(sys.modules.get("celery"), "current_app", None)) is not None:
-        way = str(app.conf.broker_transport or app.conf.broker_url).removeprefix("pg_")
-        if way.startswith(("supervisor.celery", "supervisor://")):
-            import_handlers(["celery:"])
+    has_celery = getattr(sys.modules.get("celery"), "VERSION", ()) >= (5,)  # an older one cannot have moved
+    if has_celery and import_module("supervisor.celery.internals").moved_application() is not None:
+        import_handlers(["celery:"])
+    elif _has_moved_celery():
+        log.warning("celery.setting", check="guess", reason=_NO_APPLICATION)
+        advisers.append(lambda _: [("guess", _NO_APPLICATION)])
 
 
 @lru_cache(maxsize=1000)  # each job of a kind that is no task would search again

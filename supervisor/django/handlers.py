@@ -7,12 +7,16 @@ and makes a handler of each task. Tests that run jobs by `supervisor.testing.dra
 import django
 from django.apps import apps
 
-from supervisor.django.discovery import declare_celery_tasks, declare_tasks, import_tasks, import_urls
+from supervisor.django.discovery import declare_celery_tasks, declare_tasks, import_tasks, import_urls, log_skipped
+from supervisor.model.finders import advisers
 from supervisor.worker.starting import gevent_check
 
 if not apps.ready:
     django.setup()
-import_tasks()
+_skipped = import_tasks()
+for _error in _skipped:
+    log_skipped(_error)
+advisers.append(lambda _: [("module", f"{one.module}: {one.__cause__!r}") for one in _skipped])
 with gevent_check.declined():
     import_urls()
 declare_tasks()

@@ -75,6 +75,12 @@ class Kinds:
     def declare(self, kinds: Mapping[str, str]) -> None:
         """Set the kinds that the workers handle, each with its options as JSON text."""
         if self._kinds != kinds:
+            if not kinds:
+                log.warning(
+                    "kinds.none",
+                    reason="the imported modules have no handler and no task, so this supervisor runs no job",
+                    remedy="set SUPERVISOR_HANDLERS, or SUPERVISOR_CELERY for a Celery application",
+                )
             self._kinds = dict(kinds)
             self._now.set()
 

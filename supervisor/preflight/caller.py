@@ -20,6 +20,7 @@ from typing import IO, TYPE_CHECKING, Any, Final
 from supervisor.db.queries import operator as operator_sql
 from supervisor.db.queries import preflight as preflight_sql
 from supervisor.db.schema import expected_release
+from supervisor.db.schema.dependents import blocking_objects
 from supervisor.errors import HandlersFailed, SupervisorError
 from supervisor.preflight.findings import Findings, Misfit
 from supervisor.runtime.package import interpreter
@@ -72,6 +73,7 @@ def check(
         url, schema, connect_timeout_s=settings.connect_timeout_s, name=settings.database_name, **patience
     ) as conn:
         jobs, last_id = preflight_sql.extent(conn, schema, wanted)
+        blocking = blocking_objects(conn, schema)
         if import_network is None:
             import_network = not expected_release.skipped_0_6(conn, schema)
     # An import may wait forever for the network. Leave time for a second one, but do not give up on a slow import.
@@ -83,6 +85,8 @@ def check(
 
     def in_processes(count: int, *, network: bool) -> Findings:
         findings, causes = Findings(), []
+        for dependent, function in blocking:
+            findings.add("database objects", "", Misfit("migration", f"{dependent} depends on {schema}.{function}"), [])
         with ExitStack() as stack:
             shares = [preflight_sql.Share(number, count, last_id, *wanted) for number in range(count)]
             for process, answers in [

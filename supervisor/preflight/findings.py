@@ -88,6 +88,16 @@ RULES: Final = {
         "warning", "would not work with strict replay", 'change that line, or give the handler replay="inferred"'
     ),
     "refused": Rule("problem", "of Celery would not work", "change it before you move the tasks"),
+    "guess": Rule("problem", "of Celery would be guessed, so some tasks would not run", "add the setting named above"),
+    "module": Rule(
+        "warning", "would be skipped", "fix the import if the module has tasks that you need", can_fail=False
+    ),
+    "migration": Rule(
+        "problem",
+        "would stop `supervisor migrate`",
+        "drop it, migrate, and create it again. A function needs no dropping if you first replace its BEGIN ATOMIC or "
+        "RETURN body with a quoted one (AS $$ ... $$)",
+    ),
     "ignored": Rule(
         "warning",
         "of Celery would have no effect",

@@ -143,7 +143,7 @@ def _of_handlers(unshared: list[str]) -> Findings:
             findings.add("handlers", handler.kind, Misfit("clock", f"{file}:{line}: {advice}"), [])
     for adviser in advisers:
         for remark in adviser(unshared):
-            findings.add("settings", "", Misfit(*remark), [])
+            findings.add("modules" if remark[0] == "module" else "settings", "", Misfit(*remark), [])
     return findings
 
 

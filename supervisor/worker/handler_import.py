@@ -9,7 +9,8 @@ import os
 import pkgutil
 import sys
 import traceback
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from typing import Final
 
 from supervisor.errors import HandlersFailed
@@ -26,15 +27,34 @@ def import_handlers(modules: Iterable[str]) -> None:
         HandlersFailed: A module cannot be imported; the error has the traceback. This includes SystemExit.
     """
     for name in modules:
-        try:
-            _adopt_django_settings()
+        with _importing(name):
             _import(name)
-            _adopt_django_settings()
-        except BaseException as error:
-            text = traceback.format_exc()
-            if isinstance(error, ModuleNotFoundError) and _is_path(name, error):
-                text = f"{text.rstrip()}. {_NOT_A_PATH}\n"  # on the last line, which messages quote
-            raise HandlersFailed(name, text) from error
+
+
+def failed_imports(name: str) -> Iterator[HandlersFailed]:
+    """Import the module *name* as `import_handlers` does, but yield each failure and go on with the next submodule."""
+    names = [name]
+    for one in names:
+        try:
+            with _importing(one):
+                module = importlib.import_module(one)
+        except HandlersFailed as error:
+            yield error
+        else:
+            names += _submodules(name, module) if one == name else ()
+
+
+@contextmanager
+def _importing(name: str) -> Iterator[None]:
+    try:
+        _adopt_django_settings()
+        yield
+        _adopt_django_settings()
+    except BaseException as error:
+        text = traceback.format_exc()
+        if isinstance(error, ModuleNotFoundError) and _is_path(name, error):
+            text = f"{text.rstrip()}. {_NOT_A_PATH}\n"  # on the last line, which messages quote
+        raise HandlersFailed(name, text) from error
 
 
 def _is_path(name: str, error: ModuleNotFoundError) -> bool:
@@ -46,10 +66,13 @@ def _import(name: str) -> None:
     if name.startswith("celery:"):
         importlib.import_module("supervisor.celery.handlers").declare(name.removeprefix("celery:"))
         return
-    module = importlib.import_module(name)
-    for found in pkgutil.iter_modules(getattr(module, "__path__", ())):
-        if not found.name.startswith("_"):
-            importlib.import_module(f"{name}.{found.name}")
+    for one in _submodules(name, importlib.import_module(name)):
+        importlib.import_module(one)
+
+
+def _submodules(name: str, module: object) -> list[str]:
+    found = pkgutil.iter_modules(getattr(module, "__path__", ()))
+    return [f"{name}.{one.name}" for one in found if not one.name.startswith("_")]
 
 
 def _adopt_django_settings() -> None:

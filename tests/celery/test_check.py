@@ -95,7 +95,6 @@ def test_an_application_that_uses_only_supported_features_has_no_findings(findin
         ({"worker_concurrency": 8}, "processes", 8),
         ({"worker_pool": "solo"}, "processes", 1),
         *(({"worker_pool": pool}, "celery_threads", 30) for pool in ("threads", "gevent", "eventlet")),
-        ({"worker_prefetch_multiplier": 1}, "prefetch", 0),
         ({"worker_log_format": "%(message)s"}, "log_format", "json"),
         ({"broker_transport_options": {"queue_order_strategy": "priority"}}, "queues", "urgent*10,celery"),
         ({"broker_transport_options": {"global_keyprefix": "shop"}}, "schema", "shop"),
@@ -269,3 +268,15 @@ def test_a_serializer_of_a_route_or_schedule_is_checked(findings):
     assert only(findings({"beat_schedule": schedule}))[1] == "the serializer 'pickle' of the schedule 'nightly'"
     routes = {"other.*": {"serializer": "pickle"}}
     assert only(findings({"task_routes": routes}))[1].startswith("the serializer 'pickle' of the route")
+
+
+def test_the_prefetch_multiplier_does_not_fail_the_check(findings):
+    rule, _, advice = only(findings({"worker_prefetch_multiplier": 1}))
+    assert (rule, "SUPERVISOR_PREFETCH" in advice) == (NOTE, True)
+    assert findings({"worker_prefetch_multiplier": 1}, supervisor={"prefetch": 0}) == []
+
+
+def test_settings_of_a_scheduler_that_would_not_run_are_a_problem(findings):
+    conf = {"redbeat_key_prefix": "shop"}
+    assert only(findings(conf))[:2] == ("guess", "beat_scheduler")
+    assert findings({**conf, "beat_scheduler": "redbeat.RedBeatScheduler"}) == []

@@ -128,7 +128,7 @@ _WORKERS: Final = (
     ("worker_prefetch_multiplier worker_disable_prefetch", unsupported(
         "A task without `acks_late` is claimed only when it can start. To limit how many other tasks a worker claims "
         "in advance, set `SUPERVISOR_PREFETCH`.",
-        unless_set="prefetch",
+        NOTE, unless_set="prefetch",
     )),
     ("worker_soft_shutdown_timeout worker_enable_soft_shutdown_on_idle", unsupported(
         "To say how long running tasks may continue after SIGTERM, set `SUPERVISOR_DRAIN_TIMEOUT_S`.",

@@ -1,0 +1,99 @@
+"""A guess about a Django project never stops it, and fails the check if it leaves tasks or schedules unserved."""
+
+import json
+import os
+import subprocess
+import sys
+
+import pytest
+from psycopg.conninfo import conninfo_to_dict
+
+from tests.celery.test_django import FILES, SETTINGS
+from tests.support.service import ROOT
+
+APPLICATION = """
+from celery import Celery
+app = Celery("proj")
+app.config_from_object("django.conf:settings", namespace="CELERY")
+app.autodiscover_tasks()
+"""
+SCHEDULES = """
+from celery import schedules
+class Own(schedules.BaseSchedule): pass
+class Conditional(schedules.schedule): pass
+INSTALLED_APPS.append("django_celery_beat")
+each = dict(own=Own(), conditional=Conditional(5), plain=5, daily=schedules.crontab(0, 0))
+CELERY_BEAT_SCHEDULE = {name: {"task": "t", "schedule": one} for name, one in each.items()}
+"""
+
+
+@pytest.fixture
+def manage(db, tmp_path):
+    def run(files, *words, settings=""):
+        usual = SETTINGS.format(**conninfo_to_dict(db.conninfo)).replace('"django_celery_beat", ', "")
+        (tmp_path / "proj/tasks").mkdir(parents=True, exist_ok=True)
+        (tmp_path / "manage.py").write_text(FILES["manage.py"])
+        base = {"__init__": "from .celery import app", "celery": APPLICATION, "tasks/__init__": ""}
+        for name, text in {**base, "settings": usual + settings, **files}.items():
+            (tmp_path / f"proj/{name}.py").write_text(text)
+        env = {name: value for name, value in os.environ.items() if not name.startswith("SUPERVISOR_")}
+        env |= {"DJANGO_SETTINGS_MODULE": "proj.settings", "PYTHONPATH": str(ROOT)}
+        command = [sys.executable, "manage.py", *words]
+        return subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True, check=False)
+
+    return run
+
+
+def checked(manage, files, settings=""):
+    done = manage(files, "supervisor", "check", "--json", settings=settings)
+    assert done.stdout, done.stderr
+    return done.returncode, [one["detail"] for one in json.loads(done.stdout)["findings"] if one["level"] != "note"]
+
+
+def test_modules_that_fail_are_skipped_and_the_next_one_is_imported(db, manage):
+    task = "from celery import shared_task\n@shared_task\ndef mail(): pass"
+    files = {"tasks/a": "import missing", "tasks/b": "raise SystemExit(1)", "tasks/c": task}
+    db.execute("select supervisor.enqueue('proj.tasks.c.mail')")
+    done = manage(files, "check")
+    assert (done.returncode, done.stdout, done.stderr.count("supervisor.W008")) == (0, "", 2)
+    code, found = checked(manage, files)
+    assert (code, [one.partition(":")[0] for one in found]) == (0, ["proj.tasks.a", "proj.tasks.b"])
+
+
+def test_a_module_that_celery_imports_must_work(manage):
+    done = manage({"tasks/__init__": "raise KeyError('broken')"}, "supervisor", "check")
+    assert (done.returncode, "broken" in done.stderr) == (78, True)
+
+
+def test_a_later_application_does_not_hide_the_one_that_has_moved(manage):
+    code, [found] = checked(manage, {"tasks/__init__": "import celery\napp = celery.Celery('old', broker='memory://')"})
+    assert (code, found.startswith("the application 'old': It sends its tasks to its old broker")) == (3, True)
+
+
+@pytest.mark.parametrize(
+    "files",
+    [
+        {"__init__": ""},
+        {"tasks/__init__": "import celery\napp = celery.Celery('second', broker='supervisor://')"},
+    ],
+    ids=["none is imported", "the last one lacks the schedules"],
+)
+def test_a_wrong_guess_of_the_application_fails_until_it_is_named(manage, files):
+    schedule = "CELERY_BEAT_SCHEDULE = {'daily': {'task': 't', 'schedule': 5}}\n"
+    code, [found] = checked(manage, files, schedule)
+    assert (code, "SUPERVISOR_CELERY" in found) == (4, True)
+    assert checked(manage, files, schedule + "SUPERVISOR_CELERY = 'proj.celery:app'") == (0, [])
+
+
+@pytest.mark.skipif(sys.version_info >= (3, 12), reason="django-celery-beat is installed only with Python 3.11")
+def test_a_guessed_scheduler_that_drops_entries_fails_until_one_is_named(manage):
+    code, [found] = checked(manage, {}, SCHEDULES)
+    assert (code, "own, conditional. Set `CELERY_BEAT_SCHEDULER`" in found) == (4, True)
+    assert checked(manage, {}, SCHEDULES + "CELERY_BEAT_SCHEDULER = 'supervisor.celery.beat:StoredScheduler'") == (
+        0,
+        [],
+    )
+
+
+def test_a_supervisor_without_any_kind_warns(service):
+    assert "SUPERVISOR_CELERY" in service(handlers="string", processes=1).wait_event("kinds.none")["remedy"]

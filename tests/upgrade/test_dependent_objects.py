@@ -1,0 +1,48 @@
+"""`supervisor check` names the application's objects that would stop the migration, and no others."""
+
+import json
+
+import pytest
+
+from supervisor.db.schema.dependents import blocking_objects
+from supervisor.db.schema.migrate import migrate
+from tests.support.service import ROOT
+from tests.upgrade.releases import Release, restore
+
+pytestmark = pytest.mark.pg("18")  # the server that wrote the dumps
+
+CALLS = """
+select p.oid, p.proname, format('select 1 from supervisor.%I(%s)', p.proname,
+              (select string_agg('null::' || t::regtype, ', ') from unnest(p.proargtypes) t))
+  from pg_proc p where p.pronamespace = 'supervisor'::regnamespace
+"""
+
+
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"])
+def test_the_prediction_is_right_for_every_documented_function(blank_db, release):
+    restore(blank_db, release)
+    manual = (ROOT / "docs/sql.md").read_text()
+    calls = {oid: call for oid, name, call in blank_db.rows(CALLS) if f"supervisor.{name}(" in manual}
+    assert len(calls) > 10
+    with blank_db.connect() as conn, conn.transaction(force_rollback=True):
+        for oid, call in calls.items():
+            conn.execute(f"create view public.v{oid} as {call}")
+        predicted = {dependent for dependent, _ in blocking_objects(conn, "supervisor")}
+
+    migrate(blank_db.conninfo)
+
+    assert predicted == {f"view public.v{oid}" for oid in calls.keys() - {row[0] for row in blank_db.rows(CALLS)}}
+
+
+def test_the_check_names_a_function_and_its_remedy_works(blank_db):
+    restore(blank_db, "0.5.0")
+    head, body = "create or replace function public.greet() returns bigint", "select id from supervisor.enqueue('k')"
+    blank_db.execute(f"{head} begin atomic {body}; end")
+
+    done = Release(ROOT, "this tree").command(blank_db, "check", "--json", "--queue", "none")
+
+    found = [one["detail"] for one in json.loads(done.stdout)["findings"] if one["check"] == "migration"]
+    assert (done.returncode, found) == (4, ["function public.greet() depends on supervisor.enqueue"])
+    blank_db.execute(f"{head} language sql as $$ {body} $$")
+    migrate(blank_db.conninfo)
+    assert blank_db.value("select public.greet()")
