@@ -17,7 +17,7 @@ from types import CodeType, FrameType
 from typing import Any, Final
 
 from supervisor import Job, handler
-from supervisor.worker import pacing
+from supervisor.worker.pacing import connections, rule
 
 SOCKET: Final = "BENCH_COUNTS"
 _calls: Counter[CodeType | tuple[str, CodeType]] = Counter()
@@ -30,7 +30,8 @@ async def begin() -> None:
     door = socket.create_server(os.environ[SOCKET], family=socket.AF_UNIX)
     threading.Thread(target=_answer, args=(door,), daemon=True).start()
     # Counting slows jobs down. On a busy machine, pacing would take them for other jobs than these short ones.
-    vars(pacing).update(COMPUTING_S=math.inf, CROWDED_AFTER_S=math.inf, COLD_AFTER_S=math.inf)
+    vars(rule).update(HEAVY_S=math.inf, PERIOD_S=3600.0)
+    vars(connections).update(LONG_WAIT_S=math.inf)
     threading.setprofile(count)
     sys.setprofile(count)
 

@@ -12,7 +12,6 @@ from supervisor.model.outcome import Outcome
 SUSPECTS: Final = 1000
 """Added to a suspect's priority to put it in a separate lane. Any priority above half of this value means a suspect."""
 EPOCH: Final = "1970-01-01 00:00:00.000000+00"
-_AT: Final = "%Y-%m-%d %H:%M:%S.%f+00"
 _ZERO: Final = datetime(1970, 1, 1, tzinfo=UTC)
 
 CLAIM_BYTES: Final = 16 * 2**20
@@ -28,7 +27,7 @@ class Mark(NamedTuple):
 
 def mark_at(epoch_us: int) -> str:
     """Convert microseconds since 1970 to the text format of `Mark.at`."""
-    return (_ZERO + timedelta(microseconds=epoch_us)).strftime(_AT)
+    return (_ZERO + timedelta(microseconds=epoch_us)).isoformat(" ", "microseconds")[:-3]
 
 
 def epoch_us(at: str) -> int:
@@ -97,6 +96,16 @@ class UnfinishedLane(NamedTuple):
 
     position: int
     since: float
+
+
+class QueueFront(NamedTuple):
+    """The most urgent *lane* of a queue that has due jobs, as the SQL function `look_ahead()` describes it."""
+
+    lane: Lane
+    mark: Mark
+    startable: int
+    more: bool
+    expiring: int
 
 
 class Guard(NamedTuple):

@@ -225,6 +225,11 @@ class Fields(BaseSettings):
         ge=0,
         le=1000,
     )
+    pacing: bool = _setting(
+        "[Leave jobs in the queue](operations-reference.md#jobs-that-compute) while a worker's interpreter or "
+        "connections are used up. If this is off, a worker starts a job whenever it has a free slot.",
+        True,
+    )
     max_unacked: int = _setting(
         "A worker stops claiming jobs while this many results are waiting to be written to the database.",
         1000,

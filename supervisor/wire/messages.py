@@ -248,7 +248,7 @@ class Hungry:
     next_due_in_s: float | None  # seconds until the next job is due, or None if the claim saw none
     found: bool  # whether it took any jobs
     blocked: bool = False  # whether due jobs are blocked by a queue limit
-    paced: bool = False  # whether it has room only for some kinds, and may have left jobs of others (worker/pacing.py)
+    paced: bool = False  # whether it has room only for some kinds, and may have left jobs of others (worker/pacing/)
     t: Literal["hungry"] = "hungry"
 
     @property

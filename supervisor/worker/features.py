@@ -1,9 +1,9 @@
-"""Connects the optional features to a worker. No other module of the worker imports supervisor/features/.
+"""Connects the optional features to a worker. Apart from run.py, no other worker module imports a feature.
 
 Each method and function here is one point in a worker's life, and lists the features that act at that point.
 
 Always true: nothing here is called for a job that succeeds. Where a feature has to see every job, the executor has an
-inline `if`. `reclassify` is called for each failure, and `last_stack` for each timeout or cancellation.
+inline `if`. `reclassify` is called for each failure.
 
 Elsewhere: the same for the parent (parent/features.py); workflows (workflow_engine.py).
 """
@@ -17,9 +17,7 @@ from typing import TYPE_CHECKING, Any
 from supervisor.db.connections.link import Link
 from supervisor.features.follow_ups import model as follow_ups
 from supervisor.features.job_logs.worker import LogStore
-from supervisor.features.needs.call_sites import StepCalls
 from supervisor.features.needs.worker import KnownNeeds, as_outage
-from supervisor.features.stacks.collect import last_stack
 from supervisor.features.stacks.worker import answer_requests
 from supervisor.model.handler import Handler, registry
 from supervisor.model.outcome import Outcome
@@ -31,7 +29,7 @@ from supervisor.worker import orm_statements
 if TYPE_CHECKING:
     from supervisor.worker.run import Run, RunKey
 
-__all__ = ["KnownNeeds", "StepCalls", "WorkerFeatures", "declarations", "last_stack", "reclassify"]
+__all__ = ["KnownNeeds", "WorkerFeatures", "declarations", "reclassify"]
 
 
 class WorkerFeatures:

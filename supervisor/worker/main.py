@@ -77,7 +77,6 @@ from supervisor.worker.recycling import WorkerLimits
 from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.running.executor import Executor
 from supervisor.worker.running.main_thread import MainThread, needs_main_thread
-from supervisor.worker.running.main_thread_executor import MainThreadExecutor
 from supervisor.worker.running.timeouts import RunTimeouts
 from supervisor.worker.shared_services import SharedServices
 from supervisor.worker.starting import gevent_check
@@ -150,7 +149,9 @@ class Worker:
         )
         if settings.pool_size == "auto":
             read_limits = partial(worker_sql.connection_limits, schema=settings.schema_)
-            pools.size_automatically(lambda: self._executor.slots, partial(link.call, read_limits), settings.pool_max)
+            pools.size_automatically(
+                lambda: self._executor.jobs.slots, partial(link.call, read_limits), settings.pool_max
+            )
         weights = {queue.name: queue.weight for queue in settings.queues}
         self._marks = LaneMarks(weights, random.Random(), ageing_s=settings.ageing_s, workers=settings.processes)
         self._session = Session(
@@ -182,9 +183,7 @@ class Worker:
             steps_link, settings.schema_, self._session, counts, limits, self._draining.begun.is_set
         )
         self._progress = Progress(link, settings.schema_, lambda: self._session.id)
-        needs_main = partial(needs_main_thread, settings)
-        executor = Executor if self._main_thread is None else partial(MainThreadExecutor, self._main_thread, needs_main)
-        self._executor: Executor = executor(
+        self._executor: Executor = Executor(
             slots=settings.most_slots if self._is_extra else settings.concurrency,  # the parent limits an extra worker
             prefetch=settings.prefetch,
             board=self._board,
@@ -208,7 +207,10 @@ class Worker:
             guard=PrefetchGuard(guarded) if (guarded := guarded_kinds(self._handlers)) else None,
             limits=self._limits if self._limits.apply and not config.role.runs_alone else None,
             hand_overs=None if self._is_extra else HandOvers(self._send, lambda: self._session.id),
-            paces=not self._is_extra,
+            paces=settings.pacing and not self._is_extra,
+            has_peers=settings.processes > 1,
+            main_thread=self._main_thread,
+            needs_main=partial(needs_main_thread, settings),
         )
         self._claim_loop.executor = self._executor
         self._vitals = Vitals(self._board, self._executor, self._claim_loop, pools, self._links, self._replace_worker)
@@ -224,7 +226,7 @@ class Worker:
         if leaves is not None:
             self._drain(leaves)
         if hooks().life:
-            self._executor.adopt_context()
+            self._executor.calls.adopt_context()
             legacy_overrides.adopt_logging(settings, after_start_hooks=True)
         self._features.start(self._stack_socket, self._executor.running)
         await probe_patches(quietly=self._is_extra)  # the regular workers report the same failures
@@ -296,9 +298,9 @@ class Worker:
             return
         executor = self._executor
         has_stopped = self._limits.reached is not None or self._draining.begun.is_set()
-        if has_stopped and executor.running and executor.slots_used < executor.slots:
+        if has_stopped and executor.running and executor.jobs.slots_used < executor.jobs.slots:
             self._has_retired = True
-            calls = executor.running_calls()
+            calls = executor.lending.running_calls()
             self._claim_loop.taken = TakenCalls(self._send, lambda: None)
             self._claim_loop.taken.watched += calls
             self._send(Retiring(calls, self._limits.reached))
@@ -350,17 +352,13 @@ class Worker:
                         self._marks.set_back(Lane(point.queue, point.priority), mark_at(point.at_us))
                 if message.all_back_to_us is not None:
                     self._marks.set_all_back(mark_at(message.all_back_to_us))
-                if message.job is None or self._executor.running:  # a single job cannot crowd an idle worker
-                    self._executor.pacer.woken()
-                if self._executor.room():
-                    self._counts.woken()
-                elif self._executor.detour() is not None:
-                    self._reports.paced()
-                else:
-                    self._reports.full()  # no slot is free: let the parent wake another worker
                 # The parent is notified for all queues, so claim by id only from a queue that this worker serves.
-                served = message.queue is not None and self._marks.serves(message.queue)
-                self._claim_loop.wake(message.job if served else None)
+                named = message.job if message.queue is not None and self._marks.serves(message.queue) else None
+                if named is None or self._executor.jobs.calls:
+                    self._answer_if_busy()
+                else:
+                    self._counts.woken()
+                self._claim_loop.wake(named)
             case Lanes():
                 self._marks.publish(
                     [(Lane(m.queue, m.priority), Mark(mark_at(m.at_us), m.id)) for m in message.lanes],
@@ -370,7 +368,7 @@ class Worker:
                 self._foreign = message.kinds
                 self._marks.leave_to_others((*self._foreign, *self._full))
             case Apart():
-                self._executor.hand_overs.learn(message)
+                self._executor.jobs.hand_overs.learn(message)
                 self._full = message.full
                 self._marks.leave_to_others((*self._foreign, *self._full))
                 self._claim_loop.wake()
@@ -379,11 +377,11 @@ class Worker:
                     self._send(Retiring((), None))  # it does not check these limits, so it takes no second call
                 self._claim_loop.take_over(message)
             case HandedOver():
-                self._executor.handed_over(message.call, message.jobs)
+                self._executor.lending.handed_over(message.call, message.jobs)
             case Lent():
-                self._executor.lend(message.call)
+                self._executor.lending.lend(message.call)
             case CallEnded():
-                self._executor.loan_ended(message.call)
+                self._executor.lending.loan_ended(message.call)
             case Slots():
                 self._executor.set_slots(message.count)
                 self._vitals.has_slots = message.count > 0
@@ -404,6 +402,16 @@ class Worker:
                 self._drain("stop", time.monotonic() if message.now else None)
             case _:
                 self._features.on_message(message)
+
+    def _answer_if_busy(self) -> None:
+        """Let the parent wake another worker at once if this one cannot take every job now."""
+        self._executor.pacer.woken()
+        if (plan := self._claim_loop.plan()) is None:
+            self._reports.full()
+        elif plan.held is not None:
+            self._reports.paced()
+        else:
+            self._counts.woken()
 
     async def _isolate(self, asked: Isolate) -> None:
         self._channel.send(await isolate(self._executor, self._claim_loop, here=asked.here))
@@ -426,7 +434,7 @@ class Worker:
                 slot=self._config.number,
                 reason=reason,
                 running=len(self._executor.running),
-                unstarted=self._executor.waiting,
+                unstarted=len(self._executor.jobs.backlog),
                 deadline_in_s=round(self.left_s, 1),
             )
             self._board.set_header(state=WorkerState.DRAINING)

@@ -65,12 +65,6 @@ class WorkerLimits:
         elif self._jobs_left <= 0:
             self._reach("max_jobs")
 
-    def turned_back(self, run: Run) -> None:
-        """Undo `started` for a job whose handler was not called after all (late_starts.py)."""
-        if self.reached is None:
-            self._jobs_left += 1
-            self._tasks_left += run.task_rules is not None
-
     def ended(self, run: Run, running: int) -> None:
         """Check the limits after *run*, before the next job starts. *running* other jobs still run."""
         if (rules := run.task_rules) is not None:

@@ -30,6 +30,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 from supervisor.db.connections.service_connection import hang_up
 from supervisor.db.schema.constants import WANTED_HEADER
 from supervisor.errors import InvalidHandler, InvalidResult
+from supervisor.features.stacks.collect import last_stack
 from supervisor.model.claims import Ack, ClaimedJob
 from supervisor.model.handler import Handler, Job
 from supervisor.model.hooks import hooks
@@ -42,12 +43,11 @@ from supervisor.model.task_rules import TaskRules
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.encryption import seal
 from supervisor.runtime.log import get_logger
-from supervisor.worker.features import last_stack
 from supervisor.worker.leftovers.subprocesses import Programs, hit_by_sigterm
 
 if TYPE_CHECKING:
     from supervisor.durable.root import Root
-    from supervisor.worker.features import StepCalls
+    from supervisor.features.needs.call_sites import StepCalls
 
 RunKey: TypeAlias = tuple[int, int]
 """A job's id and the fencing token of one claim of it."""
@@ -75,6 +75,7 @@ class Run:
 
     __slots__ = (
         "_batch_key",
+        "admitted",
         "calls",
         "conn",
         "context",
@@ -113,7 +114,6 @@ class Run:
         "timer",
         "together",
         "too_late",
-        "unchecked",
         "unsure",
         "used_s",
         "watched",
@@ -155,11 +155,11 @@ class Run:
         self.started = 0.0
         self.ended = 0.0
         self.thread = 0
-        """The native id of a synchronous handler's thread, once it runs there (interpreter_use.py)."""
+        """The native id of a synchronous handler's thread, once it runs there (pacing/meter.py)."""
         self.thread_s = 0.0
         """The last reading of that thread's processor time."""
-        self.unchecked = False
-        """Whether it was started with others because its kind was cheap so far, and so may be turned back."""
+        self.admitted = False
+        """Whether pacing allowed its start when it was claimed."""
         self.used_s = 0.0
         """For how long it has used the interpreter, as far as that was measured."""
         self.outcome: Outcome | None = None
@@ -209,6 +209,11 @@ class Run:
             if PROGRESS_HEADER in self.job.headers:
                 self._batch_key += f" {progress_timeout_of(self.job.headers, None)}"
         return self._batch_key
+
+    def fits_batch_of(self, first: Run, handler: Handler[...]) -> bool:
+        """Whether it may join the batch that *first* begins."""
+        alike = self.job.kind == first.job.kind and self.job.timeout_s == first.job.timeout_s
+        return alike and self.batch_key(handler) == first.batch_key(handler)
 
     def log_fields(self) -> dict[str, Any]:
         """The fields of every log line about this run, and of every line that its handler writes."""

@@ -8,6 +8,7 @@ from supervisor.db.connections.link import Link
 from supervisor.metrics import metrics
 from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.scoreboard import Scoreboard
+from supervisor.worker.bottleneck import BottleneckWatch
 from supervisor.worker.claiming.claim_loop import ClaimLoop
 from supervisor.worker.running.executor import Executor
 
@@ -28,6 +29,7 @@ class Vitals:
         self._executor = executor
         self._claim_loop = claim_loop
         self._pools = pools
+        self._bottlenecks = BottleneckWatch(executor.jobs, executor.pacer, pools)
         self._links = links
         self._on_spent = on_spent
         self._shown: object = None
@@ -37,11 +39,11 @@ class Vitals:
     def tick(self) -> None:
         """Write a heartbeat and the progress to the scoreboard, and update the gauges."""
         self._board.tick()
-        self._board.bottleneck = self._executor.pacer.bottleneck
+        self._board.bottleneck = self._bottlenecks.tick()
         self.show_progress()
         pooled = self._pools.stats()
         self._board.set_header(connections=pooled["open"] + sum([link.open for link in self._links]))
-        slots = (self._executor.slots, self._executor.slots_used) if self.has_slots else (0, 0)
+        slots = (self._executor.jobs.slots, self._executor.jobs.slots_used) if self.has_slots else (0, 0)
         if (gauges := (*slots, pooled)) != self._shown:
             _set_gauges(*gauges)
             self._shown = gauges

@@ -4,9 +4,9 @@ import asyncio
 
 from supervisor import Job, handler
 from supervisor.client.enqueueing import NewJob, enqueue_many
+from supervisor.worker.claiming.claim_order import LaneMarks
 from supervisor.worker.claiming.claim_size import Capacity
 from supervisor.worker.results import result_writer
-from supervisor.worker.running.executor import Executor
 from tests.support.database import Database
 from tests.support.inside import worker
 from tests.support.waiting import wait_until_async
@@ -101,9 +101,9 @@ async def test_a_low_backlog_ends_the_batching_for_a_claim(db: Database, monkeyp
     monkeypatch.setattr(result_writer, "_BATCH_COUNTS_S", 3600)
     monkeypatch.setattr(Capacity, "_prefetch_now", lambda _: 8)
     claims: list[int] = []
-    limited_room = Executor.limited_room
-    monkeypatch.setattr(Executor, "limited_room", lambda self: (claims.append(self.waiting), limited_room(self))[1])
+    plan = LaneMarks.plan
+    monkeypatch.setattr(LaneMarks, "plan", lambda self: (claims.append(len(one.executor.jobs.backlog)), plan(self))[1])
     enqueue_many(db.connect(), [NewJob("c.commits")] * 20)
-    async with worker(db.conninfo, concurrency=1, prefetch=8):
+    async with worker(db.conninfo, concurrency=1, prefetch=8) as one:
         await wait_until_async(lambda: db.statuses() == {"done": 20})
     assert 0 < claims[1] <= 4  # the backlog when the second claim was sent

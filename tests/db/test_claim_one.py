@@ -25,7 +25,7 @@ async def claim(db: Database, session: int, job: int) -> ClaimedJob | None:
     conn = await ServiceConnection.connect(db.conninfo, autocommit=True)
     try:
         found = await worker_sql.claim_one(conn, "supervisor", session=session, job_id=job)
-        return None if found is None else found[0]
+        return found.jobs[0] if found and found.jobs else None
     finally:
         await conn.close()
 
@@ -106,7 +106,7 @@ async def test_a_named_job_does_not_replace_another_reason_to_claim(db: Database
     """The job of the first wake-up must wait neither for the end of the named job nor for the next poll."""
     enqueue(db.connect(), kind=endless.kind)
     async with worker(db.conninfo) as one:
-        await wait_until_async(lambda: one.executor.running)
+        await wait_until_async(lambda: one.executor.running and one.short_claims)
         first, second = enqueue(db.connect(), 2, kind=endless.kind)
         one.claim_loop.wake(first if names_both else None)
         one.claim_loop.wake(second)
@@ -128,3 +128,20 @@ async def test_the_acknowledgement_of_a_named_job_claims_only_if_it_is_asked_to(
         assert db.statuses() == {"done": 2, "queued": 1}
         one.claim_loop.wake()
         await wait_until_async(lambda: db.statuses() == {"done": 3})
+
+
+async def test_a_worker_that_loses_the_race_for_a_job_need_not_search(db: Database) -> None:
+    session = Holder(db).session
+    claimed, being_claimed, finished, later = enqueue(db.connect(), 4)
+    [limited] = enqueue(db.connect(), queue="limited")
+    set_queue(db.connect(), "limited", max_running=5)
+    await claim(db, session, claimed)
+    db.execute("delete from supervisor.job where id = %s", [finished])
+    db.execute("update supervisor.job set run_at = now() + interval '1 h' where id = %s", [later])
+    async with await ServiceConnection.connect(db.conninfo, autocommit=True) as conn:
+        with psycopg.connect(db.conninfo) as other:
+            other.execute("select from supervisor.claim_one(%s, %s)", [session, being_claimed])
+            for job in (claimed, being_claimed, finished):
+                assert (await worker_sql.claim_one(conn, "supervisor", session=session, job_id=job)).jobs == []
+            for job in (later, limited):
+                assert await worker_sql.claim_one(conn, "supervisor", session=session, job_id=job) is None

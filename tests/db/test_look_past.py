@@ -9,12 +9,12 @@ from supervisor.db.connections.link import Link
 from supervisor.model.claims import Lane, Mark, mark_at
 from supervisor.worker.claiming import skipping
 from supervisor.worker.claiming.claim_order import LaneMarks
-from supervisor.worker.claiming.skipping import Detour, Skipping
-from supervisor.worker.pacing import Avoided
+from supervisor.worker.claiming.claim_plan import HeldKinds
+from supervisor.worker.claiming.skipping import Skipping, StartableJobs
 from tests.support.database import Database
 from tests.support.jobs import enqueue
 
-AVOIDED = Avoided(frozenset({"render"}), urgent_below=0)
+HELD = HeldKinds(frozenset({"render"}), urgent_below=0)
 USUAL, URGENT = Lane("default", 0), Lane("default", -1)
 
 
@@ -40,12 +40,12 @@ async def searching(db: Database, marks: LaneMarks) -> AsyncIterator[Skipping]:
         await link.close()
 
 
-async def to_the_end(search: Skipping) -> tuple[Detour | None, int]:
+async def to_the_end(search: Skipping) -> tuple[StartableJobs | None, int]:
     """The result of a search, and the number of its statements."""
     search.again()
     found, statements = None, 0
-    while found is None and search.is_due(AVOIDED):
-        found, statements = await search.search(AVOIDED, 5), statements + 1
+    while found is None and search.is_due(HELD):
+        found, statements = await search.search(HELD, 5, 5), statements + 1
     return found, statements
 
 
@@ -72,6 +72,7 @@ async def test_nothing_is_skipped_in_a_more_urgent_lane_except_foreign_kinds(db:
 
 async def test_a_late_commit_is_found_once_its_notification_moves_the_mark_back(db: Database, marks: LaneMarks) -> None:
     async with searching(db, marks) as search:
+        enqueue(db, "render")
         await to_the_end(search)
         [job] = enqueue(db, "mail")
         db.execute("update supervisor.job set run_at = now() - interval '1 minute'")
@@ -82,11 +83,43 @@ async def test_a_late_commit_is_found_once_its_notification_moves_the_mark_back(
         assert found.mark.id == job
 
 
-async def test_a_lane_whose_jobs_cannot_be_claimed_does_not_hide_the_next(db: Database, marks: LaneMarks) -> None:
+async def test_a_lane_whose_jobs_others_have_taken_does_not_hide_the_next(db: Database, marks: LaneMarks) -> None:
     async with searching(db, marks) as search:
-        for priority in (-1, 0):
-            enqueue(db, "mail", priority=priority)
+        enqueue(db, "mail")
         search.found_nothing(URGENT)
-        found = await search.search(AVOIDED, 5)
-        assert found is not None
-        assert found.lane == USUAL
+        assert (await search.search(HELD, 5, 5)).lane == USUAL
+
+
+async def test_a_queue_whose_jobs_cannot_be_claimed_does_not_hide_the_next(db: Database, marks: LaneMarks) -> None:
+    marks.set_back(Lane("other", 0), mark_at(0))
+    async with searching(db, marks) as search:
+        for queue in ("default", "other"):
+            enqueue(db, "mail", queue=queue)
+        search.found_nothing(USUAL)
+        assert {(await search.search(HELD, 5, 5)).lane.queue for _ in range(20)} == {"other"}
+
+
+async def test_a_held_job_is_passed_by_other_queues_but_not_by_less_urgent_jobs_of_its_own(db, marks):
+    marks.publish([(Lane(queue, 5), Mark()) for queue in ("default", "other")])
+    async with searching(db, marks) as search:
+        enqueue(db, "render")
+        enqueue(db, "mail", priority=5)
+        for _ in range(2):  # the second search begins behind the held job
+            assert await to_the_end(search) == (None, 1)
+        enqueue(db, "mail", priority=5, queue="other")
+        found, _ = await to_the_end(search)
+        assert (found.lane, found.passes) == (Lane("other", 5), ("default",))
+
+
+@pytest.mark.parametrize("option", ["start_within", "finish_within"])
+@pytest.mark.parametrize("priority", [0, 5])
+async def test_held_jobs_start_up_to_one_that_is_about_to_expire(db, marks, option, priority):
+    marks.set_back(Lane("default", 5), mark_at(0))
+    async with searching(db, marks) as search:
+        enqueue(db, "render", count=2, **{option: 3600})
+        assert await to_the_end(search) == (None, 1)
+        enqueue(db, "render", priority=priority, **{option: 1.5})
+        enqueue(db, "render", priority=priority)
+        found, _ = await to_the_end(search)
+        assert (found.lane, found.limit, found.skipped, found.would_expire) == (USUAL, 3, (), True)
+        assert await search.search(HELD, 2, 2) is None, "without pacing, it would not have had a slot either"

@@ -8,7 +8,7 @@ import pytest
 
 from supervisor.model.claims import Lane, mark_at
 from supervisor.queues import set_queue
-from supervisor.worker import pacing
+from supervisor.worker.pacing import rule
 from tests.support import inside, pacing_handlers
 from tests.support.jobs import enqueue, enqueue_all
 from tests.support.waiting import wait_until, wait_until_async
@@ -82,7 +82,7 @@ def test_a_computing_job_does_not_split_the_batches_next_to_it_or_after_it(db, s
 
 
 async def test_a_busy_worker_leaves_computing_jobs_but_takes_waiting_and_urgent_ones(db, tmp_path, monkeypatch):
-    monkeypatch.setattr(pacing, "STALL_S", math.inf)
+    monkeypatch.setattr(rule, "RECENT_S", math.inf)
     until = {"until": str(tmp_path / "go")}
 
     def started() -> Counter[str]:
@@ -90,7 +90,7 @@ async def test_a_busy_worker_leaves_computing_jobs_but_takes_waiting_and_urgent_
 
     enqueue(db, "p.spin", until, count=20)
     enqueue(db, "p.wait", until, count=5)
-    async with inside.worker(db.conninfo, paces=True, concurrency=10, prefetch=None) as one:
+    async with inside.worker(db.conninfo, concurrency=10, prefetch=None) as one:
         try:
             await wait_until_async(lambda: started()["p.wait"] == 5, 30)
             assert started()["p.spin"] <= 3, "one, unless a busy machine has made it look idle for a moment"
@@ -108,13 +108,13 @@ async def test_a_busy_worker_leaves_computing_jobs_but_takes_waiting_and_urgent_
 
 @pytest.mark.parametrize("limit", [{"max_running": 1}, {"max_per_worker": 1}, {"rate_limit": 200}])
 async def test_a_busy_worker_serves_a_limited_queue_without_waiting_for_ticks(db, tmp_path, monkeypatch, limit):
-    monkeypatch.setattr(pacing, "STALL_S", math.inf)
+    monkeypatch.setattr(rule, "RECENT_S", math.inf)
     set_queue(db.connect(), "limited", **limit)
     db.execute("update supervisor.queue set counted = true")
     enqueue(db, "p.spin", {"until": str(tmp_path / "go")}, count=20)
-    async with inside.worker(db.conninfo, paces=True, concurrency=10, prefetch=None) as one:
+    async with inside.worker(db.conninfo, concurrency=10, prefetch=None) as one:
         try:
-            await wait_until_async(lambda: one.executor.detour() is not None, 30)
+            await wait_until_async(lambda: one.executor.pacer.held_kinds() is not None, 30)
             for queue in ("limited", "other"):
                 enqueue(db, "p.empty", count=20, queue=queue)
                 one.marks.set_back(Lane(queue, 0), mark_at(0))

@@ -41,10 +41,12 @@ class Inside:
     executor: Executor
     marks: LaneMarks
     limits: WorkerLimits
+    short_claims: list[tuple[float | None, bool, bool]]
+    """What it would have told its parent after each claim that took all due jobs."""
 
 
 @asynccontextmanager
-async def worker(conninfo: str, *, paces: bool = False, **settings: Any) -> AsyncIterator[Inside]:
+async def worker(conninfo: str, **settings: Any) -> AsyncIterator[Inside]:
     """A worker that takes what is in the queue "default"; its session is open. It leaves and puts nothing back."""
     given = Settings(**{"concurrency": 4, "prefetch": 0, "statement_timeout_s": 5.0, **settings})
     board = Scoreboard.create(1024)
@@ -56,6 +58,7 @@ async def worker(conninfo: str, *, paces: bool = False, **settings: Any) -> Asyn
     marks = LaneMarks({"*": 1}, random.Random(1), ageing_s=given.ageing_s)
     marks.publish([(Lane("default", 0), Mark(mark_at(0), 0))])
     needs = KnownNeeds(link, given.schema_)
+    short_claims: list[tuple[float | None, bool, bool]] = []
     claim_loop = ClaimLoop(
         link=link,
         session=session,
@@ -64,7 +67,7 @@ async def worker(conninfo: str, *, paces: bool = False, **settings: Any) -> Asyn
         board=board,
         counts=counts,
         known=tuple(registry()),
-        on_short=lambda *_: None,
+        on_short=lambda *report: short_claims.append(report),
         on_full=lambda: None,
     )
     limits = WorkerLimits(given, registry(), stop_claiming=claim_loop.stop_claiming, recycle=lambda _: None)
@@ -85,13 +88,13 @@ async def worker(conninfo: str, *, paces: bool = False, **settings: Any) -> Asyn
         kill_after_s=given.kill_after_s,
         needs=needs,
         limits=limits if given.max_jobs else None,
-        paces=paces,
+        paces=given.pacing,
     )
     await session.open()
     running = asyncio.get_running_loop().create_task(claim_loop.run())
     try:
         claim_loop.wake()
-        yield Inside(board, link, session, claim_loop, executor, marks, limits)
+        yield Inside(board, link, session, claim_loop, executor, marks, limits, short_claims)
     finally:
         claim_loop.stop_claiming()
         claim_loop.close()

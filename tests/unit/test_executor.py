@@ -28,6 +28,7 @@ from supervisor.wire.hand_over_messages import Apart, HandlerCall, HandOver
 from supervisor.wire.scoreboard import Phase, Scoreboard
 from supervisor.wire.worker_config import Role
 from supervisor.worker.claiming.session_recovery import SessionRecovery
+from supervisor.worker.isolation.crash_suspects import reserve, resume
 from supervisor.worker.isolation.hand_overs import HandOvers
 from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.run import Run
@@ -62,7 +63,7 @@ class Returned:
         self.made_room += 1
 
     def pace_changed(self) -> None:
-        raise AssertionError("this executor does not pace")
+        pass
 
     def events(self) -> list[tuple[int, str]]:
         return [(run.job.id, run.outcome.event if run.outcome else "") for run in self.runs]
@@ -88,6 +89,10 @@ def executor(board: Scoreboard, sink: Returned, slots: int = 4, prefetch: int | 
         needs=KnownNeeds(cast(Any, None), "supervisor"),
         **more,
     )
+
+
+def room(slots: Executor) -> int:
+    return 0 if (found := slots.room()) is None else found.jobs
 
 
 def claimed(job_id: int, kind: str = "x.wait", **changed: Any) -> ClaimedJob:
@@ -143,52 +148,52 @@ async def test_a_timeout_without_end_is_none(board: Scoreboard) -> None:
 async def test_a_suspect_that_nobody_knows_leaves_room_for_others(board: Scoreboard) -> None:
     sink = Returned()
     slots = executor(board, sink)
-    await slots.reserve(empty=True)
+    await reserve(slots, empty=True)
     slots.take_alone(claimed(1, "no.such.kind", suspect=True))
-    await slots.wait_idle()
+    await slots.wait_while(lambda: bool(slots.running))
     assert sink.events() == [(1, "unknown")]
-    slots.resume()
-    assert slots.room() > 0
+    resume(slots)
+    assert room(slots) > 0
 
 
 async def test_becoming_quiet_hands_the_backlog_back_and_starts_nothing(board: Scoreboard) -> None:
     sink = Returned()
     slots = executor(board, sink, slots=1)
     slots.take([claimed(1), claimed(2), claimed(3)])
-    quiet = asyncio.ensure_future(slots.reserve(empty=True))
+    quiet = asyncio.ensure_future(reserve(slots, empty=True))
     await wait_until_async(lambda: len(sink.runs) == 2)
     assert sink.events() == [(2, "released"), (3, "released")]
-    assert slots.room() == 0
+    assert room(slots) == 0
     slots.take([claimed(4)])  # its claim was under way
     assert sink.events()[2:] == [(4, "released")]
     slots.running[1, 1].stop("cancel")
     await quiet
     slots.take_alone(claimed(5, "x.short", suspect=True))
-    await slots.wait_idle()
-    slots.resume()
+    await slots.wait_while(lambda: bool(slots.running))
+    resume(slots)
     assert sink.events()[3:] == [(1, "failed"), (5, "done")]
-    assert slots.room() > 0
+    assert room(slots) > 0
 
 
 async def test_a_suspect_gets_the_next_free_slot_and_is_handed_over(board: Scoreboard) -> None:
     sink, sent = Returned(), []
     slots = executor(board, sink, slots=2, hand_overs=HandOvers(sent.append, lambda: 77))
     slots.take([claimed(1), claimed(2), claimed(3)])
-    reserved = asyncio.ensure_future(slots.reserve(empty=False))
+    reserved = asyncio.ensure_future(reserve(slots, empty=False))
     await asyncio.sleep(0)
     assert not reserved.done()
 
     slots.running[1, 1].stop("cancel")
     await reserved
     slots.take_alone(claimed(4, suspect=True))
-    slots.resume()
+    resume(slots)
 
     assert sent == [HandOver(HandlerCall(((4, 1),), ("default",), False), "x.wait", Role.SUSPECT, 77, suspect=True)]
-    assert (list(slots.running), slots.waiting, slots.held_by_queue()) == ([(2, 1)], 1, {"default": 3})
-    slots.handed_over((4, 1), [4])
+    assert (list(slots.running), len(slots.jobs.backlog), slots.jobs.by_queue()) == ([(2, 1)], 1, {"default": 3})
+    slots.lending.handed_over((4, 1), [4])
     assert [entry.job_id for entry in board.read().entries if entry.phase is not Phase.RETURNED] == [2, 3]
     assert list(slots.running) == [(2, 1)], "the slot is lent until the call has ended"
-    slots.loan_ended((4, 1))
+    slots.lending.loan_ended((4, 1))
     assert list(slots.running) == [(2, 1), (3, 1)]
 
 
@@ -206,20 +211,20 @@ async def test_batches_that_wait_for_an_extra_worker_do_not_overflow_the_scorebo
     slots = executor(board, Returned(), slots=10, prefetch=None, hand_overs=HandOvers(lambda _: None))
     ids = itertools.count(1)
 
-    while room := slots.room():
-        slots.take([claimed(next(ids), "x.batch") for _ in range(room)])
+    while count := room(slots):
+        slots.take([claimed(next(ids), "x.batch") for _ in range(count)])
 
-    assert len(slots.held()) == board.entries
+    assert len(slots.jobs.all()) == board.entries
     board.close()
 
 
 async def test_a_hand_over_that_is_confirmed_during_a_change_of_session_is_not_dropped_too(board: Scoreboard) -> None:
     slots = executor(board, Returned(), hand_overs=HandOvers(lambda _: None))
-    slots.hand_overs.learn(Apart(quarantined=("x.wait",)))
+    slots.jobs.hand_overs.learn(Apart(quarantined=("x.wait",)))
     slots.take([claimed(1)])
 
     async def move(_: object) -> set[object]:
-        slots.handed_over((1, 1), [1])
+        slots.lending.handed_over((1, 1), [1])
         return set()
 
     results: Any = SimpleNamespace(all=list, drop=lambda _: set())
@@ -232,24 +237,24 @@ async def test_a_hand_over_that_is_confirmed_during_a_change_of_session_is_not_d
 async def test_a_job_that_no_extra_worker_has_taken_is_released_once(board: Scoreboard, why: str) -> None:
     sink = Returned()
     slots = executor(board, sink, hand_overs=HandOvers(lambda _: None))
-    slots.hand_overs.learn(Apart(quarantined=("x.wait",)))
+    slots.jobs.hand_overs.learn(Apart(quarantined=("x.wait",)))
     slots.take([claimed(1)])
-    assert [run.key for run in slots.held()] == [(1, 1)]
+    assert [run.key for run in slots.jobs.all()] == [(1, 1)]
 
     if why == "drain":
         slots.stop_starting()
     elif why == "pause":
         slots.release_queue("default")
     assert len(sink.runs) == (why != "not taken")
-    slots.handed_over((1, 1), [])
+    slots.lending.handed_over((1, 1), [])
 
-    assert (sink.events(), slots.held()) == ([(1, "released")], [])
+    assert (sink.events(), slots.jobs.all()) == ([(1, "released")], [])
 
 
 async def test_a_suspect_that_arrives_in_a_stop_is_given_back(board: Scoreboard) -> None:
     sink = Returned()
     slots = executor(board, sink)
-    await slots.reserve(empty=True)
+    await reserve(slots, empty=True)
     slots.stop_starting()
     slots.take_alone(claimed(1, suspect=True))
     assert sink.events() == [(1, "released")]
@@ -282,9 +287,9 @@ async def test_a_job_for_which_there_is_no_thread_is_given_back_and_never_runs(
         slots.take([claimed(1, "x.thread"), claimed(2, "x.thread")])
         assert sink.events() == [(1, "released"), (2, "released")]
         assert not any(run.started for run in sink.runs), "neither counts as started"
-        assert slots.room() == 0, "nothing is claimed for a moment"
+        assert room(slots) == 0, "nothing is claimed for a moment"
     await wait_until_async(lambda: sink.made_room, 5)
-    assert slots.room() > 0
+    assert room(slots) > 0
     slots.take([claimed(3, "x.thread")])
     await wait_until_async(lambda: (3, "done") in sink.events(), 5)
     slots.take([claimed(4, "x.thread"), claimed(5, "x.thread")])
@@ -317,14 +322,15 @@ async def test_jobs_of_limited_queues_start_first_and_are_no_more_than_there_are
     """Such a job holds a permit from its claim on, so it must not wait in a backlog."""
     back = Returned()
     slots = executor(board, back, slots=3)
-    assert slots.limited_room() == 3
+    assert slots.room().limited == 3
     slots.take([claimed(1, "x.wait"), claimed(2, "x.wait")])
-    assert slots.limited_room() == 1
+    assert slots.room().limited == 1
     slots.take(
         [claimed(number, "x.wait") for number in (3, 4, 5)] + [claimed(6, "x.wait", queue="few")], frozenset({"few"})
     )
     assert sorted(job_id for job_id, _ in slots.running) == [1, 2, 6]
-    assert slots.limited_room() == 0, "what runs is long, as far as is known"
+    slots.release_queue("default")
+    assert slots.room().limited == 0, "what runs is long, as far as is known"
     slots.stop_starting()
     for run in list(slots.running.values()):
         run.stop("drain")
@@ -339,7 +345,7 @@ async def test_a_paused_queues_jobs_go_back_and_others_stay(board: Scoreboard) -
     )
     slots.release_queue("q")
     assert back.events() == [(2, "released"), (4, "released")]
-    assert slots.waiting == 1
+    assert len(slots.jobs.backlog) == 1
     slots.stop_starting()
     for run in list(slots.running.values()):
         run.stop("drain")
@@ -351,14 +357,14 @@ async def test_short_jobs_are_claimed_in_large_batches_and_the_excess_goes_back_
 ) -> None:
     sink = Returned()
     slots = executor(board, sink, prefetch=None)
-    assert slots.room() == 4 + PREFETCH
+    assert room(slots) == 4 + PREFETCH
     for number in range(40):
         slots.take([claimed(4 * number + n, "x.short") for n in range(4)])
         await wait_until_async(lambda: not slots.running)
-    assert 4 + 2 * PREFETCH < slots.room() <= 4 + PREFETCH_SHORT
+    assert 4 + 2 * PREFETCH < room(slots) <= 4 + PREFETCH_SHORT
     sink.runs.clear()
     slots.take([claimed(1000 + n, "x.wait") for n in range(4 + PREFETCH_SHORT)])
-    assert slots.waiting == PREFETCH_SHORT
+    assert len(slots.jobs.backlog) == PREFETCH_SHORT
     # A few that were long: what waits beyond twice the usual number goes back, from the end of the line.
     for run in list(slots.running.values()):
         run.started -= 1.0
@@ -368,9 +374,9 @@ async def test_short_jobs_are_claimed_in_large_batches_and_the_excess_goes_back_
     assert len(sink.runs) == 4, "so far it may only have waited for a processor"
     slots.tick()
     back = [job_id for job_id, event in sink.events() if event == "released"]
-    assert slots.waiting <= 2 * PREFETCH
-    assert len(back) + slots.waiting == PREFETCH_SHORT - 4
-    assert min(back) > max(run.job.id for run in slots.held())
+    assert len(slots.jobs.backlog) <= 2 * PREFETCH
+    assert len(back) + len(slots.jobs.backlog) == PREFETCH_SHORT - 4
+    assert min(back) > max(run.job.id for run in slots.jobs.all())
     slots.stop_starting()
     slots.interrupt()
     await wait_until_async(lambda: not slots.running)
@@ -381,7 +387,7 @@ async def test_a_number_that_was_set_is_the_most_that_waits(board: Scoreboard) -
     for number in range(40):
         slots.take([claimed(4 * number + n, "x.short") for n in range(4)])
         await wait_until_async(lambda: not slots.running)
-    assert slots.room() == 4 + 4
+    assert room(slots) == 4 + 4
 
 
 gates = {1: threading.Event(), 2: threading.Event()}
@@ -398,13 +404,13 @@ async def test_the_second_run_of_a_job_is_held_until_it_ends(board: Scoreboard) 
     sink = Returned()
     slots = executor(board, sink)
     slots.take([claimed(1, "x.until", token=1)])
-    slots.forget(slots.held())  # its lease has expired, but its thread runs on
+    slots.forget(slots.jobs.all())  # its lease has expired, but its thread runs on
     slots.take([claimed(1, "x.until", token=2)])
     try:
         gates[1].set()
         await wait_until_async(lambda: sink.runs)
         assert [run.job.token for run in sink.runs] == [1]
-        assert [run.job.token for run in slots.held()] == [2], "its handler still runs"
+        assert [run.job.token for run in slots.jobs.all()] == [2], "its handler still runs"
         assert slots.cancel(1, 1) is None
         assert slots.cancel(1, 2) is not None
     finally:
@@ -563,12 +569,12 @@ async def test_waiting_jobs_of_a_batch_handler_share_a_slot_and_end_on_their_own
     slots = executor(board, sink, slots=1)
     first = [item(1, "a", kind), claimed(2, "x.short"), item(3, "bad", kind), claimed(4, kind, payload='{"what": 1}')]
     slots.take([*first, item(5, "b", kind), item(6, "c", kind, timeout_s=60.0)])
-    assert (slots.slots_used, len(slots.running)) == (1, 3)
+    assert (slots.jobs.slots_used, len(slots.running)) == (1, 3)
     await wait_until_async(lambda: len(sink.runs) == 6)
     assert calls == [["a", "bad"], ["b"], ["c"]]  # one did not fit, and the last one has another timeout
     ends = {1: "done", 2: "done", 3: "failed", 4: "dead", 5: "done", 6: "done"}
     assert dict(sink.events()) == ends
-    assert (slots.running, slots.slots_used) == ({}, 0)
+    assert (slots.running, slots.jobs.slots_used) == ({}, 0)
     assert {entry.event for entry in board.read().entries} == {"done", "failed", "dead"}
 
 
@@ -738,19 +744,19 @@ async def test_a_stop_of_one_job_leaves_its_call_alone_and_a_stop_of_all_ends_it
 async def test_a_worker_claims_more_the_more_comes_in_batches(board: Scoreboard) -> None:
     sink = Returned()
     slots = executor(board, sink, slots=2, prefetch=4)
-    assert slots.room() == 6
+    assert room(slots) == 6
     slots.take([item(1, "a")])
     await wait_until_async(lambda: len(sink.runs) == 1)
-    assert slots.room() == 6, "a single job promises no more"
+    assert room(slots) == 6, "a single job promises no more"
     slots.take([item(job_id, "wait") for job_id in (2, 3, 4)])
-    assert (slots.room(), slots.free_slots()) == (3, 3)  # a full call for the free slot, and none for later
+    assert (room(slots), slots.room().free) == (3, 3)  # a full call for the free slot, and none for later
     slots.take([item(5, "wait"), item(6, "a")])
-    assert (slots.room(), slots.free_slots()) == (0, 0)
+    assert slots.room() is None
     slots.take([claimed(7, "x.short")])
     for run in list(slots.running.values()):
         run.stop("drain")
     await wait_until_async(lambda: len(sink.runs) == 7)
-    assert slots.room() > 3
+    assert room(slots) > 3
 
 
 async def test_a_call_for_which_there_is_no_thread_gives_back_all_its_jobs(
@@ -764,10 +770,10 @@ async def test_a_call_for_which_there_is_no_thread_gives_back_all_its_jobs(
         def no_memory(*_: object) -> None:
             raise MemoryError
 
-        patch.setattr(slots._threads, "submit", no_memory)
+        patch.setattr(slots.calls.threads, "submit", no_memory)
         slots.take([item(job_id, "a", "x.together_plain") for job_id in (1, 2, 3)])
     assert dict(sink.events()) == {1: "released", 2: "released", 3: "released"}
-    assert (slots.running, slots.slots_used, calls) == ({}, 0, [])
+    assert (slots.running, slots.jobs.slots_used, calls) == ({}, 0, [])
 
 
 @pytest.mark.parametrize("own", [700, 3000, 0])

@@ -1,255 +1,161 @@
-"""The rules for starting jobs, replayed without processes or clocks."""
+"""The rules of pacing, alone and on generated workloads in a simulated interpreter."""
 
-import itertools
+import math
+import random
+from collections import Counter, deque
+from dataclasses import dataclass
 
-from supervisor.worker.pacing import ANY_NUMBER, STALL_S, Avoided, Key, Pace, Placed
+import pytest
 
-SLOTS = 10
+from supervisor.worker.pacing.connections import ConnectionRule
+from supervisor.worker.pacing.rule import PacingRule, RecentJob, heavy_from_s
 
-
-class Worker:
-    """Starts and ends jobs under a `Pace`, at times that the test sets."""
-
-    def __init__(self, exempt: frozenset[str] = frozenset()) -> None:
-        self.pace = Pace(exempt)
-        self.now = 1000.0
-        self.running: dict[Key, Placed] = {}
-        self._ids = itertools.count(1)
-
-    def start(self, kind: str, most: int = SLOTS, priority: int = 0) -> int:
-        """Start as many jobs of *kind* as the rules and the slots allow, and return their number."""
-        for started in range(most):
-            key, job = (next(self._ids), 1), Placed(kind, priority, self.now)
-            if len(self.running) == SLOTS or not (kind in self.pace.unpaced or self.pace.start(key, job)):
-                return started
-            self.running[key] = job
-        return most
-
-    def of(self, kind: str) -> dict[Key, Placed]:
-        return {key: job for key, job in self.running.items() if job.kind == kind}
-
-    def end(self, kind: str, used_s: float = 0.0) -> None:
-        key = next(iter(self.of(kind)))
-        self.pace.ended(key, self.running.pop(key), used_s, self.now)
-
-    def after(self, seconds: float, computing: str = "", waiting: str = "", waiters: int = 1) -> None:
-        """Let time pass, in which the jobs of one kind compute and some of another kind wait for connections."""
-        self.now += seconds
-        if computing:
-            self.pace.computes(self.of(computing), seconds, self.now)
-        if waiting:
-            self.pace.waits(self.of(waiting), waiters, seconds, self.now)
-        for window in list(self.pace.windows()):
-            kinds = {job.kind for job in window.jobs.values()}
-            self.pace.observed(window, self.now, is_busy=computing in kinds, waits=waiting in kinds)
-
-    def learn(self, kind: str, used_s: float) -> None:
-        self.start(kind, 1)
-        self.now += used_s
-        self.end(kind, used_s)
+STEP_S = 0.002
+STEPS_PER_PERIOD = 5
 
 
-def test_jobs_that_wait_double_until_the_slots_are_full_and_are_then_prefetched():
-    worker, started = Worker(), []
-    for _ in range(5):
-        started.append(worker.start("fetch"))
-        worker.after(0.011)
-    assert started == [1, 1, 2, 4, 2]
-    assert worker.pace.claim_size(SLOTS, free=0) == 0
-    worker.after(0.1)
-    assert worker.pace.claim_size(SLOTS, free=0) == ANY_NUMBER
+@dataclass
+class Simulated:
+    kind: str
+    phases: deque  # pairs of whether it computes, and the seconds that are left
+    started: float = 0.0
+    ended: float = 0.0
+    used_s: float = 0.0
 
 
-def test_a_kind_whose_run_was_cheap_needs_no_place_and_its_claims_grow_quickly():
-    worker, sizes = Worker(), []
-    assert worker.pace.claim_size(SLOTS) == 1
-    worker.learn("mail", 0.001)
-    for _ in range(3):
-        sizes.append(worker.pace.claim_size(SLOTS))
-        worker.pace.claimed(sizes[-1])
-    assert sizes == [8, 40, ANY_NUMBER]
-    assert worker.start("mail") == SLOTS
+def job(kind, computes_s, waits_s=0.0, *, waits_first=False, times=1):
+    phases = [(True, computes_s / times), (False, waits_s / times)][:: -1 if waits_first else 1] * times
+    return Simulated(kind, deque([computes, seconds] for computes, seconds in phases if seconds))
 
 
-def test_jobs_that_compute_run_one_after_the_other():
-    worker = Worker()
-    for _ in range(5):
-        assert worker.start("render") == 1
-        worker.after(0.2, computing="render")
-        assert worker.start("render") == 0
-        assert worker.pace.avoided(worker.now) == Avoided(frozenset({"render"}), 0)
-        worker.end("render", 0.2)
-        assert worker.pace.claim_size(SLOTS) == 1
+def simulate(jobs, slots, *, paced=True):
+    """Run *jobs* in order. Return the longest times for which one was held: in all, and with an idle interpreter."""
+    rule, queue, running = PacingRule(), deque(jobs), {}
+    held_s = idle_s = most_held_s = most_idle_s = step = 0
+    while queue or running:
+        now = (step := step + 1) * STEP_S
+        while queue and len(running) < slots and (not paced or rule.admits(queue[0].kind, 0)):
+            one = running[len(queue), 1] = queue.popleft()
+            one.started, held_s, idle_s = now, 0, 0
+            if one.kind not in rule.light:
+                rule.started((len(queue), 1), RecentJob(one.kind, 0, now))
+        computing = {key for key, one in running.items() if one.phases[0][0]}
+        is_held = bool(queue) and len(running) < slots
+        held_s, idle_s = is_held * (held_s + STEP_S), (is_held and not computing) * (idle_s + STEP_S)
+        most_held_s, most_idle_s = max(most_held_s, held_s), max(most_idle_s, idle_s)
+        if step % STEPS_PER_PERIOD == 0:
+            rule.observed(now, is_busy=not computing.isdisjoint(rule.recent or running))
+        for key, one in list(running.items()):
+            progress_s = STEP_S / len(computing) if key in computing else STEP_S
+            one.used_s += progress_s * (key in computing)
+            one.phases[0][1] -= progress_s
+            if one.phases[0][1] <= 1e-9:
+                one.phases.popleft()
+            if not one.phases:
+                one.ended = now
+                del running[key]
+                rule.learn(one.kind, one.used_s, heavy_from_s(slots, math.inf), has_ended=True)
+                if one.kind in rule.heavy:
+                    rule.ended(key, one.started)
+    return most_held_s, most_idle_s
 
 
-def test_a_job_that_only_waits_for_a_processor_keeps_its_window_closed():
-    worker = Worker()
-    worker.start("render")
-    worker.now += 0.5
-    worker.pace.observed(worker.pace.window_of("render"), worker.now, is_busy=True, waits=False)
-    assert worker.start("render") == 0
+def drawn(seed):
+    rng = random.Random(seed)
+    slots = rng.choice([2, 5, 10, 20])
+    kinds = [
+        (f"k{n}", 10 ** rng.uniform(-1.3, 0.2), rng.random() ** 2, rng.random() < 0.5, rng.choice([1, 1, 3, 10]))
+        for n in range(rng.randint(1, 3))
+    ]
+    jobs = []
+    for kind, mean_s, share, waits_first, times in rng.choices(kinds, k=10 * slots):
+        length_s = mean_s * rng.uniform(0.5, 1.5)
+        jobs.append(job(kind, share * length_s, (1 - share) * length_s, waits_first=waits_first, times=times))
+    return jobs, slots
 
 
-def test_kinds_that_compute_share_one_window_and_leave_the_slots_to_others():
-    worker = Worker()
-    for kind, used_s in (("render", 0.2), ("resize", 0.3), ("mail", 0.0)):
-        worker.learn(kind, used_s)
-    assert [worker.start(kind) for kind in ("render", "resize", "mail")] == [1, 0, SLOTS - 1]
-    assert worker.pace.avoided(worker.now) == Avoided(frozenset({"render", "resize"}), 0)
+@pytest.mark.parametrize("seed", range(30))
+def test_a_job_is_held_only_while_the_interpreter_is_busy_and_for_a_second_at_most(seed):
+    (paced, slots), (unpaced, _) = drawn(seed), drawn(seed)
+    most_held_s, most_idle_s = simulate(paced, slots)
+    simulate(unpaced, slots, paced=False)
+    assert most_held_s <= 1.02
+    assert most_idle_s <= 0.02
+    assert max(one.ended for one in paced) <= 1.1 * max(one.ended for one in unpaced)
 
 
-def test_short_computing_jobs_run_in_pairs():
-    worker = Worker()
-    worker.learn("thumbnail", 0.02)
-    assert worker.start("thumbnail") == 2
+def test_jobs_that_only_compute_run_one_at_a_time():
+    simulate(jobs := [job("render", 0.2) for _ in range(20)], 10)
+    assert max(one.ended - one.started for one in jobs) <= 0.2
 
 
-def test_a_busy_worker_gains_one_place_a_second_and_loses_them_when_jobs_finish():
-    worker = Worker()
-    for _ in range(4):
-        assert worker.start("render") == 1
-        worker.after(0.6 * STALL_S, computing="render")
-        assert worker.start("render") == 0
-        worker.after(0.6 * STALL_S, computing="render")
-    started = []
-    for _ in range(6):
-        worker.after(0.1, computing="render")
-        worker.end("render", 1.0)
-        started.append(worker.start("render"))
-    assert len(worker.running) == 1
+def test_they_return_to_that_after_jobs_of_the_same_kind_that_waited():
+    simulate(jobs := [job("render", 0.06, 1.0) for _ in range(20)] + [job("render", 0.06) for _ in range(60)], 10)
+    assert max(one.ended - one.started for one in jobs[-10:]) <= 0.06
 
 
-def test_a_more_urgent_job_needs_no_place_but_the_next_of_its_priority_does():
-    worker = Worker()
-    worker.learn("render", 0.2)
-    assert [worker.start("render", priority=priority) for priority in (0, 5, -1, -1, -2)] == [1, 0, 1, 0, 1]
+def test_an_idle_worker_fills_a_hundred_slots_in_seven_periods():
+    simulate(jobs := [job("call", 0, 0.5) for _ in range(100)], 100)
+    assert jobs[-1].started < 0.08
 
 
-def test_after_a_pause_a_cheap_kind_has_to_show_again_that_it_is_cheap():
-    worker = Worker()
-    worker.learn("any", 0.0)
-    worker.pace.claimed(3000)
-    worker.pace.went_cold()
-    assert (worker.pace.claim_size(SLOTS), worker.start("any")) == (1, 1)
-    worker.after(0.05, computing="any")
-    assert worker.start("any") == 0
+def test_a_long_job_delays_shorter_ones_only_once():
+    simulate(jobs := [job("report", 5.0)] + [job("report", 0.1) for _ in range(10)], 10)
+    assert jobs[-1].ended == pytest.approx(1 + 10 * 0.2, abs=0.05)
 
 
-def test_a_cheap_kind_that_begins_to_compute_is_paced_and_later_recovers():
-    worker = Worker()
-    worker.learn("any", 0.0)
-    worker.start("any", 3)
-    worker.after(0.05, computing="any")
-    assert worker.start("any") == 0
-    for _ in range(3):
-        worker.end("any", 0.05)
-    for _ in range(6):
-        worker.learn("any", 0.0)
-    assert worker.start("any") == SLOTS
+@pytest.fixture
+def busy():
+    rule = PacingRule()
+    rule.learn("render", 0.2, 0.05, has_ended=True)
+    rule.learn("mail", 0.015, 0.05, has_ended=True)
+    rule.started((1, 1), RecentJob("render", 0, 0.0))
+    rule.observed(0.01, is_busy=True)
+    return rule
 
 
-def test_one_long_job_does_not_hold_up_the_cheap_jobs_of_its_kind():
-    worker = Worker()
-    worker.start("any")
-    worker.after(1.1, computing="any")
-    long = worker.running.popitem()
-    for _ in range(8):
-        worker.start("any")
-        worker.end("any")
-    assert worker.start("any") + len(worker.running) >= 5
-    assert long[0] in worker.pace.placed
+def test_a_busy_worker_admits_light_kinds_urgent_jobs_and_one_job_of_a_new_kind(busy):
+    assert [busy.admits("render", priority) for priority in (-1, 0, 1)] == [True, False, False]
+    assert (busy.admits("mail", 0), busy.admits("new", 0)) == (True, True)
+    busy.started((2, 1), RecentJob("new", 0, 0.01))
+    assert (busy.admits("new", 0), busy.held_kinds()) == (False, {"render", "new"})
+    busy.presume_light(worked_s=0.2)
+    assert (busy.admits("new", 0), busy.held_kinds()) == (True, {"render"})
 
 
-def test_a_kind_that_computes_after_a_wait_is_observed_for_longer():
-    worker = Worker()
-    worker.learn("report", 1.0)
-    worker.start("report")
-    worker.after(0.05)
-    assert worker.start("report") == 0
-    worker.after(0.06)
-    assert worker.start("report") == 1
+def test_nothing_is_left_to_other_workers_because_of_a_kind_that_may_be_light():
+    rule = PacingRule()
+    rule.started((1, 1), RecentJob("new", 0, 0.0))
+    rule.learn("new", 0.04, 0.05, has_ended=False)
+    assert (rule.admits("new", 0), rule.held_kinds()) == (False, set())
+    rule.learn("new", 0.06, 0.05, has_ended=False)
+    assert rule.held_kinds() == {"new"}
 
 
-def test_no_job_of_a_kind_starts_while_others_wait_for_a_connection():
-    worker = Worker()
-    for kind in ("totals", "mail"):
-        worker.learn(kind, 0.0)
-    worker.start("totals", 6)
-    worker.after(0.2, waiting="totals", waiters=4)
-    worker.after(5 * STALL_S, waiting="totals", waiters=4)
-    assert worker.pace.crowded() == ["totals"]
-    assert worker.pace.avoided(worker.now) == Avoided(frozenset({"totals"}), 0)
-    started = []
-    for _ in range(5):
-        worker.end("totals")
-        started.append(worker.start("totals"))
-    assert started == [0, 0, 0, 1, 1], "two have a connection, and one waits for it"
-    assert worker.start("mail") == SLOTS - 3
+@pytest.mark.parametrize(("kind", "used_s"), [("mail", 0.15), ("render", 0.0)])
+def test_a_kind_changes_its_class_after_several_unusual_runs_but_not_after_one(busy, kind, used_s):
+    was_light, seen = kind in busy.light, []
+    for _ in range(10):
+        busy.learn(kind, used_s, 0.05, has_ended=True)
+        seen.append(kind in busy.light)
+    assert (seen[0], seen[-1]) == (was_light, not was_light)
 
 
-def test_brief_waits_for_connections_change_nothing():
-    worker = Worker()
-    worker.learn("totals", 0.0)
-    worker.start("totals", 5)
-    worker.after(0.02, waiting="totals", waiters=3)
-    assert worker.start("totals") == 5
+@pytest.mark.parametrize(
+    ("slots", "timeout_s", "limit_s"),
+    [(1, math.inf, 0.05), (10, 60, 0.05), (25, 60, 0.02), (10, 0.4, 0.02), (999, 1, 0.01)],
+)
+def test_many_slots_or_a_short_timeout_make_lighter_kinds_heavy(slots, timeout_s, limit_s):
+    assert heavy_from_s(slots, timeout_s) == pytest.approx(limit_s)
 
 
-def test_a_kind_is_no_longer_crowded_when_nothing_has_waited_for_a_second():
-    worker = Worker()
-    worker.learn("totals", 0.0)
-    worker.start("totals", 3)
-    worker.after(0.2, waiting="totals")
-    worker.after(0.1)
-    assert worker.start("totals") == 1
-    worker.after(1.0)
-    worker.end("totals")
-    assert worker.start("totals") == SLOTS - 3
-
-
-def test_batches_are_never_paced():
-    worker = Worker(exempt=frozenset({"index"}))
-    worker.start("index", 2)
-    worker.after(0.5, computing="index")
-    worker.end("index", 0.5)
-    worker.pace.went_cold()
-    assert (worker.pace.claim_size(SLOTS), worker.start("index")) == (ANY_NUMBER, SLOTS - 1)
-
-
-def test_a_worker_with_a_batch_handler_keeps_claims_small_only_in_a_backlog_of_other_kinds():
-    worker = Worker(exempt=frozenset({"index"}))
-    sizes = []
-    for backlog in (set(), {"render"}, {"render", "index"}):
-        worker.pace.saw_backlog(backlog)
-        worker.learn("render", 0.2)
-        sizes.append(worker.pace.claim_size(SLOTS))
-        assert worker.pace.claim_size_for_others(SLOTS) == ANY_NUMBER
-    assert sizes == [ANY_NUMBER, 1, ANY_NUMBER]
-
-
-def test_claims_that_skip_a_computing_job_stay_large_until_another_kind_needs_a_place():
-    worker = Worker()
-    worker.learn("mail", 0.001)
-    for _ in range(30):
-        worker.pace.claimed(1)
-        worker.learn("render", 0.2)
-    worker.start("render")
-    assert worker.pace.claim_size_for_others(SLOTS) == 1
-    worker.pace.claimed(20)
-    worker.after(0.05, computing="render")
-    assert (worker.pace.claim_size(SLOTS), worker.pace.claim_size_for_others(SLOTS)) == (1, ANY_NUMBER)
-    worker.start("new")
-    assert worker.pace.claim_size_for_others(SLOTS) == 1
-
-
-def test_short_computing_jobs_follow_each_other_at_once_next_to_a_long_one():
-    worker = Worker()
-    worker.learn("resize", 0.06)
-    worker.start("report")
-    worker.after(1.1 * STALL_S, computing="report")
-    for _ in range(5):
-        assert worker.start("resize") == 1
-        worker.after(0.12, computing="report")
-        worker.end("resize", 0.06)
-    worker.end("report", 2.0)
-    assert worker.start("resize") == 1
+def test_a_kind_is_limited_only_while_its_jobs_wait_long_for_connections():
+    rule = ConnectionRule()
+    rule.observed(Counter(tx=10), {"tx": [0.01] * 8}, 10)
+    assert rule.limits == {}
+    rule.observed(Counter(tx=8, mail=2), {"tx": [0.2] * 6}, 10)
+    assert [rule.held_kinds(Counter(tx=count, mail=7)) for count in (2, 3)] == [set(), {"tx"}]
+    rule.observed(Counter(tx=3), {}, 10)
+    assert rule.limits == {"tx": 6}
+    rule.observed(Counter(tx=6), {}, 10)
+    assert rule.limits == {}

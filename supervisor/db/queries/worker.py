@@ -26,6 +26,7 @@ from supervisor.model.claims import (
     Guard,
     Lane,
     Mark,
+    QueueFront,
     UnfinishedLane,
     WorkAnswer,
 )
@@ -140,58 +141,46 @@ async def work(
     )
 
 
-async def claim_one(
-    conn: ServiceConnection, schema: str, *, session: int, job_id: int
-) -> tuple[ClaimedJob, float] | None:
-    """Claim the job *job_id* that a notification has named. Return it with the database's time, or None if the caller
-    should fall back to `work`. Raises like `work`.
+async def claim_one(conn: ServiceConnection, schema: str, *, session: int, job_id: int) -> WorkAnswer | None:
+    """Claim the job *job_id* that a notification has named. Raises like `work`.
+
+    The answer has no job if another worker was faster. None means that the caller must use `work` instead.
     """
     found = await conn.fetch(prepared("claim_one", schema), {"session": session, "id": job_id})
     if not found:
         return None
-    [(id_, token, kind, queue, priority, payload, headers, attempt, most, crashes, timeout, created, due, tid, now)] = (
-        found
-    )
-    return ClaimedJob(
-        id_, token, kind, queue, priority, payload, headers, attempt, most, crashes, False, timeout, created, due, tid
-    ), now  # fmt: skip
+    [(*job, now)] = found
+    return WorkAnswer([] if job[0] is None else [ClaimedJob(*job)], {}, 0, [], True, None, now)
 
 
-async def look_past(
+async def look_ahead(
     conn: ServiceConnection,
     schema: str,
     *,
-    starts: Mapping[Lane, Mark],
+    marks: Mapping[Lane, Mark],
+    cursors: Mapping[Lane, Mark],
     skipped: Iterable[str],
-    urgent_below: int,
     foreign: Iterable[str],
-    lookback_s: float,
-    most: int,
-    most_rows: int,
-) -> list[tuple[Lane, Mark, int, bool]]:
-    """Find due jobs whose kinds are not *skipped*, in the lanes of *starts* and from their marks on.
-
-    Returns:
-        For each lane up to the first that has such jobs: the lane, the mark from which to claim or to read on, the
-        number of jobs found, and whether rows were left unread.
-    """
-    lanes = list(starts)
+    **limits: float,
+) -> list[QueueFront]:
+    """Describe the front of each queue that has due jobs in the lanes of *marks*. See functions/054_look_past.sql."""
+    lanes = list(marks)
+    starts = [max(mark, cursors.get(lane, mark)) for lane, mark in marks.items()]
     found = await conn.fetch(
-        prepared("look_past", schema),
+        prepared("look_ahead", schema),
         {
             "queues": raw_quoted(lane.queue for lane in lanes),
             "priorities": raw_numbers([lane.priority for lane in lanes]),
-            "mark_at": raw_quoted(mark.at for mark in starts.values()),
-            "mark_id": raw_numbers([mark.id for mark in starts.values()]),
+            "mark_at": raw_quoted(mark.at for mark in marks.values()),
+            "mark_id": raw_numbers([mark.id for mark in marks.values()]),
+            "cursor_at": raw_quoted(mark.at for mark in starts),
+            "cursor_id": raw_numbers([mark.id for mark in starts]),
             "skipped": raw_quoted(skipped),
-            "urgent_below": urgent_below,
             "foreign": raw_quoted(foreign),
-            "lookback_s": lookback_s,
-            "most": most,
-            "most_rows": most_rows,
+            **limits,
         },
     )
-    return [(lanes[position - 1], Mark(at, id_), jobs, more) for position, at, id_, jobs, more in found]
+    return [QueueFront(lanes[position - 1], Mark(at, id_), *counts) for position, at, id_, *counts in found]
 
 
 async def connection_limits(conn: AsyncConnection, schema: str) -> list[ConnectionLimit]:

@@ -47,10 +47,11 @@ select lane, id, claims, kind, case when lane is null or id not in (select r.id 
 
 -- claim_one: claim the job that a wake-up has named. See functions/051_claim_one.sql.
 --
--- Returns  the job and the database's clock, or no row.
-select id, claims, kind, queue, priority, payload, headers, attempts, max_attempts, crashes, timeout_s,
-       date_part('epoch', created_at), date_part('epoch', run_at), tid::text, date_part('epoch', now)
-  from {schema}.claim_one(%(session)s, %(id)s)
+-- Returns  the job and the database's clock. Only the clock if the job is taken, and no row if `work` has to decide.
+select id, claims, kind, queue, priority, payload, headers, attempts, max_attempts, crashes, false, timeout_s,
+       date_part('epoch', created_at), date_part('epoch', run_at), tid::text, date_part('epoch', coalesce(now, clock_timestamp()))
+  from {schema}.claim_one(%(session)s, %(id)s) right join (select) as always on true
+ where case when id is null then {schema}.is_taken(%(id)s) else true end
 
 
 -- connection_limits: how many connections the server, this database and this role allow, and how many are open.

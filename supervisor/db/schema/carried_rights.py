@@ -34,6 +34,8 @@ from supervisor.db.schema.rights import FUNCTIONS, LOOKUPS, PURPOSES, SEQUENCES,
 _CLIENT_CALLS: Final = {
     "enqueue_many": ("reserve_ids", "order_turns"),
     "celery_put": ("celery_swap", "celery_expire"),
+    "claim_one": ("is_taken",),
+    "look_past": ("look_ahead",),
     "retry_job": ("repeated_steps",),
     "retry_job_from": ("repeated_steps",),
     "step": ("repeated_steps",),

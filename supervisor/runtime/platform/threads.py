@@ -1,6 +1,7 @@
 """Facts about other threads of this process, which are named by their native ids."""
 
 import os
+import resource
 import sys
 import time
 from collections.abc import Iterable
@@ -34,6 +35,11 @@ def others_processor_s(others: Iterable[int]) -> float:
     if not has_clocks():
         return time.process_time() - time.thread_time()
     return sum(processor_s(thread) or 0.0 for thread in others)
+
+
+def own_sleeps() -> int:
+    """How often the calling thread has waited for something other than a processor. 0 if that is unknown."""
+    return resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw if sys.platform == "linux" and has_clocks() else 0
 
 
 def is_runnable(thread: int) -> bool:

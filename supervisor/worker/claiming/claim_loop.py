@@ -2,7 +2,7 @@
 
     returned runs --> results -----------+
                                          |  one round trip at a time; it acknowledges results and claims jobs
-    wake, free slots --> should claim ---+--> work() --> executor.take
+    wake, free slots --> plan_claim -----+--> work() --> executor.take
 
 Results that arrive during a round trip form the next batch. While the backlog has jobs, successes and suspended
 workflows are also batched for 25 ms, because storing them individually would cost more than running a short job.
@@ -13,21 +13,20 @@ Always true: if the reply to a claim is lost, the worker moves to a new session 
 nothing while `max_unacked` results are pending. The scoreboard shows how long the worker has been waiting for the
 database, and an error reply does not reset that time.
 
-Elsewhere: pending results (result_writer.py); the lanes and marks of a claim (claim_order.py); running jobs
-(executor.py); claiming past jobs that have no place here (skipping.py); moving the session (session_recovery.py).
+Elsewhere: what to claim (claim_plan.py), from which lanes (claim_order.py), and past held jobs (skipping.py); pending
+results (result_writer.py); running jobs (executor.py); moving the session (session_recovery.py).
 """
 
 import asyncio
 import time
-from collections import Counter
 from collections.abc import Callable, Collection, Set
-from typing import Final, Protocol
+from typing import Final
 
 from supervisor.db.connections.link import RETRYABLE, DatabaseError, Link, first_line
 from supervisor.db.queries import worker as worker_sql
 from supervisor.errors import DatabaseUnavailable, SessionClosed
 from supervisor.metrics import metrics
-from supervisor.model.claims import ClaimedJob, Guard, Lane, Mark, SettledJob, WorkAnswer, mark_at
+from supervisor.model.claims import ClaimedJob, Lane, Mark, SettledJob, WorkAnswer, mark_at
 from supervisor.model.outcome import Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.clock import jitter
@@ -36,40 +35,21 @@ from supervisor.settings import Settings
 from supervisor.wire.hand_over_messages import TakeOver
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claiming.claim_order import LaneMarks
+from supervisor.worker.claiming.claim_plan import ClaimForm, ClaimPlan, plan_claim
 from supervisor.worker.claiming.session import Session
 from supervisor.worker.claiming.session_recovery import SessionRecovery
-from supervisor.worker.claiming.skipping import Detour, Skipping
+from supervisor.worker.claiming.skipping import Skipping
 from supervisor.worker.claiming.unknown_floods import UnknownFloods
 from supervisor.worker.isolation.taken_calls import TakenCalls
-from supervisor.worker.pacing import Avoided
 from supervisor.worker.results.result_writer import ResultWriter, acks_of
 from supervisor.worker.results.run_metrics import RunMetrics
 from supervisor.worker.run import Run, RunKey
+from supervisor.worker.running.executor import Executor
 
 _PAUSE_S: Final = (0.05, 2.0)  # the shortest and the longest pause after a failure
+_NO_CLAIM: Final = ClaimPlan(ClaimForm.IN_ORDER, 0, 0, 0)
 
 log = get_logger("worker")
-
-
-class JobExecutor(Protocol):
-    """The part of the executor that the claim loop uses."""
-
-    keeps_suspect: bool
-
-    @property
-    def waiting(self) -> int: ...
-    def refill_at(self) -> int: ...
-    def room(self) -> int: ...
-    def detour(self) -> tuple[Avoided, int] | None: ...
-    def limited_room(self) -> int: ...
-    def free_slots(self) -> int: ...
-    def guard(self, limit: int) -> Guard | None: ...
-    def held_by_queue(self) -> Counter[str]: ...
-    def take(self, jobs: list[ClaimedJob], limited: Set[str], claim_sent: float, size: int = 0) -> None: ...
-    def expect_more(self, like: list[ClaimedJob]) -> None: ...
-    def take_alone(self, job: ClaimedJob, claim_sent: float) -> None: ...
-    def held(self) -> list[Run]: ...
-    def forget(self, runs: list[Run]) -> None: ...
 
 
 class ClaimLoop:
@@ -82,6 +62,9 @@ class ClaimLoop:
         on_full: Called when jobs may remain for other workers: the claim was full, or skipped jobs for lack of slots.
         on_paced: Called when the worker has room only for some kinds. Receives whether it has just claimed a job.
     """
+
+    executor: Executor
+    """Set before `run`."""
 
     def __init__(
         self,
@@ -109,7 +92,6 @@ class ClaimLoop:
         self._on_full = on_full
         self._on_paced = on_paced
         self._skipping = Skipping(link, settings.schema_, marks)
-        self.executor: JobExecutor | None = None
         self.taken: TakenCalls | None = None
         """Set in a worker whose jobs use the slots of another worker."""
         self._results = ResultWriter(
@@ -118,7 +100,8 @@ class ClaimLoop:
         self._recovery = SessionRecovery(session, self._results, lambda: self.executor)
         self._floods = UnknownFloods(link, marks, settings, known)
         self._event = asyncio.Event()
-        self._should_claim = True
+        self._requests = 1  # counts the reasons to believe that jobs are due
+        self._served = 0  # that count when the last claim was sent that took all due jobs
         self._claiming = True
         self._search_timer: asyncio.TimerHandle | None = None
         self._closing = False
@@ -128,7 +111,7 @@ class ClaimLoop:
         self._limited: Set[str] = frozenset()  # queues with a limit, as of the last claim
         self._failures = 0
         self._sent_at = 0.0
-        self._named: int | None = None  # a job to claim by id; any other reason to claim sets `_should_claim`
+        self._named: int | None = None  # a job to claim by id; any other reason to claim is a request
         self._last_named = 0  # the job of the last claim, if that was by id
         self._collecting = False
         self._batch_s = 0.0  # for how long the pending outcomes could be batched when collecting began
@@ -144,22 +127,22 @@ class ClaimLoop:
             self._event.set()
 
     def room_made(self) -> None:
-        """Request a claim, because the executor can start jobs again."""
-        self._should_claim = True
+        """Request a claim, because jobs may be due that the last one did not see or could not take."""
+        self._requests += 1
+        self._skipping.again()
         self._event.set()
 
     def pace_changed(self) -> None:
-        """Check again whether a claim that is pending can be made."""
-        if self._should_claim and self._wants_jobs():
+        """Check again whether a requested claim can be made."""
+        if self._wants_jobs():
             self._event.set()
 
     def wake(self, job: int | None = None) -> None:
         """Request a claim, by id if *job* is given. If the lease may have expired, also check the session."""
-        if job is not None and self._named is None and self._claiming and self._has_idle_slot():
+        if job is not None and self._named is None and self._claiming:
             self._named = job
         else:
-            self._should_claim = True
-        self._skipping.again()
+            self.room_made()
         # With all slots busy, no claim may come soon to reveal a lost lease, and our jobs could be running twice.
         self._check_session |= bool(self._session.id) and time.monotonic() >= self._session.lease_until()
         self._event.set()
@@ -252,7 +235,7 @@ class ClaimLoop:
         """Seconds left to batch outcomes before sending them. Zero if anything else has to be sent."""
         if self._named is not None or self._limited or not self._claiming:
             return 0.0
-        if self.executor is None or not self.executor.waiting:
+        if not self.executor.jobs.backlog:
             return 0.0
         rest = self._sent_at + self._results.batch_s - time.monotonic()
         return 0.0 if rest <= 0 or self._wants_jobs() or self._urgent() else rest
@@ -261,11 +244,11 @@ class ClaimLoop:
         """Whether runs that have just returned end `_collect`. The timer and all other reasons wake it themselves."""
         if self._results.batch_s < self._batch_s:
             return True
-        return self.executor is None or (self.executor.waiting <= self._refill_at and self._collect_for() <= 0)
+        return len(self.executor.jobs.backlog) <= self._refill_at and self._collect_for() <= 0
 
     async def _collect(self, rest_s: float) -> None:
         self._collecting, self._batch_s = True, self._results.batch_s
-        self._refill_at = 0 if self.executor is None else self.executor.refill_at()
+        self._refill_at = self.executor.refill_at()
         timer = asyncio.get_running_loop().call_later(rest_s, self._event.set)
         try:
             await self._event.wait()
@@ -285,7 +268,7 @@ class ClaimLoop:
         except SessionClosed:
             if self._recovery.closed():
                 self._check_session = self._claiming  # open a new session even if the executor needs a lease to claim
-                self._should_claim = True
+            self.room_made()
         except DatabaseUnavailable as error:
             # Debug level, because the parent logs the outage once for all workers.
             await self._pause(log.debug, "database.unreachable", error.reason)
@@ -304,8 +287,7 @@ class ClaimLoop:
             this.uncancel()
         self._recovery.must_move = bool(self._session.id)
         self._results.mark_unsure(self._results.all())
-        self._should_claim = True
-        self._event.set()
+        self.room_made()
 
     def _pending(self) -> bool:
         return self._results.has_any or self._wants_jobs() or self._urgent()
@@ -313,9 +295,9 @@ class ClaimLoop:
     def _wants_jobs(self) -> bool:
         if self._named is not None:
             return True
-        if not self._should_claim:
+        if self._requests == self._served or (plan := self.plan()) is None:
             return False
-        return self._limit() > 0 or ((detour := self._detour()) is not None and self._skipping.is_due(detour[0]))
+        return plan.held is None or self._skipping.is_due(plan.held)
 
     def _urgent(self) -> bool:
         # A claim whose reply was lost may have leased jobs to this worker. Only changing the session frees them.
@@ -327,14 +309,12 @@ class ClaimLoop:
             or (self.taken is not None and bool(self.taken.asked))
         )
 
-    def _limit(self) -> int:
-        room = self.executor.room() if self._claiming and self.executor is not None else 0
-        return room if room and self._results.waiting < self._max_unacked else 0
-
-    def _detour(self) -> tuple[Avoided, int] | None:
-        if not self._claiming or self.executor is None or (detour := self.executor.detour()) is None:
+    def plan(self, *, only_named: bool = False, expiring: int = 0) -> ClaimPlan | None:
+        """The claim that the worker could make now. `plan_claim` describes the arguments."""
+        room = self.executor.room() if self._claiming else None
+        if room is None or (self._results.has_any and self._results.waiting >= self._max_unacked):
             return None
-        return detour if self._results.waiting < self._max_unacked else None
+        return plan_claim(room, only_named=only_named, expiring=expiring)
 
     async def _round(self) -> None:
         self._results.count_committed()
@@ -350,101 +330,120 @@ class ClaimLoop:
             await self._store_apart()
         if self._floods.is_due and self._claiming:
             await self._floods.put_back()
-            self._should_claim = True
+            self.room_made()
         done = await self._results.gather() if self._results.has_any else []
-        if self._limited and done and self._detour() is not None:
-            self._note_freed_permits(done)
-        suspect = self._suspect_request is not None
-        limit = 1 if suspect else 0 if self._only_acknowledges(done) else self._limit()
-        check, self._check_session = self._check_session, False
+        if self._suspect_request is not None:
+            await self._claim_suspect(done)
+        elif not await self._claim(done) and (done or self._check_session):
+            await self._work(done, _NO_CLAIM, [], [])
+            if self._frees_permit(done):
+                self._on_full()  # this worker may have no slot for the next job
+
+    async def _claim(self, done: list[Run]) -> bool:
+        """Acknowledge *done* and claim, if there is a reason and room to. Return False if neither was done."""
         named, self._named = self._named, None
         if named is not None:
-            alone = limit > 0 and not (done or check or suspect or self._should_claim) and self._has_idle_slot()
-            if alone and await self._claim_one(named):
-                return
-            self._should_claim = True
-        if not limit and not check and self._should_claim and await self._claim_past(done):
-            return
-        if not done and not check and not suspect and not (limit and self._should_claim):
-            return
-        if limit and not suspect:  # otherwise the claim stays pending until there is room
-            self._should_claim = False
-        lanes, marks, lookback_s = self._plan(suspect) if limit else ([], [], 0.0)
-        if not lanes:
-            limit = 0
-            if suspect:
-                self._answer_suspect_request(False)
-            elif not done and not check:
-                self._on_short(None, False, False)
-            if not done and not check:
-                return
-        answer, sent = await self._work(done, lanes, marks, limit, lookback_s, check=check, suspect=suspect)
-        if suspect and limit:
-            self._claimed_suspect(answer, sent)
-        elif limit:
-            if self.executor is not None:
-                self.executor.expect_more([] if answer.short else answer.jobs)
-            self._take(answer, sent)
-            if answer.short and answer.jobs and not self._results.has_unsettled:
-                await asyncio.sleep(0)  # start the jobs before updating the marks, to reduce latency
-            self._claimed(lanes, answer, lookback_s)
-        elif self._limited and any(run.job.queue in self._limited for run in done):
-            self._on_full()  # a permit is free, but this worker has no slot for the job
+            is_all = self._requests == self._served and not (done or self._check_session or self._limited)
+            if (plan := self.plan(only_named=is_all)) is None:
+                self._on_full()
+            elif plan.form is ClaimForm.BY_ID and await self._claim_one(named, plan):
+                return True
+            self.room_made()
+        # An acknowledgement may unblock jobs, unless it is that of a job that was claimed by id and so has no keys.
+        may_unblock = len(done) > 1 or (done and done[0].job.id != self._last_named)
+        if not (may_unblock or self._check_session or self._requests != self._served):
+            return False
+        if self.executor.paced_at > self._sent_at or (plan := self.plan()) is None:  # releases are stored first
+            return False
+        return await (self._claim_in_order(done, plan) if plan.held is None else self._claim_past_held(done, plan))
 
-    async def _claim_past(self, done: list[Run]) -> bool:
-        """Acknowledge *done*, and claim jobs behind those that have no place here. False if there are none."""
-        if (wanted := self._detour()) is None or not self._skipping.is_due(wanted[0]):
+    async def _claim_in_order(self, done: list[Run], plan: ClaimPlan) -> bool:
+        requests, was_counting = self._requests, bool(self._limited)
+        lanes, marks, lookback_s = self._marks.plan()
+        if not lanes:
+            self._served = requests
+            self._on_short(None, False, False)
             return False
-        if (way := await self._skipping.search(*wanted)) is None or (wanted := self._detour()) is None:
-            if self._detour() is not None:
-                self._on_paced(False)
+        answer, sent = await self._work(done, plan, lanes, marks, lookback_s)
+        took_all = answer.short and not answer.unloaded
+        self._take(answer, sent, plan, took_all=took_all)
+        if answer.short and answer.jobs and not self._results.has_unsettled:
+            await asyncio.sleep(0)  # start the jobs before updating the marks, to reduce latency
+        self._marks.learn(lanes, answer, lookback_s)
+        if took_all:
+            self._counts.found_nothing()
+            self._on_short(answer.next_s, bool(answer.jobs), answer.blocked)
+        if not took_all and (jobs := self.executor.jobs).slots_used < jobs.slots and self.executor.pacer.held_kinds():
+            self._on_paced(True)
+        elif not took_all or answer.left:
+            self._on_full()
+        # A limited queue may yield more once a claim reports the jobs held per queue, or has room for more permits.
+        may_get_more = (answer.blocked and not was_counting) or (answer.left and 0 < len(answer.jobs) < plan.free)
+        self._served = requests if took_all and not may_get_more else 0
+        return True
+
+    async def _claim_past_held(self, done: list[Run], plan: ClaimPlan) -> bool:
+        self._frees_permit(done)
+        if plan.held is None or not self._skipping.is_due(plan.held):
             return False
-        limit, was_counting = min(way.limit, wanted[1]), bool(self._limited)
-        answer, sent = await self._work(done, [way.lane], [way.mark], limit, 0.0, detour=way)
+        found = await self._skipping.search(plan.held, plan.limit, plan.free)
+        if (
+            current := self.plan(expiring=found.limit if found and found.would_expire else 0)
+        ) is None or current.held != plan.held:
+            return False
+        if found is None:
+            self._on_paced(False)
+            return False
+        current.limit, was_counting = min(found.limit, current.limit), bool(self._limited)
+        answer, sent = await self._work(done, current, [found.lane], [found.mark], skipped=found.skipped)
         # The reply speaks only of this lane's queue.
-        self._take(answer._replace(limited=frozenset(self._limited - {way.lane.queue}) | answer.limited), sent)
+        limited = frozenset(self._limited - {found.lane.queue}) | answer.limited
+        self._take(answer._replace(limited=limited), sent, current, took_all=False)
+        self._served = 0
         if answer.jobs:
+            self._marks.turns.passed(found.passes, found.lane.queue, len(answer.jobs))
             self._on_full()
         elif was_counting or not answer.blocked:  # otherwise the next claim reports what is held, and may succeed
-            self._skipping.found_nothing(way.lane)
-            if answer.next_s is not None and way.lane.queue in answer.limited:  # its rate limit allows more then
+            self._skipping.found_nothing(found.lane)
+            if answer.next_s is not None and found.lane.queue in answer.limited:  # its rate limit allows more then
                 self._search_again_in(answer.next_s)
         return True
+
+    async def _claim_suspect(self, done: list[Run]) -> None:
+        plan = ClaimPlan(ClaimForm.SUSPECT, 1, free=int(self.executor.lending.keeps_suspect), limited=1)
+        lanes, marks, lookback_s = self._marks.plan_suspects()
+        answer, sent = await self._work(done, plan if lanes else _NO_CLAIM, lanes, marks, lookback_s)
+        for job in answer.jobs:
+            self.executor.take_alone(job, sent)
+        self._answer_suspect_request(bool(answer.jobs))
 
     def _search_again_in(self, seconds: float) -> None:
         if self._search_timer is not None:
             self._search_timer.cancel()
         self._search_timer = asyncio.get_running_loop().call_later(max(0.0, seconds), self.wake)
 
-    def _note_freed_permits(self, runs: list[Run]) -> None:
-        """Claim again if one of *runs*, whose outcomes are being stored, holds a permit of its queue."""
-        if any(run.job.queue in self._limited for run in runs):
-            self._should_claim = True
-            self._skipping.again()
+    def _frees_permit(self, runs: list[Run]) -> bool:
+        """Request a claim if one of *runs*, whose outcomes are being stored, holds a permit of its queue."""
+        if frees := bool(self._limited) and any(run.job.queue in self._limited for run in runs):
+            self.room_made()
+        return frees
 
     async def _work(
         self,
         done: list[Run],
+        plan: ClaimPlan,
         lanes: list[Lane],
         marks: list[Mark],
-        limit: int,
-        lookback_s: float,
-        *,
-        check: bool = False,
-        suspect: bool = False,
-        detour: Detour | None = None,
+        lookback_s: float = 0.0,
+        skipped: tuple[str, ...] | None = None,
     ) -> tuple[WorkAnswer, float]:
-        """Acknowledge *done* and claim up to *limit* jobs. Return the reply, and the time at which it was requested."""
-        limited, slots, guard = limit, limit, None
-        if suspect and self.executor is not None:
-            slots = int(self.executor.keeps_suspect)
-        elif limit and self.executor is not None:
-            limited, slots, guard = self.executor.limited_room(), self.executor.free_slots(), self.executor.guard(limit)
-        running: list[int] | None = None
-        if self._limited and self.executor is not None:
-            held = self.executor.held_by_queue()
+        """Acknowledge *done* and claim as planned. Return the reply, and the time at which it was requested."""
+        limit, running = plan.limit, None
+        if self._limited:
+            held = self.executor.jobs.by_queue()
             running = [held[lane.queue] for lane in lanes]
-        backlog = self._marks.backlog(lanes) if lanes and detour is None else None
+        backlog = self._marks.backlog(lanes) if lanes and skipped is None else None
+        check, self._check_session = self._check_session, False
         sent = time.monotonic()
         try:
             answer = await self._link.call(
@@ -458,24 +457,22 @@ class ClaimLoop:
                     marks=marks,
                     limit=limit,
                     lookback_s=lookback_s,
-                    hands=limited,
-                    slots=slots,
-                    foreign=self._marks.foreign if detour is None else detour.skipped,
+                    hands=plan.limited,
+                    slots=plan.free,
+                    foreign=self._marks.foreign if skipped is None else skipped,
                     running=running,
                     backlog=backlog,
-                    guard=guard,
+                    guard=plan.guard,
                 )
             )
         except DatabaseUnavailable as error:
-            self._should_claim = self._should_claim or limit > 0
             self._check_session |= check
             if error.unsure:
                 self._recovery.must_move |= limit > 0
                 self._results.mark_unsure(done)
             raise
-        except (SessionClosed, DatabaseError) as error:
-            self._should_claim = self._should_claim or limit > 0
-            if isinstance(error, DatabaseError) and error.sqlstate not in RETRYABLE:
+        except DatabaseError as error:
+            if error.sqlstate not in RETRYABLE:
                 self._results.refused(len(done), f"{error.sqlstate}: {first_line(error)}")
             raise
         self._counts.answered(answer.now, claimed=len(answer.jobs) if limit else None, acked=len(done), sent=sent)
@@ -492,44 +489,28 @@ class ClaimLoop:
         if self._results.has_unsettled:
             await self._results.settle()
         if self._results.has_with_result:
-            kept = await self._results.store_with_results()
-            if self._limited:
-                self._note_freed_permits(kept)
+            self._frees_permit(await self._results.store_with_results())
 
-    def _only_acknowledges(self, done: list[Run]) -> bool:
-        """Whether *done* is just the job that was claimed by id, and nothing else asks for a claim.
-
-        Notifications are then arriving, so the parent will wake a worker for the next job. A job that is claimed by id
-        has no keys and no permit to hand on.
-        """
-        asked = self._should_claim or self._named is not None
-        return not asked and len(done) == 1 and done[0].job.id == self._last_named
-
-    def _has_idle_slot(self) -> bool:
-        return self.executor is not None and self.executor.free_slots() > 0 and not self._limited
-
-    async def _claim_one(self, job_id: int) -> bool:
-        """Claim the job from a wake-up by its id, without scanning its lane. Return False if that is not possible."""
+    async def _claim_one(self, job_id: int, plan: ClaimPlan) -> bool:
+        """Claim the job from a wake-up by its id. Return False if that takes a claim that reads the lanes."""
         sent = time.monotonic()
         try:
             found = await self._link.call(
                 lambda conn: worker_sql.claim_one(conn, self._schema, session=self._session.id, job_id=job_id)
             )
-        except (DatabaseUnavailable, DatabaseError) as error:
-            self._should_claim = True
-            self._recovery.must_move |= isinstance(error, DatabaseUnavailable) and error.unsure
+        except DatabaseUnavailable as error:
+            self._recovery.must_move |= error.unsure
             raise
         if found is None:
             return False
-        job, now = found
-        self._last_named = job_id
-        self._counts.answered(now, claimed=1, acked=0, sent=sent)
-        if self._claiming and self.executor is not None:
-            self.executor.take([job], self._limited, sent)
+        self._counts.answered(found.now, claimed=len(found.jobs), acked=0, sent=sent)
+        if found.jobs:
+            self._take(found, sent, plan, took_all=True)
+            self._last_named = job_id
+            await asyncio.sleep(0)  # start the job before reporting to the parent, to reduce latency
         else:
-            self._release_claimed([job], "drain")
-        await asyncio.sleep(0)  # start the job before reporting to the parent, to reduce latency
-        self._on_short(None, True, False)
+            self._counts.found_nothing()
+        self._on_short(None, bool(found.jobs), False)
         return True
 
     async def _take_over(self, taken: TakenCalls, request: TakeOver) -> None:
@@ -547,51 +528,30 @@ class ClaimLoop:
             raise
         finally:
             taken.took(request.call, jobs)
-        if jobs and self.executor is not None:
+        if jobs:
             self._counts.answered(now, claimed=None, acked=0, sent=sent)
             self.executor.take(jobs, frozenset(), sent)
 
-    def _plan(self, suspect: bool) -> tuple[list[Lane], list[Mark], float]:
-        return self._marks.plan_suspects() if suspect else self._marks.plan()
-
-    def _claimed_suspect(self, answer: WorkAnswer, sent: float) -> None:
-        for job in answer.jobs:
-            if self.executor is not None:
-                self.executor.take_alone(job, sent)
-        self._answer_suspect_request(bool(answer.jobs))
-
-    def _take(self, answer: WorkAnswer, sent: float) -> None:
-        if answer.blocked and not self._limited:
-            self._should_claim = True  # the next claim reports the jobs held per queue, and may then succeed
+    def _take(self, answer: WorkAnswer, sent: float, plan: ClaimPlan, *, took_all: bool) -> None:
         self._limited, self._last_named = answer.limited, 0
-        if answer.jobs and self.executor is not None:
-            if self._claiming:
-                self.executor.take(answer.jobs, answer.limited, sent, answer.bytes)
-            else:
-                self._release_claimed(answer.jobs, "drain")
+        self.executor.pacer.claimed(len(answer.jobs), took_all=took_all)
+        if not self._claiming:
+            self._release_claimed(answer.jobs, "drain")
+        elif self.executor.paced_at > self._sent_at:  # they would overtake the jobs that were released meanwhile
+            self._release_claimed(answer.jobs, "paced")
+        elif answer.jobs:
+            self.executor.take(answer.jobs, answer.limited, sent, answer.bytes, plan.admitted)
         if answer.unloaded:
             self._release_claimed(answer.unloaded, "size")
             for job in answer.unloaded:
-                self._marks.set_back(Lane(job.queue, job.priority), mark_at(int(job.run_at * 1e6) - 1))
+                self._read_again(job)
 
-    def _claimed(self, lanes: list[Lane], answer: WorkAnswer, lookback_s: float) -> None:
-        self._marks.learn(lanes, answer, lookback_s)
-        if answer.short and not answer.unloaded:
-            self._counts.found_nothing()
-            self._on_short(answer.next_s, bool(answer.jobs), answer.blocked)
-            if answer.left:
-                self._on_full()
-                # The parent now wakes only others. If a slot is still free, the next claim's report changes that.
-                self._should_claim |= bool(answer.jobs) and self.executor is not None and self.executor.free_slots() > 0
-        else:
-            self._should_claim = True
-            if self._detour() is None:
-                self._on_full()
-            else:
-                self._on_paced(True)
+    def _read_again(self, job: ClaimedJob) -> None:
+        """A released job keeps its position, which is now behind the mark."""
+        self._marks.set_back(Lane(job.queue, job.priority), mark_at(int(job.run_at * 1e6) - 1))
 
     def _release_claimed(self, claimed: Collection[ClaimedJob], reason: str) -> None:
-        """Release newly claimed jobs, because a drain began during the claim or their payloads did not fit."""
+        """Release newly claimed jobs that the executor does not get."""
         for job in claimed:
             number = self._counts.queue_number(job.queue)
             run = Run(job, self._board.claim(job.id, job.token, job.kind, suspect=job.suspect, queue=number))
@@ -601,18 +561,17 @@ class ClaimLoop:
     def _settled(self, batch: list[Run], settled: list[SettledJob]) -> None:
         # The database sends no notification for a retry or a freed permit, so claim again. The reply to a short claim
         # says when the next job is due.
-        retries = any(item.due_in_s is not None and item.due_in_s > 0 for item in settled)
-        self._should_claim = self._should_claim or retries
-        if self._limited:
-            self._note_freed_permits(batch)
-        for run in batch:
-            if run.outcome is not None and run.outcome.reason == "paced":  # it keeps its position, behind the mark
-                self._marks.set_back(Lane(run.job.queue, run.job.priority), mark_at(int(run.job.run_at * 1e6) - 1))
-                self._should_claim = True
+        paced = [run.job for run in batch if run.outcome is not None and run.outcome.reason == "paced"]
+        for job in paced:
+            self._read_again(job)
+        if paced or any(item.due_in_s is not None and item.due_in_s > 0 for item in settled):
+            self.room_made()
+        self._frees_permit(batch)
         self._floods.settled(batch)
 
     async def _pause(self, method: Callable[..., None], event: str, reason: str) -> None:
         self._failures += 1
+        self.room_made()
         least, most = _PAUSE_S
         pause = min(most, least * 2 ** min(self._failures, 10)) * (0.5 + jitter.random())
         metrics().errors.labels("exchange").inc()

@@ -38,6 +38,7 @@ from typing import Final
 
 from supervisor.model.claims import Lane, Mark, UnfinishedLane, WorkAnswer, mark_at
 from supervisor.runtime.clock import jitter
+from supervisor.worker.claiming.queue_turns import QueueTurns
 
 LOOKBACK_S: Final = 0.25
 _LOOK_BACK_EVERY_S: Final = 0.1
@@ -60,6 +61,7 @@ class LaneMarks:
         self, weights: dict[str, int], rng: random.Random | None = None, *, ageing_s: float = 0.0, workers: int = 1
     ) -> None:
         self._weights = weights
+        self.turns = QueueTurns(weights)
         self._ageing_s = ageing_s
         self._plans = 0
         self._clock_ahead: float | None = None  # database time minus monotonic time, from the last reply
@@ -209,14 +211,17 @@ class LaneMarks:
         queues = list(self._by_queue)
         if len(queues) < 2:
             return queues
+        if not self.turns.apply:
+            return sorted(queues, key=lambda _: self._rng.random(), reverse=True)
         # Efraimidis and Spirakis (2006): sorting by u^(1/w) is a weighted draw without replacement.
-        star = self._weights.get("*", 1)
-        draw = self._rng.random
-        return sorted(queues, key=lambda queue: draw() ** (1.0 / self._weights.get(queue, star)), reverse=True)
+        draw, weight, owed = self._rng.random, self.turns.weight, self.turns.first()
+        return sorted(queues, key=lambda queue: (queue in owed) + draw() ** (1.0 / weight(queue)), reverse=True)
 
     def learn(self, lanes: Sequence[Lane], answer: WorkAnswer, lookback_s: float) -> None:
         """Update the marks from the reply to a claim that read *lanes*."""
         self._short = answer.short
+        if self.turns.apply:
+            self.turns.served(lanes, answer)
         self._clock_ahead = answer.now - time.monotonic()
         for index, mark in answer.marks.items():
             if lanes[index] in self._published:
@@ -225,11 +230,12 @@ class LaneMarks:
         # nothing claimable older than the look-back. After a short claim, that also holds for all lanes that yielded
         # none.
         last = max(answer.marks, default=0)
-        floor = Mark(mark_at(int((answer.now - (lookback_s or LOOKBACK_S)) * 1e6)), 0)
-        for index, lane in enumerate(lanes if answer.short and lookback_s else lanes[:last]):
-            read = index < last or index not in answer.marks
-            if read and index not in answer.unread and self._marks.get(lane, floor) < floor:
-                self._marks[lane] = floor
+        if exhausted := lanes if answer.short and lookback_s else lanes[:last]:
+            floor = Mark(mark_at(int((answer.now - (lookback_s or LOOKBACK_S)) * 1e6)), 0)
+            for index, lane in enumerate(exhausted):
+                read = index < last or index not in answer.marks
+                if read and index not in answer.unread and self._marks.get(lane, floor) < floor:
+                    self._marks[lane] = floor
         if answer.short:
             self._backlogs.clear()
         for lane in lanes[: last + 1]:

@@ -23,7 +23,6 @@ _REFILL_FOR_S: Final = 0.01
 _LIMITED_FOR_S: Final = 0.05
 _KEPT_FOR_S: Final = 0.25
 _STUCK_AFTER_S: Final = 0.5
-_SHORT_S: Final = 0.002
 _STREAM_ENDED_AFTER_S: Final = 0.12
 _STREAM_ENDED_AFTER_RUNS: Final = 10
 _ANY_NUMBER: Final = 1 << 16
@@ -153,11 +152,6 @@ class Capacity:
             return 0
         in_time = int(self.slots * _KEPT_FOR_S / self._least_mean_s) if self._least_mean_s > 0 else waiting
         return max(2 * self._prefetch, in_time) if self.keeps_spares else in_time
-
-    @property
-    def jobs_are_short(self) -> bool:
-        """Whether recent jobs were very short."""
-        return 0 < (self._least_mean_s or self._mean_s) < _SHORT_S
 
     def stream_has_stopped(self) -> bool:
         """Whether no job has started or finished for a moment, and for far longer than recent jobs took."""

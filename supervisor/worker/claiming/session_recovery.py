@@ -9,27 +9,20 @@ Elsewhere: when this happens (claim_loop.py); the session itself (session.py).
 """
 
 from collections.abc import Callable
-from typing import Protocol
 
 from supervisor.runtime.log import get_logger
 from supervisor.worker.claiming.session import Session
 from supervisor.worker.results.result_writer import ResultWriter
 from supervisor.worker.run import Run
+from supervisor.worker.running.executor import Executor
 
 log = get_logger("worker")
 
 
-class Holder(Protocol):
-    """The part of the executor that recovery uses."""
-
-    def held(self) -> list[Run]: ...
-    def forget(self, runs: list[Run]) -> None: ...
-
-
 class SessionRecovery:
-    """The recovery of one worker's session. *executor* returns the executor, once there is one."""
+    """The recovery of one worker's session. *executor* returns the worker's executor."""
 
-    def __init__(self, session: Session, results: ResultWriter, executor: Callable[[], Holder | None]) -> None:
+    def __init__(self, session: Session, results: ResultWriter, executor: Callable[[], Executor]) -> None:
         self._session = session
         self._results = results
         self._executor = executor
@@ -38,8 +31,7 @@ class SessionRecovery:
 
     def held(self) -> list[Run]:
         """All runs whose jobs the session should hold."""
-        executor = self._executor()
-        return [*(executor.held() if executor else []), *self._results.all()]
+        return [*self._executor().jobs.all(), *self._results.all()]
 
     def at_most_once(self) -> list[Run]:
         """The at-most-once runs, which keep their jobs even after the lease has expired."""
@@ -90,5 +82,4 @@ class SessionRecovery:
         if not gone:
             return
         waiting = self._results.drop(gone)
-        if (executor := self._executor()) is not None:
-            executor.forget([run for run in gone if id(run) not in waiting])
+        self._executor().forget([run for run in gone if id(run) not in waiting])

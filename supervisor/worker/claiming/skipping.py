@@ -1,8 +1,11 @@
-"""Finds jobs that a worker can start behind those that it cannot, because their window is full (pacing.py).
+"""Finds the jobs that may start while pacing holds others.
 
-    look_past(): read on in each lane, a bounded number of rows --> the first lane with such jobs --> work() from there
+    look_ahead(): the most urgent lane of each queue that has due jobs --> choose one --> work() from there
 
-These reads have their own cursors, one set for each combination of skipped kinds. So a long backlog is read only once.
+A job may pass held jobs of its own priority and of other queues, as far as the weights allow (queue_turns.py). It never
+passes a more urgent job of its queue. Held jobs start anyway if one for which a slot is free is about to expire.
+
+The search has its own cursors, one set for each combination of skipped kinds. So a long backlog is read only once.
 
 Always true: the lane marks do not move, so ordinary claims still find every job, including any that this search misses.
 
@@ -15,19 +18,22 @@ from supervisor.db.connections.link import Link
 from supervisor.db.queries import worker as worker_sql
 from supervisor.model.claims import Lane, Mark
 from supervisor.worker.claiming.claim_order import LOOKBACK_S, LaneMarks
-from supervisor.worker.pacing import Avoided
+from supervisor.worker.claiming.claim_plan import HeldKinds
+from supervisor.worker.pacing.rule import RECENT_S
 
 _ROWS: Final = 5000
 _MOST_COMBINATIONS: Final = 8
 
 
-class Detour(NamedTuple):
-    """A claim of up to *limit* jobs of one *lane*, from *mark* on, which leaves out the kinds in *skipped*."""
+class StartableJobs(NamedTuple):
+    """Up to *limit* jobs of one *lane*, from *mark* on, except the kinds in *skipped*. *passes* has the held queues."""
 
     lane: Lane
     mark: Mark
     limit: int
     skipped: tuple[str, ...]
+    passes: tuple[str, ...] = ()
+    would_expire: bool = False
 
 
 class Skipping:
@@ -40,7 +46,7 @@ class Skipping:
         self._cursors: dict[frozenset[str], dict[Lane, Mark]] = {}
         self._fruitless: set[Lane] = set()
         self._has_more = False
-        self._last: Avoided | None = None
+        self._last: HeldKinds | None = None
         marks.on_move_back = self._move_back
 
     def again(self) -> None:
@@ -48,49 +54,55 @@ class Skipping:
         self._has_more = True
         self._fruitless = set()
 
-    def is_due(self, avoided: Avoided) -> bool:
+    def is_due(self, held: HeldKinds) -> bool:
         """Whether a search may find jobs."""
-        return self._has_more or avoided != self._last
+        return self._has_more or held != self._last
 
     def _move_back(self, lane: Lane, mark: Mark) -> None:
         for cursors in self._cursors.values():
             if lane in cursors:
                 cursors[lane] = min(mark, cursors[lane])
 
-    async def search(self, avoided: Avoided, room: int) -> Detour | None:
-        """Return the claim to make, for up to *room* jobs. If there is none, `is_due` says whether to search on."""
-        foreign = self._marks.foreign
-        if (kinds := avoided.kinds.union(foreign)) not in self._cursors and len(self._cursors) >= _MOST_COMBINATIONS:
+    async def search(self, held: HeldKinds, room: int, free: int) -> StartableJobs | None:
+        """Find up to *room* jobs, for a worker with *free* slots. If there are none, `is_due` says whether to go on."""
+        foreign, marks = self._marks.foreign, dict(self._marks.in_order())
+        if (kinds := held.kinds.union(foreign)) not in self._cursors and len(self._cursors) >= _MOST_COMBINATIONS:
             del self._cursors[next(iter(self._cursors))]
         cursors = self._cursors.setdefault(kinds, {})
-        starts = {
-            lane: mark if lane.priority < avoided.urgent_below else max(mark, cursors.get(lane, mark))
-            for lane, mark in self._marks.in_order()
-            if lane not in self._fruitless
-        }
         before = dict(cursors)
-        self._has_more, self._last = False, avoided  # first, because a wake may arrive before the reply
-        found = await self._link.call(
-            lambda conn: worker_sql.look_past(
+        self._has_more, self._last = False, held  # first, because a wake may arrive before the reply
+        fronts = await self._link.call(
+            lambda conn: worker_sql.look_ahead(
                 conn,
                 self._schema,
-                starts=starts,
-                skipped=avoided.kinds,
-                urgent_below=avoided.urgent_below,
+                marks=marks,
+                cursors={lane: mark for lane, mark in before.items() if lane.priority >= held.urgent_below},
+                skipped=held.kinds,
+                urgent_below=held.urgent_below,
                 foreign=foreign,
                 lookback_s=LOOKBACK_S,
                 most=room,
                 most_rows=_ROWS,
+                free=free,
+                soon_s=2 * RECENT_S,  # a busy worker may take a while to search again, and then to claim
             )
         )
-        for lane, mark, count, more in found:
-            is_urgent = lane.priority < avoided.urgent_below
+        fronts = [front for front in fronts if front.lane not in self._fruitless]
+        waiting = tuple(front.lane.queue for front in fronts if not front.startable)
+        found: list[StartableJobs] = []
+        for lane, mark, startable, more, expiring in fronts:
+            is_urgent = lane.priority < held.urgent_below
             if not is_urgent and cursors.get(lane) == before.get(lane):  # otherwise it has moved back meanwhile
                 cursors[lane] = mark
-            self._has_more |= bool(count) or (more and not is_urgent)
-            if count:
-                return Detour(lane, mark, count, foreign if is_urgent else tuple(kinds))
-        return None
+            self._has_more |= more and not startable and not is_urgent
+            if expiring:
+                found.insert(0, StartableJobs(lane, marks[lane], expiring, foreign, would_expire=True))
+            elif startable and is_urgent:
+                found.append(StartableJobs(lane, mark, startable, foreign, waiting))
+            elif startable and (limit := self._marks.turns.may_pass(waiting, lane.queue, startable)):
+                found.append(StartableJobs(lane, mark, limit, tuple(kinds), waiting))
+        self._has_more |= bool(found)
+        return found[0] if found else None
 
     def found_nothing(self, lane: Lane) -> None:
         """Leave out *lane* until `again`, because its queue is paused or at a limit, or others took its jobs."""

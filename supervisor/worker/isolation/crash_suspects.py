@@ -18,11 +18,27 @@ from supervisor.worker.running.executor import Executor
 async def isolate(executor: Executor, claim_loop: ClaimLoop, *, here: bool) -> Isolated:
     """Have one suspect run alone, *here* or in an extra worker, and return the reply for the parent."""
     try:
-        await executor.reserve(empty=here)
+        await reserve(executor, empty=here)
         found = await claim_loop.claim_suspect()
-        if executor.keeps_suspect:
-            await executor.wait_idle()
+        if executor.lending.keeps_suspect:
+            await executor.wait_while(lambda: bool(executor.running))
     finally:
-        executor.resume()
+        resume(executor)
         claim_loop.wake()
     return Isolated(found)
+
+
+async def reserve(executor: Executor, *, empty: bool) -> None:
+    """Start no jobs until `resume`, and wait for a free slot. With *empty*, also wait until nothing runs."""
+    jobs = executor.jobs
+    jobs.pauses.add("emptying" if empty else "reserving")
+    if empty:
+        executor.release(jobs.take_waiting(), "isolation")
+    await executor.wait_while(lambda: jobs.slots_used >= jobs.slots or (empty and bool(jobs.running)))
+    executor.lending.keeps_suspect = not jobs.running and (empty or jobs.slots == 1)
+
+
+def resume(executor: Executor) -> None:
+    """Let ordinary jobs start again."""
+    executor.jobs.pauses -= {"emptying", "reserving"}
+    executor.fill()

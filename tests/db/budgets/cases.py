@@ -179,6 +179,8 @@ CASES = [
     case("say_progress", shares="{0.5}", notes="{half}"),
     case("store_logs", attempts="{1}", logged="{1}", lines="{[]}", calls="{1}", member_calls="{1}"),
     case("look_past", skipped="{k}", urgent_below=0, most=10, most_rows=100),
+    case("look_ahead", skipped="{k}", urgent_below=0, most=10, most_rows=100, free=10, soon_s=2, cursor_at="{epoch}",
+         cursor_id="{0}"),
     case("put_back", known="{other}", due_s=0),
     case("open_session", session=2),
     case("move_session", old="$session", new=2),

@@ -44,3 +44,17 @@ begin
               j.ctid, v_now;
 end
 $fn$;
+
+-- is_taken: whether claim_one has returned nothing only because another transaction holds the job, or has finished it.
+--
+-- `work` would not find the job either, so the workers that lose the race for it need not search.
+create or replace function {schema}.is_taken(p_id bigint) returns boolean
+language plpgsql {pinned_scans} as $fn$
+begin
+    return not exists (
+        select from {schema}.job j
+         where j.id = p_id and j.lease is null
+           and (j.xmax = 0 or j.run_at > statement_timestamp() or j.priority > {suspects} / 2
+                or exists (select from {schema}.queue q where q.name = j.queue offset 0)));
+end
+$fn$;

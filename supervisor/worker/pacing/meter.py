@@ -9,22 +9,24 @@ threads is not counted while they are seen to run at the same moment as this one
 Always true: nothing here waits, and a short job pays only for one reading of its thread's clock. If the system has
 no clock for each thread, all jobs are measured like async jobs.
 
-Elsewhere: what follows from the measurements (pacing.py).
+Elsewhere: what follows from the measurements (rule.py).
 """
 
 import threading
 import time
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Final
 
 from supervisor.runtime.platform import threads
+from supervisor.worker.pacing.rule import HEAVY_S
 from supervisor.worker.run import Run
 
-_NOISE: Final = 0.05  # the share of a core that the worker's own timers may use
-_MOST_NOISE_S: Final = 0.01  # on a busy machine, a computing job may get no larger share than that
-_PROBE_ABOVE: Final = 0.25
+_BUSY_SHARE: Final = 0.9
+"""The share of a core from which the interpreter is used up. The rest is noise, such as the worker's own timers."""
 _PROBE_S: Final = 0.0002
+"""For how long a measurement keeps the interpreter lock: longer than a thread takes to notice that it must wait."""
 _MOST_CHECKED: Final = 4
+"""Reading the state of a thread gives the interpreter away, so only the likeliest threads are read."""
 
 
 class _ThisThread(threading.local):
@@ -40,14 +42,18 @@ class InterpreterMeter:
     """The measurements of one worker. Use it only on the worker's event loop."""
 
     def __init__(self) -> None:
-        self.share = 0.0
-        """How much of a core the interpreter has used between the last two measurements."""
+        self.is_saturated = False
+        """Whether the interpreter has used a whole core between the last two measurements."""
+        self.worked_s = 0.0
+        """The processor time of all jobs, as far as `measure` has seen it."""
         self._is_parallel = False
-        self.restart(time.monotonic())
+        self._sleeps = threads.own_sleeps()
+        self._restart(time.monotonic())
 
-    def restart(self, now: float) -> None:
-        """Begin the next period, and attribute the time so far to no job."""
-        self.measured_at = now
+    def _restart(self, now: float) -> None:
+        self.measured_at = self.ended_at = now
+        self.runs_ended = 0
+        """How many jobs have ended in this period. They get their share of the event loop's time up to `ended_at`."""
         self._process_s, self._loop_s = time.process_time(), time.thread_time()
         self._of_threads_s = 0.0  # of jobs in threads, during this period
 
@@ -62,40 +68,48 @@ class InterpreterMeter:
         run.used_s += used_s
         return used_s
 
-    def measure(
-        self, runs: Collection[Run], ended: int, moved_at: float, now: float, suspicion: Callable[[Run], int]
-    ) -> dict[Run, float]:
-        """Add to the `used_s` of *runs* what each has used in this period, and return these amounts.
+    def measure(self, runs: Collection[Run], now: float, weight: Callable[[str], int]) -> dict[Run, float]:
+        """Add to the `used_s` of *runs* what they have used in this period. Return the amounts that are not zero.
 
-        Args:
-            ended: How many other jobs have ended in this period. They get their share of the event loop's time.
-            moved_at: When a job last started or ended. They get no share of the time since.
-            suspicion: Ranks async jobs. Only those with the highest rank are charged, since they cannot be told apart.
+        Async jobs cannot be told apart, so only those whose kinds have the highest *weight* are charged.
         """
-        elapsed_s = now - self.measured_at
+        elapsed_s, sleeps = now - self.measured_at, threads.own_sleeps()
+        noise_s = (1 - _BUSY_SHARE) * min(elapsed_s, HEAVY_S)
         total_s, loop_s = time.process_time() - self._process_s, time.thread_time() - self._loop_s
-        self._is_parallel = bool(runs) and total_s - loop_s > _PROBE_ABOVE * elapsed_s and _others_run_in_parallel()
-        self.share = (loop_s if self._is_parallel else total_s) / elapsed_s
-        used = {run: self.read_thread(run) for run in runs if run.thread}
+        if any(not run.ended for run in runs):
+            self._is_parallel = total_s - loop_s > elapsed_s / 2 and _others_run_in_parallel()
+        with_lock_s = loop_s if self._is_parallel else total_s
+        # On a busy machine, an event loop that never sleeps gets less than a core.
+        self.is_saturated = with_lock_s >= _BUSY_SHARE * elapsed_s or 0 < sleeps == self._sleeps
+        self._sleeps = sleeps
+        used = {run: used_s for run in runs if run.thread and (used_s := self.read_thread(run))}
         rest_s = loop_s if self._is_parallel else total_s - self._of_threads_s
-        if rest_s > min(_NOISE * elapsed_s, _MOST_NOISE_S) and (shared := [run for run in runs if _shares(run)]):
-            highest = max(map(suspicion, shared))
-            charged = [run for run in shared if suspicion(run) == highest]
-            since_s = rest_s - max(0.0, moved_at - self.measured_at)
-            each_s = max(rest_s / (len(charged) + ended), since_s / len(charged))
-            for run in charged:
+        if rest_s > noise_s and (shared := [run for run in runs if _shares(run)]):
+            weights = {kind: weight(kind) for kind in {run.job.kind for run in shared}}
+            highest = max(weights.values())
+            charged = [run for run in shared if weights[run.job.kind] == highest]
+            since_s = rest_s - max(0.0, self.ended_at - self.measured_at)
+            each_s = max(rest_s / (len(charged) + self.runs_ended), since_s / len(charged))
+            for run in charged if each_s * len(charged) > noise_s else ():
                 used[run] = min(each_s, (run.ended or now) - run.started)
                 run.used_s += used[run]
-        self.restart(now)
+        self.worked_s += sum(used.values())
+        self._restart(now)
         return used
 
-    def waits_for_processor(self, runs: Sequence[Run]) -> bool:
+    def is_busy_with(self, runs: Sequence[Run], used: Mapping[Run, float]) -> bool:
+        """Whether the interpreter is used up, and one of *runs* has a part in that. *used* is the last measurement."""
+        if used.keys().isdisjoint(runs):
+            return self.is_wanted_by(runs)
+        return self.is_saturated or self.is_wanted_by(sorted(used, key=used.__getitem__))
+
+    def is_wanted_by(self, runs: Sequence[Run]) -> bool:
         """Whether one of the last few *runs* is ready to compute. On a busy machine it may not have used any time."""
         if self._is_parallel:
             return False
-        newest = runs[-_MOST_CHECKED:]
-        ids = [run.thread for run in newest if not _shares(run) and run.outcome is None]
-        if any(map(_shares, newest)) and self.share < _PROBE_ABOVE:
+        last = runs[-_MOST_CHECKED:]
+        ids = [run.thread for run in reversed(last) if not _shares(run) and run.outcome is None]
+        if any(map(_shares, last)):
             ids += _helper_threads()[-_MOST_CHECKED:]
         return not all(ids) or any(map(threads.is_runnable, ids))  # a job without a thread has yet to get its turn
 
@@ -118,5 +132,5 @@ def _others_run_in_parallel() -> bool:
     began, own_s = time.perf_counter(), time.thread_time()
     while (elapsed_s := time.perf_counter() - began) < _PROBE_S:
         pass
-    kept_running = time.thread_time() - own_s > 0.8 * elapsed_s and elapsed_s < 5 * _PROBE_S
-    return kept_running and threads.others_processor_s(ids) - before_s > 0.75 * elapsed_s
+    kept_running = time.thread_time() - own_s > _BUSY_SHARE * elapsed_s and elapsed_s < 5 * _PROBE_S
+    return kept_running and threads.others_processor_s(ids) - before_s > _BUSY_SHARE * elapsed_s

@@ -13,7 +13,7 @@ import sys
 from typing import Final
 
 _PYTHONS_S: Final = 0.005
-_SHORT_S: Final = 0.0005
+"""Python's default. With a tenth of it, a request loses no more than one such interval."""
 
 
 class ThreadSwitching:
@@ -24,7 +24,7 @@ class ThreadSwitching:
 
     def adapt(self, computing: int) -> None:
         """Note how many jobs compute. Several keep the usual interval, since they would interrupt each other too."""
-        wanted_s = _SHORT_S if computing == 1 else _PYTHONS_S
+        wanted_s = _PYTHONS_S / 10 if computing == 1 else _PYTHONS_S
         if wanted_s != self._interval_s and math.isclose(sys.getswitchinterval(), self._interval_s, rel_tol=0.01):
             sys.setswitchinterval(wanted_s)
             self._interval_s = wanted_s

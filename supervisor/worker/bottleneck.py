@@ -1,0 +1,52 @@
+"""Finds out what keeps a worker from running more jobs, for the dashboard and for the warning `pool.exhausted`."""
+
+from collections import deque
+from typing import Final
+
+from supervisor.db.connections.handler_pools import HandlerPools
+from supervisor.model.bottleneck import Bottleneck
+from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.worker.pacing.pacer import Pacer
+from supervisor.worker.running.worker_jobs import WorkerJobs
+
+_REMEMBERED_TICKS: Final = 20
+_WARN_AFTER_TICKS: Final = 4
+
+log = get_logger("worker")
+
+
+class BottleneckWatch:
+    """The recent bottlenecks of one worker."""
+
+    def __init__(self, jobs: WorkerJobs, pacer: Pacer, pools: HandlerPools) -> None:
+        self._jobs = jobs
+        self._pacer = pacer
+        self._pools = pools
+        self._seen: deque[Bottleneck] = deque(maxlen=_REMEMBERED_TICKS)
+        self._repeats = LogThrottle(60.0)
+
+    def tick(self) -> Bottleneck:
+        """Check the worker, and return what has limited it most often in the last five seconds."""
+        self._seen.append(found := self._current())
+        is_pool = found in (Bottleneck.CONNECTIONS, Bottleneck.SERVER_CONNECTIONS)
+        if is_pool and self._pacer.connections.limits and self._seen.count(found) >= _WARN_AFTER_TICKS:
+            self._repeats.tell(
+                log.warning,
+                "pool.exhausted",
+                kinds=sorted(self._pacer.connections.limits),
+                reason="jobs are waiting for a connection, because handlers are using all of this worker's pool",
+                did="left further jobs of these kinds in the queue, and their slots to other kinds",
+                remedy="raise the server's max_connections: SUPERVISOR_POOL_SIZE=auto found none to spare"
+                if self._pools.is_automatic
+                else "set SUPERVISOR_POOL_SIZE=auto",
+            )
+        return max(Bottleneck, key=self._seen.count)
+
+    def _current(self) -> Bottleneck:
+        if self._pools.waiters():
+            return Bottleneck.SERVER_CONNECTIONS if self._pools.is_automatic else Bottleneck.CONNECTIONS
+        if self._pacer.interpreter.is_busy or self._pacer.meter.is_saturated:
+            return Bottleneck.PROCESSOR
+        if self._jobs.slots_used >= self._jobs.slots:
+            return Bottleneck.MAIN_THREAD if self._jobs.one_by_one else Bottleneck.SLOTS
+        return Bottleneck.EXTRA_WORKERS if self._jobs.hand_overs.is_full else Bottleneck.NONE

@@ -1,0 +1,94 @@
+"""Decides what a worker claims next, from a plain description of its state.
+
+Always true: a worker claims no job that its recycling limits would not let it start, and no job with `max_crashes=0`
+that would have to wait. Nothing here has an effect or reads a clock.
+
+Elsewhere: sending the claim (claim_loop.py); how large a backlog is useful (claim_size.py).
+"""
+
+from dataclasses import dataclass
+from enum import Enum, auto
+from typing import NamedTuple
+
+from supervisor.model.claims import Guard
+
+
+class HeldKinds(NamedTuple):
+    """The *kinds* that pacing leaves in the queue, except for jobs with a priority number below *urgent_below*."""
+
+    kinds: frozenset[str]
+    urgent_below: int
+
+
+@dataclass(slots=True)
+class Allowance:
+    """Pacing lets a claim take *jobs* that are not *held*. The first *starts* of them may start whatever their kind."""
+
+    jobs: int
+    starts: int
+    held: HeldKinds | None
+
+
+@dataclass(slots=True)
+class WorkerRoom:
+    """For how many more jobs a worker has room."""
+
+    jobs: int
+    """In its slots and its backlog together."""
+    free: int
+    """To start at once. Jobs that form a batch share a slot."""
+    limited: int
+    """Of queues with a limit, whose jobs hold a permit and so must start promptly."""
+    starts_left: int
+    """Before the worker is recycled."""
+    pacing: Allowance
+    guard: Guard | None = None
+    """Of kinds that must not wait, if the worker has handlers for any."""
+    past_guard: int = 0
+    """Beyond the guard, because recent jobs were of other kinds."""
+    has_lease: bool = True
+
+
+class ClaimForm(Enum):
+    """Which jobs a claim reads."""
+
+    BY_ID = auto()
+    IN_ORDER = auto()
+    PAST_HELD = auto()
+    SUSPECT = auto()
+
+
+@dataclass(slots=True)
+class ClaimPlan:
+    """A claim of up to *limit* jobs. Pacing has *admitted* the first ones. `WorkerRoom` explains the other fields."""
+
+    form: ClaimForm
+    limit: int
+    free: int
+    limited: int
+    admitted: int = 0
+    guard: Guard | None = None
+    held: HeldKinds | None = None
+
+
+def plan_claim(room: WorkerRoom, *, only_named: bool = False, expiring: int = 0) -> ClaimPlan | None:
+    """The claim to make if jobs may be due, or None.
+
+    Args:
+        only_named: Whether nothing is pending except for one job whose id is known.
+        expiring: How many held jobs must start now, so that none misses its deadline.
+    """
+    limit, guard = min(room.jobs, room.starts_left, expiring or room.pacing.jobs), room.guard
+    if guard is not None:
+        limit = min(limit, guard.startable + room.past_guard) if room.has_lease else 0
+        guard = guard if limit > guard.startable else None
+    if limit <= 0 or (room.pacing.held is not None and not room.free):
+        return None
+    if room.pacing.held is not None:
+        form = ClaimForm.PAST_HELD
+    elif only_named and room.free:
+        form, limit = ClaimForm.BY_ID, 1
+    else:
+        form = ClaimForm.IN_ORDER
+    admitted = min(expiring or room.pacing.starts, room.free)
+    return ClaimPlan(form, limit, room.free, room.limited, admitted, guard, room.pacing.held)

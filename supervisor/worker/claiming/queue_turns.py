@@ -1,0 +1,53 @@
+"""Keeps the weights of queues while pacing holds the jobs of some of them.
+
+A claim that passes a held queue owes it the turns that its weight would have given it. Ordinary claims then read that
+queue first. Until they have, only queues with a higher weight may pass it again.
+
+Always true: nothing is owed if all weights are 1, or to a queue that is paused or has a limit.
+"""
+
+from collections.abc import Iterable, Mapping, Sequence, Set
+
+from supervisor.model.claims import Lane, WorkAnswer
+
+
+class QueueTurns:
+    """The turns that one worker owes. *weights* has "*" for all unlisted queues."""
+
+    def __init__(self, weights: Mapping[str, int]) -> None:
+        self._weights = weights
+        self.apply = any(weight != 1 for weight in weights.values())
+        self._owed: dict[tuple[str, str], float] = {}  # by the held queue and the one that has passed it
+        self._restricted: Set[str] = frozenset()
+
+    def weight(self, queue: str) -> int:
+        """The weight of *queue*."""
+        return self._weights.get(queue) or self._weights.get("*", 1)
+
+    def first(self) -> set[str]:
+        """The queues that are owed a turn."""
+        return {held for (held, _), turns in self._owed.items() if turns >= 1}
+
+    def may_pass(self, held: Iterable[str], queue: str, wanted: int) -> int:
+        """How many of the *wanted* jobs of *queue* may start before those of the *held* queues."""
+        ahead = [one for one in self._weighted(held) if self.weight(one) >= self.weight(queue)]
+        return int(all(self._owed.get((one, queue), 0) < 1 for one in ahead)) if ahead else wanted
+
+    def passed(self, held: Iterable[str], queue: str, count: int) -> None:
+        """Note that *count* jobs of *queue* have started before those of the *held* queues."""
+        for one in self._weighted(held):
+            turns = self._owed.get((one, queue), 0) + count * self.weight(one) / self.weight(queue)
+            self._owed[one, queue] = min(turns, sum(self._weights.values()))  # one round, so that no debt piles up
+
+    def served(self, lanes: Sequence[Lane], answer: WorkAnswer) -> None:
+        """Note an ordinary claim. If it read a queue first and found nothing there, that queue has had its turns."""
+        self._restricted = answer.limited | {lanes[index].queue for index in answer.unread}
+        queue = lanes[0].queue
+        count = sum(job.queue == queue for job in answer.jobs)
+        for pair in [pair for pair, turns in self._owed.items() if pair[0] == queue and turns >= 1]:
+            self._owed[pair] -= count
+            if not count or self._owed[pair] <= 0:
+                del self._owed[pair]
+
+    def _weighted(self, queues: Iterable[str]) -> list[str]:
+        return [one for one in queues if self.apply and one not in self._restricted]

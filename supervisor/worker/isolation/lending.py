@@ -1,0 +1,85 @@
+"""Hands a job over when its turn comes, and keeps its slot for it until it has ended in the extra worker.
+
+Elsewhere: the pending requests and the loans (hand_overs.py); reserving a slot for a suspect (crash_suspects.py).
+"""
+
+import time
+from collections.abc import Callable, Container, Iterable
+
+from supervisor.model.handler import Handler
+from supervisor.wire.hand_over_messages import CallKey, HandlerCall
+from supervisor.wire.scoreboard import Scoreboard
+from supervisor.worker.claiming.claim_size import Capacity
+from supervisor.worker.isolation.hand_overs import call_of
+from supervisor.worker.run import Run
+from supervisor.worker.running.worker_jobs import WorkerJobs
+
+
+class SlotLending:
+    """The lent slots of one executor, which can *release* runs with a reason, and is told of each *slot_freed*."""
+
+    def __init__(
+        self,
+        jobs: WorkerJobs,
+        board: Scoreboard,
+        capacity: Capacity,
+        *,
+        release: Callable[[Iterable[Run], str], None],
+        slot_freed: Callable[[], None],
+    ) -> None:
+        self._jobs = jobs
+        self._hand_overs = jobs.hand_overs
+        self._board = board
+        self._capacity = capacity
+        self._release = release
+        self._slot_freed = slot_freed
+        self.keeps_suspect = False
+        """Whether the suspect for which a slot is reserved may start here. Otherwise it waits for an extra worker."""
+
+    def hand_over(self, run: Run, handler: Handler[...], *, in_main_thread: bool) -> bool:
+        """Ask for an extra worker if *run* needs one, and lend it a slot. Return whether it does."""
+        jobs = self._jobs
+        excludes_others = "emptying" in jobs.pauses or jobs.concurrency == 1 or in_main_thread
+        alone = not jobs.running and excludes_others and (self.keeps_suspect or not run.job.suspect)
+        role = self._hand_overs.role_for(run, handler, alone=alone)
+        if role is None:
+            return False
+        runs = [run]
+        if handler.batch is not None and not run.job.suspect:
+            runs += [one for one in jobs.backlog if one.fits_batch_of(run, handler)][: handler.batch - 1]
+        call = call_of(runs, main_thread=in_main_thread and not handler.isolated)
+        self._hand_overs.begin(call, runs, handler, role)
+        for one in runs[1:]:
+            jobs.backlog.remove(one)
+        self.lend(call)
+        return True
+
+    def lend(self, call: HandlerCall) -> None:
+        """Count *call*, which runs in another process, as if it ran here."""
+        self._jobs.calls += call.key not in self._hand_overs.loans
+        self._hand_overs.lend(call)
+        self._capacity.moved_at = time.monotonic()
+        if call.main_thread:
+            self._jobs.in_main_thread = call.key
+        self._jobs.one_by_one = self._jobs.in_main_thread is not None
+
+    def handed_over(self, key: CallKey, taken: Container[int]) -> None:
+        """Forget the jobs of a call that an extra worker has *taken*, and release the others."""
+        runs = self._hand_overs.answered(key)
+        self._board.free(*[run.entry for run in runs if run.job.id in taken])
+        self._release([run for run in runs if run.job.id not in taken], "isolation")
+
+    def loan_ended(self, key: CallKey) -> None:
+        """Use the slot of a call again, because it has ended in another process."""
+        if (loan := self._hand_overs.loans.pop(key, None)) is not None:
+            self._jobs.calls -= 1
+            if key == self._jobs.in_main_thread:
+                self._jobs.in_main_thread = None
+            now = time.monotonic()
+            self._capacity.ended((now - loan.since) / len(loan.call.runs), now)
+            self._slot_freed()
+
+    def running_calls(self) -> tuple[HandlerCall, ...]:
+        """The calls that run in this process."""
+        firsts = (run for run in self._jobs.running.values() if run.together is None or run.together[0] is run)
+        return tuple(call_of(run.together or [run], main_thread=False) for run in firsts)

@@ -1,0 +1,1 @@
+"""Whether a job may start now. supervisor/README.md lists what pacing guarantees."""

@@ -1,0 +1,208 @@
+"""Applies the rules of pacing in a worker: it observes the running jobs, and says what may be claimed and started.
+
+    a job or a claim has to wait --> timer --> observe --> the executor starts, claims or releases
+    a wake, the worker's tick ---------------> observe
+
+A claim cannot know what it will find. So claims begin small after a pause and after each heavy job, and grow while
+their jobs turn out to be light. Other workers meanwhile take their share of a burst.
+
+Always true: no timer runs while nothing waits, and a short job of a light kind costs no call.
+
+Elsewhere: the rules (rule.py, connections.py); keeping rank and deadlines while kinds are held (claiming/skipping.py).
+"""
+
+import asyncio
+import contextvars
+import sys
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable, Sequence
+from typing import Final
+
+from supervisor.db.connections.handler_pools import HandlerPools
+from supervisor.worker.claiming.claim_plan import Allowance, HeldKinds
+from supervisor.worker.pacing import rule
+from supervisor.worker.pacing.connections import ConnectionRule
+from supervisor.worker.pacing.meter import InterpreterMeter
+from supervisor.worker.pacing.thread_switching import ThreadSwitching
+from supervisor.worker.run import Run
+from supervisor.worker.running.worker_jobs import WorkerJobs
+
+_CLAIM_GROWTH: Final = 4
+"""Each light job that ends lets claims grow by this many. A stream of short jobs is at full speed after four claims."""
+
+
+class Pacer:
+    """Paces the *jobs* of one worker. If it is not on, it only measures.
+
+    Args:
+        exempt: The kinds that run in batches. They are never held.
+        claims_in_full: Whether claims are small only in a backlog of held jobs, as batches and a set prefetch need.
+        pools: The pools from which handlers borrow connections, if they are the worker's.
+        on_observed: Called after the timer's observations.
+    """
+
+    def __init__(
+        self,
+        jobs: WorkerJobs,
+        *,
+        is_on: bool,
+        exempt: frozenset[str],
+        claims_in_full: bool,
+        pools: HandlerPools | None,
+        on_observed: Callable[[], None],
+    ) -> None:
+        self._jobs = jobs
+        self.is_on = is_on
+        self._exempt = exempt
+        self._claims_in_full = claims_in_full
+        self._waiters = list if pools is None else pools.waiters
+        self._on_observed = on_observed
+        self.interpreter = rule.PacingRule(exempt)
+        self.connections = ConnectionRule()
+        self.meter = InterpreterMeter()
+        self._switching = ThreadSwitching()
+        self._timer: asyncio.TimerHandle | None = None
+        self._claimed = self._ended = 0  # jobs since claims last began small
+        self._moved_at = 0.0
+        self._was_holding = False
+        self.has_released = False
+        """Whether held jobs were released since a claim last took all due jobs."""
+
+    def allowance(self, free: int) -> Allowance:
+        """What the next claim may ask for, if so many slots are *free*."""
+        if not self.is_on:
+            return Allowance(sys.maxsize, 0, None)
+        starts, held = self.interpreter.allowed(), None
+        if not starts or self.connections.limits:
+            starts, held = min(starts, 1), self.held_kinds()
+            if free and (not starts or held is not None):
+                self.watch()
+            if not starts and (held is None or not self.interpreter.is_busy):  # the next observation decides
+                return Allowance(0, 0, None)
+        if self._was_holding and held is None:  # the held jobs are now the first in their lanes
+            self._claimed = self._ended = 0
+        self._was_holding = held is not None
+        if self._claims_in_full and (held is not None or not self.has_released):
+            return Allowance(sys.maxsize, starts, held)
+        return Allowance(max(min(free, max(starts, 1 + self._claimed // 2)), _CLAIM_GROWTH * self._ended), starts, held)
+
+    def held_kinds(self) -> HeldKinds | None:
+        """The jobs to leave to other workers, if any."""
+        kinds = self.interpreter.held_kinds()
+        priorities = [job.priority for job in self.interpreter.recent.values() if kinds]
+        if self.connections.limits:
+            kinds |= (waiting := self.connections.held_kinds(self._running_kinds()))
+            priorities += [run.job.priority for run in self._jobs.running.values() if run.job.kind in waiting]
+        return HeldKinds(frozenset(kinds), min(priorities)) if kinds else None
+
+    def claimed(self, count: int, *, took_all: bool) -> None:
+        """Note a claim of *count* jobs."""
+        self._claimed += count
+        self.has_released &= not took_all
+        if took_all or self._claimed > count + self._jobs.concurrency:
+            self.interpreter.expect_other_jobs()
+
+    def admits(self, run: Run, now: float) -> bool:
+        """Note the start of *run*, or return False if it must wait."""
+        kind, priority = run.job.kind, run.job.priority
+        if (limit := self.connections.limits.get(kind)) is not None:
+            ahead = [one.job.priority for one in self._jobs.running.values() if one.job.kind == kind]
+            if len(ahead) >= limit and min(ahead) <= priority and not run.admitted:
+                return False
+        if not (run.admitted or self.interpreter.admits(kind, priority)):
+            return False
+        if kind not in self.interpreter.light:
+            if not self.interpreter.recent:  # the job must be neither charged nor judged for earlier time
+                self._measure(now)
+            self.interpreter.started(run.key, rule.RecentJob(kind, priority, now, self.meter.worked_s))
+        self._claimed, self._ended, self._moved_at = 0, 0, now
+        return True
+
+    def ended(self, runs: Sequence[Run]) -> None:
+        """Learn from *runs*, which are still among the running jobs if they were started."""
+        interpreter, limits = self.interpreter, self.connections.limits
+        for run in runs:
+            kind, took_s = run.job.kind, run.ended - run.started
+            self._ended += 1
+            if run.started and self.is_on and kind not in self._exempt:
+                self._moved_at = run.ended
+                if took_s < rule.PERIOD_S and kind in limits:
+                    del limits[kind]
+                if took_s < rule.PERIOD_S and kind in interpreter.light and kind in interpreter.costs:
+                    interpreter.costs[kind] *= 1 - rule.LAST_RUN_WEIGHT
+                else:
+                    self._measured_run_ended(run, took_s)
+            self.meter.runs_ended, self.meter.ended_at = self.meter.runs_ended + 1, run.ended or time.monotonic()
+
+    def _measured_run_ended(self, run: Run, took_s: float) -> None:
+        now = time.monotonic()
+        if now - self.meter.measured_at >= max(rule.PERIOD_S, min(took_s, rule.HEAVY_S)):
+            self._measure(now)
+        elif run.thread:
+            self.meter.read_thread(run)
+        self._learn(run, has_ended=True)
+        if run.job.kind in self.interpreter.heavy:
+            self.interpreter.ended(run.key, run.started)
+        if run.job.kind in self.interpreter.heavy or run.job.kind in self.connections.limits:
+            self._claimed = self._ended = 0
+
+    def _learn(self, run: Run, *, has_ended: bool) -> None:
+        limit_s = rule.heavy_from_s(self._jobs.slots, run.deadline - run.started)
+        self.interpreter.learn(run.job.kind, run.used_s, limit_s, has_ended=has_ended)
+
+    def woken(self) -> None:
+        """Prepare for a claim that the parent has asked for."""
+        if time.monotonic() - self._moved_at >= rule.HEAVY_S:
+            self._claimed = self._ended = 0
+        if self._jobs.running:
+            self.observe()
+
+    def watch(self) -> None:
+        """Observe again soon. Each observation interrupts a computing job, so they are rarer the longer it computes."""
+        if self._timer is None:
+            busy_s = time.monotonic() - self.interpreter.idle_at if self.interpreter.is_busy else 0.0
+            period_s = max(rule.PERIOD_S, min(busy_s / 4, rule.HEAVY_S))
+            self._timer = asyncio.get_running_loop().call_later(period_s, self._ring, context=contextvars.Context())
+
+    def _ring(self) -> None:
+        self._timer = None
+        self.observe()
+        self._on_observed()
+
+    def observe(self) -> None:
+        """Measure the running jobs, and update both rules."""
+        interpreter, running, now = self.interpreter, self._jobs.running, time.monotonic()
+        if now - self.meter.measured_at < rule.PERIOD_S / 2:  # timers are not exact
+            return
+        used = self._measure(now)
+        if not self.is_on:
+            return
+        computing = [run for run in used if run.used_s >= rule.PERIOD_S and run.job.kind not in self._exempt]
+        for run in computing:
+            self._learn(run, has_ended=False)
+        self._switching.adapt(len(computing))
+        interpreter.presume_light(self.meter.worked_s)
+        waits_s = self._connection_waits(now)
+        if waits_s or self.connections.limits:
+            self.connections.observed(self._running_kinds(), waits_s, self._jobs.concurrency)
+        paced = [running[key] for key in interpreter.recent]
+        paced = paced or [run for run in running.values() if run.job.kind in interpreter.heavy]
+        # Until a wait for a connection has lasted long enough to set a limit, more jobs would only join it.
+        undecided = any(run.job.kind in waits_s and run.job.kind not in self.connections.limits for run in paced)
+        interpreter.observed(now, is_busy=undecided or self.meter.is_busy_with(paced, used))
+
+    def _measure(self, now: float) -> dict[Run, float]:
+        light, heavy = self.interpreter.light, self.interpreter.heavy
+        return self.meter.measure(self._jobs.running.values(), now, lambda kind: (kind in heavy) - (kind in light))
+
+    def _connection_waits(self, now: float) -> dict[str, list[float]]:
+        since = {(run.job.id, run.job.token): at for run, at in reversed(self._waiters()) if run is not None}
+        waits_s: defaultdict[str, list[float]] = defaultdict(list)
+        for key in since.keys() & self._jobs.running.keys():
+            if (kind := self._jobs.running[key].job.kind) not in self._exempt:
+                waits_s[kind].append(now - since[key])
+        return waits_s
+
+    def _running_kinds(self) -> Counter[str]:
+        return Counter([run.job.kind for run in self._jobs.running.values()])

@@ -1,0 +1,173 @@
+"""Gives a run its slot and its timeout, and calls its handler: in a task if it is async, and otherwise in a thread.
+
+Always true: a start is on the scoreboard before the handler is called. Each run has its own context variables, which
+other runs and the worker cannot see.
+
+Elsewhere: which job starts next (executor.py); the call itself (invoke.py); noticing its end (call_ends.py); killing a
+worker whose handler ignores its timeout (parent/workers/timeout_watchdog.py).
+"""
+
+import asyncio
+import contextvars
+import math
+import time
+from collections.abc import Callable
+from functools import partial
+
+from supervisor.model.handler import Handler
+from supervisor.model.progress_timeout import PROGRESS_HEADER, progress_timeout_of
+from supervisor.patches.stacks import MarkedCopies
+from supervisor.runtime.clock import to_ns
+from supervisor.runtime.log import enabled, get_logger
+from supervisor.wire.scoreboard import Scoreboard
+from supervisor.worker.frameworks import IDLE_S, give_back_connections, give_back_pooled_connections
+from supervisor.worker.hooks import HandlerThread, in_thread
+from supervisor.worker.leftovers import context
+from supervisor.worker.leftovers.directory import Directory
+from supervisor.worker.pacing.meter import this_thread
+from supervisor.worker.results.run_metrics import RunMetrics
+from supervisor.worker.run import Run
+from supervisor.worker.running.batch_call import call_together
+from supervisor.worker.running.call_ends import CallEnds
+from supervisor.worker.running.invoke import Invoker
+from supervisor.worker.running.main_thread import MainThread
+from supervisor.worker.running.threads import Threads
+from supervisor.worker.running.worker_jobs import WorkerJobs
+from supervisor.worker.shared_services import SharedServices
+
+_CUT_FOR_S = 1.5
+
+log = get_logger("worker")
+
+
+class JobWithdrawn(Exception):
+    """The parent has withdrawn the job, and another worker may have it."""
+
+
+def _run_plain(call: Callable[[Run, Handler[...]], None], run: Run, handler: Handler[...]) -> None:
+    run.thread_s, run.thread = time.thread_time(), this_thread.id
+    call(run, handler)
+
+
+class HandlerCalls:
+    """The handler calls of one executor. `Executor` and `CallEnds` describe the arguments."""
+
+    def __init__(
+        self,
+        jobs: WorkerJobs,
+        board: Scoreboard,
+        counts: RunMetrics,
+        shared: SharedServices,
+        *,
+        kill_after_s: float,
+        main_thread: MainThread | None,
+        finish: Callable[[], None],
+        starved: Callable[[Run, BaseException], None],
+    ) -> None:
+        self._jobs = jobs
+        self._board = board
+        self._counts = counts
+        self._kill_after_s = kill_after_s
+        self._finish = finish
+        self._hooks = shared.hooks
+        self._limits = shared.time_limits
+        self._loop = asyncio.get_running_loop()
+        self._logs_starts = enabled("debug")
+        self.directory = Directory()
+        self.invoker = Invoker(board, shared)
+        self.ends = CallEnds(board, self.invoker, jobs.running, finish=finish, starved=starved)
+        self.threads = Threads(self._loop, give_back_connections, IDLE_S)
+        self._main_thread = main_thread or self.threads
+        self.threads.after_ends = self._main_thread.after_ends = finish
+        self._free_marks = list(reversed(range(board.entries)))
+        self._marked_async = MarkedCopies(HandlerCalls._run_async)
+        self._marked_plain = MarkedCopies(_run_plain)
+        self.adopt_context()
+
+    def adopt_context(self) -> None:
+        """Make the caller's context variables and working directory the initial state of all later jobs."""
+        self.directory.adopt()
+        self.ends.context = contextvars.copy_context()
+        self._context_of_job = context.for_jobs()
+
+    def begin(self, run: Run, handler: Handler[...], timeout: float | None, first: Run) -> None:
+        """Record the start of *run* and arm its timeout. *first* is the first run of its batch, or *run* itself."""
+        run.handler = handler
+        limited = timeout is not None or handler.progress_timeout is not None or PROGRESS_HEADER in run.job.headers
+        if limited:
+            run.limit(timeout, progress_timeout_of(run.job.headers, handler.progress_timeout))
+            limited = run.deadline != math.inf
+        if handler.signature.job_parameter is not None or self._hooks.around or handler.batch is not None:
+            run.context = self.invoker.context(run, None if timeout is None else run.started + timeout)
+        self._jobs.running[run.key] = run
+        self._jobs.calls += run is first
+        run.mark = self._free_marks.pop()
+        kill_after = self._kill_after_s if handler.own_kill_after is None else handler.own_kill_after
+        if (handler.task_rules is not None or not handler.max_crashes) and run.protected:  # the first test saves a call
+            self._board.protect(run.entry, at_most_once=run.at_most_once)
+        if not self._board.start(run.entry, to_ns(run.deadline + kill_after) if limited else 0, first.mark):
+            raise JobWithdrawn
+        if self._logs_starts:
+            log.debug("job.started", **run.log_fields())
+        if limited:
+            run.at_deadline(self._loop, self._time_out, run, kill_after)
+        self._counts.started(run)
+
+    def _time_out(self, run: Run, kill_after: float) -> None:
+        """Ask *run* to stop, and close its database connection later if it is still running.
+
+        This unblocks a handler that is waiting for the database before the parent has to kill the process.
+        """
+        run.stop("timeout")
+        run.timer = self._loop.call_later(kill_after - min(_CUT_FOR_S, kill_after / 2), run.hang_up)
+
+    def call(self, run: Run, handler: Handler[...]) -> None:
+        """Schedule the handler. Nothing may fail after that, or the job would be recorded as finished while it runs."""
+        if handler.is_async:
+            calling = self._marked_async[run.mark](self, run, handler)
+            factory = self._loop.get_task_factory()
+            if factory is not None and getattr(factory, "only_for_branches", False):
+                run.task = asyncio.Task(calling, loop=self._loop, context=self._context_of_job())
+            else:
+                run.task = self._loop.create_task(calling, context=self._context_of_job())
+            self.ends.new_tasks.append(run)
+        else:
+            inside = self._context_of_job().run
+            call = self.invoker.call_sync if run.together is None else self._call_together_sync
+            threads = self._main_thread if run.key == self._jobs.in_main_thread else self.threads
+            threads.submit(partial(self.ends.call_ended, run), inside, self._marked_plain[run.mark], call, run, handler)
+
+    async def _run_async(self, run: Run, handler: Handler[...]) -> None:
+        if run.together is None:
+            await self.invoker.call_async(run, handler)
+        else:
+            await call_together(self.invoker, run.together, handler)
+        if self.directory.needing:  # restore it before the next task of this turn runs
+            self.directory.runs_ended([run], [one for one in self._jobs.running.values() if one.outcome is None])
+        task, ends = run.task, self.ends
+        if run.watched and task is not None:
+            is_only_run = len(self._jobs.running) == 1
+            if not is_only_run and not ends.ended:  # others may end in this turn of the loop too
+                self._loop.call_soon(self._finish, context=ends.context)
+            ends.ended.append(run)
+            task.remove_done_callback(ends.on_task_cut)  # saves the loop one callback per job
+            if is_only_run:
+                ends.context.copy().run(self._finish)  # in a clean context, since it starts the next job
+        run.task = None  # if the task is not watched yet, this tells `CallEnds` that the call has returned
+
+    def _call_together_sync(self, run: Run, handler: Handler[...]) -> None:
+        in_thread(call_together(self.invoker, run.together or [run], handler, HandlerThread(self._loop, run.wait_for)))
+        give_back_pooled_connections()
+
+    def leave_slot(self, run: Run) -> None:
+        """Undo `begin`, as far as it got."""
+        if run.timer is not None:
+            run.timer.cancel()
+            run.timer = None
+            if run.renewal is not None:
+                self._limits.end_renewal(run)
+        if self._jobs.running.pop(run.key, None) is not None:
+            self._free_marks.append(run.mark)
+            self._jobs.calls -= run.together is None or run.together[0] is run
+            if run.key == self._jobs.in_main_thread:
+                self._jobs.in_main_thread = None

@@ -1,0 +1,60 @@
+"""The jobs that a worker holds, and the slots that they use.
+
+    claim --> backlog (claimed, not started) --> running (each call uses one slot)
+                                             '-> handed over (the call runs in an extra worker, but uses a slot here)
+
+While a main-thread job runs, here or in a lent slot, no other job starts. Afterwards the worker claims as if it had one
+slot, because the next jobs probably need the main thread too, and other workers may be idle.
+"""
+
+from collections import Counter, deque
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Literal
+
+from supervisor.worker.isolation.hand_overs import HandOvers
+from supervisor.worker.run import Run, RunKey
+
+
+@dataclass(slots=True)
+class WorkerJobs:
+    """The state that the parts of an executor share."""
+
+    concurrency: int
+    hand_overs: HandOvers
+    one_by_one: bool = False
+    """Whether the last job needed the main thread."""
+    in_main_thread: RunKey | None = None
+    backlog: deque[Run] = field(default_factory=deque)
+    running: dict[RunKey, Run] = field(default_factory=dict)
+    calls: int = 0
+    """The handler calls that use a slot, here or in extra workers."""
+    pauses: set[Literal["drain", "starved", "reserving", "emptying"]] = field(default_factory=set)
+    """Why no job starts: a drain, a lack of threads or memory, or a suspect that needs a slot or the empty worker."""
+
+    @property
+    def slots(self) -> int:
+        """The slots for which the worker claims."""
+        return 1 if self.one_by_one and self.concurrency else self.concurrency
+
+    @property
+    def slots_used(self) -> int:
+        """How many of `slots` are taken."""
+        return int(self.in_main_thread is not None or self.calls >= self.concurrency) if self.one_by_one else self.calls
+
+    def all(self) -> list[Run]:
+        """All runs whose handlers have not returned, started or not."""
+        return [*self.running.values(), *self.backlog, *self.hand_overs.pending()]
+
+    def by_queue(self) -> Counter[str]:
+        """How many jobs of each queue run or wait here, or use a slot of this worker."""
+        held = Counter(run.job.queue for run in (*self.running.values(), *self.backlog))
+        for loan in self.hand_overs.loans.values():
+            held.update(loan.call.queues)
+        return held
+
+    def take_waiting(self, which: Callable[[Run], bool] = bool) -> list[Run]:
+        """Remove the runs that *which* selects from the backlog, and return them."""
+        taken = dict.fromkeys(filter(which, self.backlog))
+        self.backlog = deque(run for run in self.backlog if run not in taken)
+        return list(taken)

@@ -1,0 +1,70 @@
+"""What a worker claims, for generated states, and the turns of weighted queues while pacing holds some of them."""
+
+import random
+from collections import Counter
+from types import SimpleNamespace
+
+import pytest
+
+from supervisor.model.claims import Guard, Lane, Mark, WorkAnswer
+from supervisor.worker.claiming.claim_order import LaneMarks
+from supervisor.worker.claiming.claim_plan import Allowance, ClaimForm, HeldKinds, WorkerRoom, plan_claim
+from supervisor.worker.claiming.queue_turns import QueueTurns
+
+
+def test_no_claim_exceeds_what_the_worker_may_take():
+    rng, forms = random.Random(1), set()
+    for _ in range(5000):
+        jobs, free, left, paced, starts, startable, past_guard = rng.choices([0, 1, 2, 5, 50], k=7)
+        held = rng.choice([None, HeldKinds(frozenset({"render"}), 0)])
+        guard = rng.choice([None, Guard(frozenset({"pay"}), startable)])
+        room = WorkerRoom(jobs, free, free, left, Allowance(paced, starts, held), guard, past_guard, rng.random() < 0.8)
+        expiring = rng.choice([0, 3]) if held else 0
+        plan = plan_claim(room, only_named=rng.random() < 0.5, expiring=expiring)
+        if plan is None:
+            assert guard or not all((jobs, free, left, paced or expiring)), room
+            continue
+        forms.add(plan.form)
+        assert 0 < plan.limit <= min(jobs, left, expiring or paced), room
+        assert plan.admitted <= free, room
+        assert (plan.form is ClaimForm.PAST_HELD) == (held is not None), room
+        assert free or plan.form is ClaimForm.IN_ORDER, room
+        assert guard is None or (room.has_lease and (plan.limit <= startable or plan.guard == guard)), room
+    assert forms == set(ClaimForm) - {ClaimForm.SUSPECT}
+
+
+def answer(queue, **more):
+    return WorkAnswer([SimpleNamespace(queue=queue)], {}, 0, [], False, None, 0.0, **more)
+
+
+@pytest.mark.parametrize("held_share", [0.3, 0.9])
+@pytest.mark.parametrize("weights", [{"held": 4, "a": 1}, {"held": 2, "a": 2}, {"held": 4, "a": 2, "b": 1}])
+def test_a_held_queue_keeps_its_share(weights, held_share):
+    rng, started = random.Random(1), Counter()
+    marks = LaneMarks(weights, rng)
+    marks.publish([(Lane(queue, 0), Mark()) for queue in weights])
+    while started.total() < 3000:
+        lanes = [lane for lane, _ in marks.in_order()]
+        if rng.random() >= held_share:
+            marks.turns.served(lanes, answer(lanes[0].queue))
+            started[lanes[0].queue] += 1
+        elif passing := [q for q, _ in lanes if q != "held" and marks.turns.may_pass(["held"], q, 5)]:
+            marks.turns.passed(["held"], passing[0], 1)
+            started[passing[0]] += 1
+    assert started["held"] / 3000 == pytest.approx(weights["held"] / sum(weights.values()), abs=0.08)
+
+
+def test_a_held_queue_does_not_stop_one_with_a_higher_weight_but_goes_first_afterwards():
+    turns = QueueTurns({"critical": 4, "*": 1})
+    turns.passed(["bulk"], "critical", 4)
+    assert (turns.may_pass(["bulk"], "critical", 5), turns.first()) == (5, {"bulk"})
+    turns.served([Lane("bulk", 0), Lane("critical", 0)], answer("critical"))
+    assert turns.first() == set(), "it was empty"
+
+
+@pytest.mark.parametrize(("weight", "state"), [(1, {}), (4, {"limited": {"held"}}), (4, {"unread": {0}})])
+def test_nothing_is_owed_without_weights_or_to_a_limited_or_paused_queue(weight, state):
+    turns = QueueTurns({"held": weight, "a": 1})
+    turns.served([Lane("held", 0), Lane("a", 0)], answer("a", **state))
+    turns.passed(["held"], "a", 10)
+    assert (turns.may_pass(["held"], "a", 5), turns.first()) == (5, set())
