@@ -15,6 +15,7 @@ from bench import (
     costs,
     crash,
     drain,
+    drawn,
     enqueue,
     features,
     idle,
@@ -28,6 +29,7 @@ from bench import (
     pinned,
     scale,
     shutdown,
+    single,
     startup,
     steps,
     suite,
@@ -40,6 +42,8 @@ from bench.tools.report import Bench, as_dict, targets
 
 BENCHES: dict[str, Bench] = {
     "ordinary": ordinary,
+    "drawn": drawn,
+    "single": single,
     "drain": drain,
     "options": options,
     "features": features,

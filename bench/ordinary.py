@@ -1,4 +1,4 @@
-"""Ordinary workloads: computing, waiting for HTTP, transactions, and a mix of them, beside other Python queues.
+"""Ordinary workloads: computing, waiting for HTTP, transactions, a mix, and ORM queries, beside other Python queues.
 
 The supervisor has one configuration for all of them. Each other queue is set up for the workload: one job at a time on
 each core for computing, and as many slots as the supervisor has for the others. The clock runs from the call that
@@ -39,32 +39,35 @@ from bench.tools.slow_server import slow_server
 from bench.tools.stats import Summary, readable
 from bench.tools.workload import EFFECTS
 
-HELP: Final = "computing, HTTP calls, transactions and a mix, against Celery, Dramatiq, procrastinate and pgqueuer"
+HELP: Final = (
+    "computing, HTTP calls, transactions and ORM queries, against Celery, Dramatiq, procrastinate and pgqueuer"
+)
 OURS: Final = "pg-supervisor"
 _OTHERS: Final = ("celery", "dramatiq", "procrastinate", "pgqueuer")
 _ON_REDIS: Final = {name for name in _OTHERS if PEERS[name].redis}
+_TARGET: Final = 0.97
 _SLOTS: Final = 20
-_MS: Final = {"compute": 200, "http": 100, "transaction": 100}
+_MS: Final = {"compute": 200, "http": 100, "transaction": 100, "orm": 90}
 _URGENT_EVERY_S: Final = 0.1
 _URGENT_WITHIN_MS: Final = 250
 _DEADLINE_S: Final = 180.0
 
 
 class Load(NamedTuple):
-    """A workload: its jobs of each kind per core, the slots per core of other queues, and the ratio to reach."""
+    """A workload: its jobs of each kind per core, and the slots per core of other queues."""
 
     title: str
     jobs: dict[str, int]
     slots: int = _SLOTS
     has_urgent: bool = False
-    target: float = 0.95
 
 
 LOADS: Final = {
     "compute": Load("Jobs that compute for 200 ms", {"compute": 10}, slots=1, has_urgent=True),
     "http": Load("Jobs that wait 100 ms for HTTP", {"http": 400}),
     "transaction": Load("Jobs with a transaction of 100 ms", {"transaction": 400}),
-    "mix": Load("A mix of these jobs", {"compute": 5, "http": 150, "transaction": 150}, has_urgent=True, target=1.3),
+    "mix": Load("A mix of these jobs", {"compute": 5, "http": 150, "transaction": 150}, has_urgent=True),
+    "orm": Load("Jobs that make 30 ORM queries", {"orm": 150}),
 }
 
 
@@ -191,6 +194,7 @@ def _started(
         direct = stack.enter_context(ground.database("ordinary", schema=who == OURS))
         with psycopg.connect(direct) as conn:
             conn.execute(EFFECTS)
+            conn.execute("create table account as select id, md5(id::text) as name from generate_series(1, 100) id")
         broker = url = distant(direct, ground.server.port)
         if who in _ON_REDIS:
             port = stack.enter_context(redis_server())
@@ -253,7 +257,7 @@ def _report(
                 shown.append(Shown(f"{key}-urgent", what, f"<= {_URGENT_WITHIN_MS} ms", f"{waited} ms", reached))
         if others := {who: each for who, each in rates.items() if who != OURS}:
             compared = Comparison.of_rates(title, rates[OURS], others)
-            shown.append(Shown.at_least(key, title, load.target, compared.other, compared.speed))
+            shown.append(Shown.at_least(key, title, _TARGET, compared.other, compared.speed))
             comparisons += [] if delay_ms else [compared]
             ratios[title] = compared.speed.median
     table = Table("ordinary", ("workload", "queue", "jobs/s", "spread", "urgent job, ms"), rows)

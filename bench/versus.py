@@ -83,7 +83,7 @@ def main() -> None:
     if options.rounds < 2:
         parser.error("--rounds must be at least 2")
     with ExitStack() as stack:
-        trees = {commit: stack.enter_context(_checkout(commit)) for commit in options.commits} | {_HERE: _ROOT}
+        trees = {commit: stack.enter_context(checkout(commit)) for commit in options.commits} | {_HERE: _ROOT}
         runners = {name: stack.enter_context(_runner(tree)) for name, tree in trees.items()}
         for bench in options.only or _JOBS:
             request = f"{bench} {options.jobs or _JOBS.get(bench, 0)} {options.processes}"
@@ -109,7 +109,8 @@ def ratio(values: list[float], base: list[float]) -> str:
 
 
 @contextmanager
-def _checkout(commit: str) -> Iterator[Path]:
+def checkout(commit: str) -> Iterator[Path]:
+    """The files of *commit*, in a directory that exists inside the block."""
     packed = subprocess.run(["git", "archive", "--", commit], cwd=_ROOT, capture_output=True, check=False)
     if packed.returncode != 0:
         raise SystemExit(f"git cannot read the commit {commit}: {packed.stderr.decode(errors='replace').strip()}")

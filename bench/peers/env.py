@@ -59,7 +59,7 @@ def install(peer: Peer, say: Say) -> Installed:
         return Installed(peer, (sys.executable, "-m", f"bench.peers.{peer.program}"), _own_version(peer))
     home = HOME / peer.name
     ready = home / "ready"
-    if not ready.exists():
+    if not ready.exists() or tuple(ready.read_text().split()) != peer.packages:
         say(f"installing {peer.name}")
         shutil.rmtree(home, ignore_errors=True)
         home.mkdir(parents=True)
@@ -67,7 +67,7 @@ def install(peer: Peer, say: Say) -> Installed:
             _python(peer, home)
         else:
             _node(peer, home)
-        ready.touch()
+        ready.write_text(" ".join(peer.packages))
     if peer.kind == "python":
         python = home / "bin" / "python"
         asked = f"import importlib.metadata as m; print(m.version({peer.packages[0]!r}))"

@@ -51,12 +51,12 @@ _ALL: Final = (
     ),
     Peer(
         "pgqueuer", "python", "pgqueuer", "select count(*) from pgqueuer",
-        ("pgqueuer", "asyncpg", "psycopg[binary]", "uvloop"), concurrency=200,
+        ("pgqueuer", "asyncpg", "sqlalchemy", "psycopg[binary]", "uvloop"), concurrency=200,
     ),
     Peer(
         "procrastinate", "python", "procrastinate",
         "select count(*) from procrastinate_jobs where status in ('todo', 'doing')",
-        ("procrastinate", "psycopg[binary]", "uvloop"), concurrency=10,
+        ("procrastinate", "sqlalchemy", "psycopg[binary]", "uvloop"), concurrency=10,
     ),
     Peer(
         "oban", "python", "oban", "select count(*) from oban_jobs where state in ('available', 'executing')",
@@ -70,8 +70,11 @@ _ALL: Final = (
         "bullmq", "node", "bullmq.mjs", "select count(*) from bullmq.job where state in ('waiting', 'active')",
         ("bullmq", "pg"), concurrency=50,
     ),
-    Peer("celery", "python", "celery", packages=("celery", "redis", "packaging", "psycopg[binary]"), redis=True),
-    Peer("dramatiq", "python", "dramatiq", packages=("dramatiq", "redis", "psycopg[binary]"), redis=True),
+    Peer(
+        "celery", "python", "celery", packages=("celery", "redis", "packaging", "sqlalchemy", "psycopg[binary]"),
+        redis=True,
+    ),
+    Peer("dramatiq", "python", "dramatiq", packages=("dramatiq", "redis", "sqlalchemy", "psycopg[binary]"), redis=True),
     Peer(
         "dbos", "python", "dbos",
         "select count(*) from dbos.workflow_status where status in ('ENQUEUED', 'PENDING')",

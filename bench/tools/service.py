@@ -23,10 +23,14 @@ class BenchService:
 
     Args:
         env: Variables for its handlers.
+        tree: The checkout whose supervisor runs.
         settings: Settings of the service by name. All others keep their defaults.
     """
 
-    def __init__(self, database_url: str, env: dict[str, str] | None = None, /, **settings: object) -> None:
+    def __init__(
+        self, database_url: str, env: dict[str, str] | None = None, tree: Path = ROOT, /, **settings: object
+    ) -> None:
+        self._tree = tree
         kept = {key: value for key, value in os.environ.items() if not key.startswith(("SUPERVISOR_", "PG"))}
         given = {f"SUPERVISOR_{key.upper()}": str(value) for key, value in settings.items()}
         self._env = {
@@ -47,7 +51,7 @@ class BenchService:
         with self._log.open("wb") as log:
             self._process = subprocess.Popen(
                 [sys.executable, "-m", "supervisor", "run"],
-                cwd=ROOT, env=self._env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
+                cwd=self._tree, env=self._env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True,
             )  # fmt: skip
         try:
             self._wait_ready()

@@ -25,9 +25,11 @@ ROOT = Path(__file__).parents[2]
 # The bench, its size, and what it promises to show.
 SMALL: dict[str, tuple[str, set[str] | None]] = {
     "ordinary": (
-        "--loads compute,mix --delay-ms 1 --scale 0.05 --rounds 1 --processes 1",
+        "--loads compute,mix,orm --delay-ms 1 --scale 0.05 --rounds 1 --processes 1",
         {"ordinary-compute-1-urgent"},
     ),
+    "drawn": ("--workloads 1 --seconds 0.2 --processes 1", {"drawn-off"}),
+    "single": ("--jobs 20 --rounds 1", set()),
     "options": (
         "--jobs 40 --rounds 1 --processes 1 --no-trips",
         {f"options-{name}" for name, row in ROWS.items() if row.least},

@@ -1,8 +1,9 @@
-"""What the jobs do. It runs in the peers' own environments, so it needs only psycopg.
+"""What the jobs do. It runs in the peers' own environments, so it needs only psycopg and SQLAlchemy.
 
     compute       keeps the interpreter busy for so much processor time
     http          waits for a slow server on loopback
     transaction   inserts a row, and keeps its transaction open in a slow query
+    orm           makes many short queries through SQLAlchemy (orm.py)
     urgent        does nothing, with a higher priority
 
 Each job ends by appending its number, its process and the time to the file in BENCH_NOTES.
@@ -15,15 +16,19 @@ import os
 import sys
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
 import psycopg
+
+from bench.peers.ordinary.orm import read_accounts
 
 Spec = tuple[str, int, int]
 BROKER: Final = os.environ.get("BENCH_BROKER", "")
 CORES: Final = int(os.environ.get("BENCH_CORES", "1"))
 WRITE: Final = "insert into effect (n) select %s from pg_sleep(%s / 1000.0)"
 
+_threads: Final = ThreadPoolExecutor(1000)  # the default pool has fewer threads than a queue has slots
 _idle: Final[list[psycopg.Connection[Any]]] = []
 _idle_async: Final[list[psycopg.AsyncConnection[Any]]] = []
 
@@ -32,6 +37,8 @@ def perform(kind: str, n: int, ms: int) -> None:
     """Run a job with blocking calls. Connections to the database are kept for the next job."""
     if kind == "compute":
         _compute(ms)
+    elif kind == "orm":
+        read_accounts(ms)
     elif kind == "http":
         client = http.client.HTTPConnection("127.0.0.1", int(os.environ["BENCH_HTTP_PORT"]))
         client.request("GET", f"/{ms}")
@@ -52,6 +59,8 @@ async def perform_async(kind: str, n: int, ms: int) -> None:
     """Do what `perform` does, without blocking the event loop."""
     if kind == "compute":
         await asyncio.to_thread(_compute, ms)
+    elif kind == "orm":
+        await asyncio.get_running_loop().run_in_executor(_threads, read_accounts, ms)
     elif kind == "http":
         reader, writer = await asyncio.open_connection("127.0.0.1", int(os.environ["BENCH_HTTP_PORT"]))
         writer.write(f"GET /{ms} HTTP/1.1\r\nHost: bench\r\n\r\n".encode())

@@ -26,6 +26,12 @@ def transaction(job: Job, n: int, ms: int) -> None:
     jobs.note(n)
 
 
+@handler("orm")
+def orm(n: int, ms: int) -> None:
+    """Query through the ORM."""
+    jobs.perform("orm", n, ms)
+
+
 @handler("urgent")
 def urgent(n: int, ms: int) -> None:
     """Do nothing."""
