@@ -36,9 +36,7 @@ class BottleneckWatch:
                 kinds=sorted(self._pacer.connections.limits),
                 reason="jobs are waiting for a connection, because handlers are using all of this worker's pool",
                 did="left further jobs of these kinds in the queue, and their slots to other kinds",
-                remedy="raise the server's max_connections: SUPERVISOR_POOL_SIZE=auto found none to spare"
-                if self._pools.is_automatic
-                else "set SUPERVISOR_POOL_SIZE=auto",
+                remedy=self._pools.remedy,
             )
         return max(Bottleneck, key=self._seen.count)
 

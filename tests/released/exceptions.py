@@ -58,15 +58,6 @@ NOT_RUN = {
     "56 chaos/": ("it tests the release's chaos run", "tests.chaos"),
     "56 mixer/": ("it tests the release's mixer", "tests.mixer"),
     "56 process/test_head_start.py::test_the_imports_before": ("it counts the release's modules", "<= budget"),
-    "5 observe/test_numbers.py::test_each_outcome": ("pacing may release jobs, which the tally counts", "sum(n)"),
-    "5 process/test_drain.py::test_workers_of_a_killed_parent_finish_or": (
-        "pacing may start its waiting jobs before those of a higher priority",
-        "len(waiting), 3)",
-    ),
-    "5 process/test_two_services.py::test_in_a_rolling_deploy_the_old": (
-        "pacing may release jobs, and it counts their claims",
-        "distinct claims",
-    ),
     "56 costs/": ("it tests the release's cost budgets", "budgets"),
     "56 durable/test_random_programs.py::test_programs_find_the_faults": ("it runs the code of 0.2.0", "--previous"),
     "56 faults/test_pooled_sessions.py::test_only_modules_that": ("it checks the source", "FOR_A_SESSION.search"),

@@ -561,10 +561,10 @@ class ClaimLoop:
     def _settled(self, batch: list[Run], settled: list[SettledJob]) -> None:
         # The database sends no notification for a retry or a freed permit, so claim again. The reply to a short claim
         # says when the next job is due.
-        paced = [run.job for run in batch if run.outcome is not None and run.outcome.reason == "paced"]
-        for job in paced:
+        released = [run.job for run in batch if run.outcome is not None and run.outcome.reason in ("paced", "stuck")]
+        for job in released:
             self._read_again(job)
-        if paced or any(item.due_in_s is not None and item.due_in_s > 0 for item in settled):
+        if released or any(item.due_in_s is not None and item.due_in_s > 0 for item in settled):
             self.room_made()
         self._frees_permit(batch)
         self._floods.settled(batch)

@@ -85,7 +85,9 @@ class Pacer:
         self._was_holding = held is not None
         if self._claims_in_full and (held is not None or not self.has_released):
             return Allowance(sys.maxsize, starts, held)
-        return Allowance(max(min(free, max(starts, 1 + self._claimed // 2)), _CLAIM_GROWTH * self._ended), starts, held)
+        if (jobs := _CLAIM_GROWTH * self._ended) < free:  # until jobs end, claims grow by half, and prefetch nothing
+            jobs = min(free, max(jobs, starts, 1 + self._claimed // 2))
+        return Allowance(jobs, starts, held)
 
     def held_kinds(self) -> HeldKinds | None:
         """The jobs to leave to other workers, if any."""

@@ -204,9 +204,10 @@ class Executor:
         if jobs.pauses or not (count := capacity.room(used, waiting, on_board)):
             return None
         pacing = self.pacer.allowance(free := capacity.free(used, waiting))
-        with_permit = sum(run.job.queue in self._limited for run in jobs.backlog) if self._limited else 0
+        limited = free  # the reply names any limited queue, even if the claim takes none of its jobs
+        if self._limited:
+            limited = capacity.limited_room(used, sum(run.job.queue in self._limited for run in jobs.backlog))
         starts_left = sys.maxsize if self._limits is None else self._limits.starts_left - waiting
-        limited = free if pacing.jobs <= free else capacity.limited_room(used, with_permit)
         room = WorkerRoom(count, free, limited, starts_left, pacing)
         if self._guard is not None:
             startable = max(0, capacity.slots - used - waiting)

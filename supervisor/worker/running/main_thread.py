@@ -5,7 +5,7 @@
 
 Always true: the worker exits when its loop ends, even if a handler blocks the main thread forever.
 
-Elsewhere: when these jobs start (main_thread_executor.py).
+Elsewhere: when these jobs start (worker_jobs.py).
 """
 
 import asyncio
