@@ -106,7 +106,8 @@ def _give(form: CommandForm, jobs: Selection | list[int], how: How) -> None:
             jobs = replace(jobs, among=tuple(sorted(planned)))
     settings = load(database_url=how.database_url, schema=how.schema)
     form.check(settings, jobs)
-    consequences = announce(given, settings, jobs).document()
+    form.prepare(settings, jobs)
+    consequences = announce(given, settings, jobs, form.lines).document()
     if how.dry_run and isinstance(jobs, Selection):
         found, spared = look(given, settings, jobs, how.plan)
         if how.as_json:
@@ -118,7 +119,6 @@ def _give(form: CommandForm, jobs: Selection | list[int], how: How) -> None:
         return
     if not how.dry_run and form.instead(settings, jobs, as_json=how.as_json):
         return
-    form.prepare(settings, jobs)
     answer = carry_out(given, settings, jobs, yes=how.yes, dry_run=how.dry_run)
     missing = sorted(unplanned.union(answer.missing))
     if how.plan is not None and how.dry_run and isinstance(jobs, list):
@@ -128,6 +128,8 @@ def _give(form: CommandForm, jobs: Selection | list[int], how: How) -> None:
     else:
         if how.dry_run and sys.stdout.isatty():  # scripts may parse the summary, so in a pipe it has no prefix
             output.console().print("a real run would report: ", style="yellow", end="")
+        elif how.dry_run and answer.done + answer.asked:
+            say("nothing was changed; a real run would report:")
         form.tell(output.console(), answer)
         if answer.left:
             say(f"skipped: {_some(answer.left)}: {given.why_left}")

@@ -10,6 +10,7 @@ import typer
 
 from supervisor.cli.doctor import STYLES, FailOn
 from supervisor.cli.options import CeleryApp, DatabaseUrl, Json, Schema, SkipDown
+from supervisor.runtime.formatting import counted
 
 if TYPE_CHECKING:
     from supervisor.preflight.findings import Findings
@@ -191,5 +192,6 @@ def _show(findings: Findings) -> None:
         if group.examples:
             line(("  e.g.", "dim"), ", ".join(map(str, group.examples)))
         line(("  do", "bold"), group.remedy)
-    checked = f"{findings.jobs:,} jobs ({findings.replayed:,} with steps) and {findings.schedules:,} schedules checked"
+    jobs, schedules = counted(findings.jobs, "job", "jobs"), counted(findings.schedules, "schedule", "schedules")
+    checked = f"{jobs} ({findings.replayed:,} with steps) and {schedules} checked"
     out.print(checked + ("" if findings.groups else ": all are compatible"), soft_wrap=True)

@@ -18,19 +18,22 @@ from supervisor.cli.matching_jobs import NOT_PERMITTED, carry_out
 from supervisor.cli.selection import read_length
 from supervisor.cli.trial import MOST_REHEARSED, read_share
 from supervisor.control import retry_preview
-from supervisor.control.job_commands import CancelJobs, ReleaseOrder, RescheduleJobs, RetryJobs
+from supervisor.control.job_commands import CHOICES, CancelJobs, ReleaseOrder, RescheduleJobs, RetryJobs
 from supervisor.control.jobs import GRACE_S, MAX_GRACE_S
-from supervisor.runtime.formatting import ago, count, length
+from supervisor.runtime.formatting import ago, clean, count, length
+from supervisor.runtime.suggestions import quoted
 
 if TYPE_CHECKING:
     from rich.console import Console
 
     from supervisor.control.commands import Answer, JobCommand
+    from supervisor.control.consequences import Preview
     from supervisor.control.selection import Selection
     from supervisor.settings import Settings
 
 _LONGEST_DELAY_S = 10 * 366 * 86400.0
 _MOST_LISTED = 20
+_LISTED_BY_STEP = ("new_key", "same_key", "writes_again", "new_children", "resumed")
 _AFTER_WAIT = {
     None: "",
     "sleep": ": its sleep ends then",
@@ -56,6 +59,10 @@ class CommandForm:
 
     def prepare(self, settings: Settings, jobs: Selection | list[int]) -> None:
         """Read what the answer needs to know about the jobs, before they are changed."""
+
+    def lines(self, found: Preview) -> list[str]:
+        """The preview for people, which is printed before anything else."""
+        return found.lines
 
     def instead(self, settings: Settings, jobs: Selection | list[int], *, as_json: bool) -> bool:
         """Do something else with the jobs, if an option says so. Return whether that was done."""
@@ -94,6 +101,13 @@ class _RetryForm(CommandForm):
                 "--new-keys", help="With --from or --from-start: give the repeated steps new idempotency keys."
             ),
         ] = False,
+        dependent: Annotated[
+            str | None,
+            typer.Option(
+                metavar="keep|repeat",
+                help="Keep or repeat the child jobs and parallel steps that started after a compensated step.",
+            ),
+        ] = None,
         rehearse: Annotated[
             int | None,
             typer.Option(
@@ -112,9 +126,18 @@ class _RetryForm(CommandForm):
             ),
         ] = None,
     ) -> None:
-        super().__init__(RetryJobs(from_, from_start, new_keys=new_keys))
+        if dependent not in (None, *CHOICES):
+            raise wrong_use("--dependent", "must be keep or repeat")
+        if dependent is not None and (rehearse is not None or canary is not None):
+            raise wrong_use("--dependent", "cannot be combined with --rehearse or --canary")
+        if dependent == "repeat":
+            self.unfit_hint = "; or it is a child job that its workflow replaces"
+        super().__init__(RetryJobs(from_, from_start, new_keys=new_keys, dependent=dependent))
+        self._undecided = 0
         self._all_need_step = from_ is not None and rehearse is None and canary is None
-        self._preview = partial(retry_preview.preview, from_step=from_, from_start=from_start, new_keys=new_keys)
+        self._preview = partial(
+            retry_preview.preview, from_step=from_, from_start=from_start, new_keys=new_keys, dependent=dependent
+        )
         self._steps: dict[int, list[retry_preview.RepeatedStep]] = {}
         self._obstacles: dict[int, retry_preview.Obstacles] = {}
         self._compensating = False
@@ -148,8 +171,20 @@ class _RetryForm(CommandForm):
                     self._compensating = any(retry_preview.is_compensating(conn, settings.schema_, one) for one in few)
                     self._obstacles = {one: retry_preview.obstacles(conn, settings.schema_, one) for one in few}
                 except Exception as error:
-                    if sqlstate(error) != NOT_PERMITTED:  # `announce` has told the user
+                    if sqlstate(error) != NOT_PERMITTED:  # `announce` tells the user
                         raise
+
+    def lines(self, found: Preview) -> list[str]:
+        """List each step of a few jobs, in place of the totals for their kinds."""
+        self._undecided = found.undecided
+        if any(one.effect in ("undecided", "replaced") for one in found.found):
+            self._steps = {}  # some of these jobs run nothing
+        if not self._steps or any(len(steps) > _MOST_LISTED for steps in self._steps.values()):
+            return found.lines
+        others = found._replace(found=[one for one in found.found if one.effect not in _LISTED_BY_STEP])
+        told = {(one.first, one.step) for one in others.found if one.effect == "compensated_and_repeated"}
+        steps = [(job_id, step) for job_id, steps in self._steps.items() for step in steps]
+        return [*(f"job {one}: {step.text}" for one, step in steps if (one, step.step) not in told), *others.lines]
 
     def instead(self, settings: Settings, jobs: Selection | list[int], *, as_json: bool) -> bool:
         """Rehearse the retry, or retry a few jobs at first."""
@@ -167,17 +202,13 @@ class _RetryForm(CommandForm):
         return [(job_id, steps) for job_id, steps in self._steps.items() if steps and job_id not in answer.left]
 
     def summary(self, answer: Answer) -> str:
-        return f"{count(answer.done)} queued again"
+        asked = min(self._undecided, answer.done)
+        return f"{count(answer.done - asked)} queued again" + f", {count(asked)} waiting for your choice" * bool(asked)
 
     def tell(self, out: Console, answer: Answer) -> None:
         super().tell(out, answer)
         for job_id in self.refused:
             say(f"job {job_id} has committed its transaction, and a retry would repeat it: do its other steps by hand")
-        for job_id, steps in self._repeated(answer):
-            for step in steps[:_MOST_LISTED]:
-                say(f"job {job_id}: {step.text}")
-            if rest := steps[_MOST_LISTED:]:
-                say(f"job {job_id}: {len(rest)} more steps run again, {sum(one.new_key for one in rest)} with new keys")
         if answer.done and self._new_keys:
             say("the repeated steps get new idempotency keys, so external services will do the work again")
         elif answer.done and self._repeats:
@@ -212,6 +243,11 @@ class _RetryForm(CommandForm):
                 f"succeeded, but that job is dead or cancelled. Fix the cause, then run "
                 f"`supervisor jobs retry {found.blocked_by}`. That compensates the remaining steps, and "
                 f"job {job_id} then runs them again"
+            )
+        if found.unanswered is not None and not self._repeats:
+            say(
+                f"job {job_id} will stop again at a step whose result could not be stored. Supply that result with "
+                f"`supervisor jobs answer {job_id} {quoted(clean(found.unanswered))} --value JSON`"
             )
         if found.handled and not self._repeats:
             verb = "may" if self._steps.get(job_id) or found.blocked_by else "will"  # compensated steps run again

@@ -14,7 +14,9 @@ Elsewhere: the batches (control/paging.py); options, output and exit codes (bulk
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 from dataclasses import replace
+from operator import attrgetter
 from typing import TYPE_CHECKING
 
 import typer
@@ -25,7 +27,7 @@ from supervisor.cli import plan
 from supervisor.cli.error_report import CommandFailed, say
 from supervisor.control import consequences, paging
 from supervisor.runtime import exit_codes
-from supervisor.runtime.formatting import clean, count
+from supervisor.runtime.formatting import clean, count, counted
 
 if TYPE_CHECKING:
     from supervisor.control.commands import Answer, JobCommand
@@ -43,7 +45,12 @@ def in_words(found: paging.Counted) -> str:
     return f"{count(found.total, found.more)} job{'s' * (found.total != 1)}{some if found.ids else ''}"
 
 
-def announce(command: JobCommand, settings: Settings, jobs: Selection | list[int]) -> consequences.Preview:
+def announce(
+    command: JobCommand,
+    settings: Settings,
+    jobs: Selection | list[int],
+    lines: Callable[[consequences.Preview], list[str]] = attrgetter("lines"),
+) -> consequences.Preview:
     """Say which steps *command* would reverse or repeat, before anything is changed."""
     from supervisor.cli.common import connection
 
@@ -60,8 +67,10 @@ def announce(command: JobCommand, settings: Settings, jobs: Selection | list[int
                 raise
             say("this role may not read steps, so the steps that are compensated or run again are not listed")
             return consequences.Preview([])
-    for line in found.lines:
+    for line in lines(found):
         say(clean(line))
+    if found.undecided:
+        say("to choose, run `supervisor jobs retry` with --dependent keep or --dependent repeat (and --dry-run first)")
     return found
 
 
@@ -124,7 +133,7 @@ def carry_out(
             except BaseException:
                 progress.stop()
                 if reached:
-                    say(f"interrupted after {count(reached)} jobs, which stay changed")
+                    say(f"interrupted after {counted(reached, 'job, which stays', 'jobs, which stay')} changed")
                 raise
 
 
@@ -142,7 +151,10 @@ def _tell_skipped(
             "compensations: to include them, select them with --kind"
         )
     if wanted.no_rejected and (skipped := others(replace(wanted, no_rejected=False))) > 0:
-        say(f"skipping {count(skipped)} jobs that were rejected on purpose (Reject): to retry one, give its id")
+        say(
+            f"skipping {counted(skipped, 'job that was', 'jobs that were')} rejected on purpose (Reject): "
+            "to retry one, give its id"
+        )
     only_scheduled = "scheduled" in wanted.statuses and {"waiting", "queued"}.isdisjoint(wanted.statuses)
     if only_scheduled and (skipped := others(replace(wanted, statuses=(*wanted.statuses, "waiting")))) > 0:
         say(

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 
 from supervisor.control import paging
 from supervisor.control.selection import Selection, select
+from supervisor.db.queries import job_commands
 from supervisor.db.schema.constants import GATES
 
 if TYPE_CHECKING:
@@ -73,7 +74,7 @@ class JobCommand(ABC):
         spreads_as: The status that it sets, if the change cascades to related jobs such as child jobs.
         ends_jobs: It can unblock jobs that wait for the jobs that it changes.
         spares_running: It finds running jobs, but skips them.
-        affects_steps: It can reverse or repeat the steps of workflows, which `consequences` finds.
+        affects_steps: It can reverse, repeat or bring forward the steps of workflows, which `consequences` finds.
     """
 
     name: ClassVar[str]
@@ -103,8 +104,7 @@ class JobCommand(ABC):
 
     def consequences(self, schema: str, batch: list[int]) -> Operation[Rows]:
         """Read which steps the command would reverse or repeat, as the fields of `Consequence` (consequences.py)."""
-        yield from ()
-        return []
+        return job_commands.consequences(schema, self.name, batch)
 
     def disturbs(self, wanted: Selection) -> bool:
         """Whether processing one batch can change which of the remaining jobs match the filter."""

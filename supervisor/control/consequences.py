@@ -2,10 +2,10 @@
 
     a command + job ids --preview--> Preview --lines--> the command line, MCP, the dashboard, Django's admin
 
-Always true: a preview changes nothing. It is empty if no step is reversed and no finished step runs again, so commands
-for ordinary jobs ask no extra question.
+Always true: a preview changes nothing. It is empty if no recorded step is affected, so commands for
+ordinary jobs ask no extra question.
 
-Elsewhere: the statements (features/follow_ups/queries.sql); each step of a single retry (retry_preview.py).
+Elsewhere: the effects (features/follow_ups/sql/previews.sql); each step of a single retry (retry_preview.py).
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
     from supervisor.control.commands import JobCommand
 
-_MOST_LINES: Final = 20
+_MOST_LINES: Final = 100
 _EFFECTS: Final = {
     "compensated": "step {step!r} is reversed by its compensation",
     "maybe_compensated": "step {step!r} has not finished, and may be reversed by its compensation",
     "handler": "the failure handler runs, and may compensate finished steps",
-    "parent_compensated": "the workflow loses a child job. Unless it handles that, it fails, and step {step!r} is "
-    "reversed by its compensation",
-    "parent_handler": "the workflow loses a child job. Unless it handles that, it fails, and its failure handler may "
-    "compensate finished steps",
+    "parent_compensated": "a child job does not succeed. Unless its workflow handles that, step {step!r} is reversed "
+    "by its compensation",
+    "parent_handler": "a child job does not succeed. Unless its workflow handles that, the failure handler runs, and "
+    "may compensate finished steps",
     "new_key": "step {step!r} runs again with a new idempotency key, so its effect is repeated",
     "compensated_and_repeated": "step {step!r} is first reversed by the unfinished compensation, and then runs again "
     "with a new idempotency key, so its effect is repeated",
@@ -35,7 +35,22 @@ _EFFECTS: Final = {
     "same_key": "the finished step {step!r} runs again with the same idempotency key",
     "writes_again": "the finished transaction {step!r} writes again",
     "new_children": "step {step!r} enqueues its child jobs again, with new idempotency keys",
+    "resumed": "step {step!r} failed while it was being repeated, and runs again, which may repeat its effect",
+    "woken": "the sleep {step!r} ends early, so the steps after it run sooner",
+    "attempted_early": "step {step!r} gets its next attempt early",
 }
+_NOTES: Final = {
+    "undecided": "nothing runs until you choose whether to keep or repeat step {step!r}, whose work may depend on a "
+    "compensated step",
+    "lacks_child": "step {step!r} fails again, because one of its child jobs is dead, cancelled or deleted, and is not "
+    "retried with it",
+    "children_kept": "step {step!r} keeps its child jobs. Only if the workflow now passes other arguments to them are "
+    "they all enqueued again, and the unfinished ones cancelled and compensated",
+    "kept": "step {step!r} keeps its result, and runs again only if it has no item and its arguments have changed",
+    "replaced": "not retried, because its workflow enqueues new child jobs instead",
+}
+"""These come after the steps that are reversed or repeated."""
+_OF_CHILD: Final = "child_"
 
 
 class Consequence(NamedTuple):
@@ -51,7 +66,10 @@ class Consequence(NamedTuple):
     def text(self) -> str:
         """The consequence for people. It quotes the user's names, so escape it on a page."""
         which = f"job {self.first}" if self.jobs == 1 else f"{self.jobs:,} jobs, such as job {self.first}"
-        return f"{self.kind} ({which}): {_EFFECTS[self.effect].format(step=self.step)}"
+        if self.effect.startswith(_OF_CHILD):
+            which += ", retried with its workflow"
+        words = (_EFFECTS | _NOTES)[self.effect.removeprefix(_OF_CHILD)]
+        return f"{self.kind} ({which}): {words.format(step=self.step)}"
 
 
 class Preview(NamedTuple):
@@ -65,10 +83,20 @@ class Preview(NamedTuple):
         """The preview for people. It is empty if there is nothing to warn about."""
         lines = [one.text for one in self.found[:_MOST_LINES]]
         if (more := len(self.found) - _MOST_LINES) > 0:
-            lines.append(f"{more:,} more steps are reversed or repeated")
+            lines.append(f"and {more:,} more, which the preview as JSON lists")
         if self.read is not None:
             lines.append(f"only the first {self.read:,} jobs were checked for steps that are compensated or repeated")
         return lines
+
+    @property
+    def undecided(self) -> int:
+        """How many of the jobs stay dead, because the retry does not say what to do with their dependent work."""
+        return sum(one.jobs for one in self.found if one.effect == "undecided")
+
+    @property
+    def has_choice(self) -> bool:
+        """Whether the retry concerns dependent work, which an operator can keep or repeat."""
+        return any(one.effect.endswith(("undecided", "kept")) for one in self.found)
 
     def document(self) -> dict[str, Any]:
         """The keys to add to a command's answer for programs."""
@@ -89,4 +117,5 @@ def preview(schema: str, command: JobCommand, ids: list[int], *, more: bool = Fa
     if not command.affects_steps:
         return Preview([])
     yield from paging.batches(schema, ids, read)
-    return Preview(list(found.values()), len(ids) if more else None)
+    in_order = sorted(found.values(), key=lambda one: one.effect.removeprefix(_OF_CHILD) in _NOTES)
+    return Preview(in_order, len(ids) if more else None)

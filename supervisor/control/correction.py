@@ -30,6 +30,7 @@ from supervisor.model.job_options import Enqueued
 from supervisor.model.options import OPTIONS
 from supervisor.model.payload import check_key, check_text, encode
 from supervisor.runtime import encryption
+from supervisor.runtime.formatting import with_article
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
@@ -170,7 +171,7 @@ class Correction:
         [self._id] = ids_of([job])
         if not isinstance(arguments, Mapping | None):
             raise InvalidJob(
-                "arguments", f'must be a mapping such as {{"to": "ann"}}, not a {type(arguments).__name__}'
+                "arguments", f'must be a mapping such as {{"to": "ann"}}, not {with_article(type(arguments).__name__)}'
             )
         if isinstance(remove, str):
             raise InvalidJob("remove", 'must be a list of names such as ["to"], not a string')

@@ -5,6 +5,7 @@ The texts may contain input from handlers and users, so escape them in HTML.
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -81,6 +82,9 @@ class HandlerStep:
     @property
     def line(self) -> str:
         """The step's `text`, shortened to one line."""
+        if self.state == "done" and self.kind == "jobs" and self.text.startswith('[["') and not self.cut:
+            results = (f"{kind}: {json.dumps(value, ensure_ascii=False)}" for kind, value in json.loads(self.text))
+            return clean(", ".join(results))
         if self.state == "done":
             return clean(self.text) + ("…" if self.text else "(large)") * self.cut
         return first_line(self.text) or ""

@@ -21,6 +21,8 @@ from supervisor.errors import InvalidJob
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Rows
 
+CHOICES: Final = {"keep": "Keep the dependent work", "repeat": "Repeat the dependent work"}
+"""What a retry can do with work that may depend on a compensated step, and the label of each button."""
 _LASTING: Final = frozenset({"queue", "kind", "tags", "older_than", "payload_contains"})
 
 
@@ -45,6 +47,11 @@ class RetryJobs(JobCommand):
     from_start: bool = False
     all_or_none: bool = False  # a unique key conflict raises instead of skipping the job
     new_keys: bool = False
+    dependent: str | None = None
+
+    def __post_init__(self) -> None:
+        if self.dependent not in (None, *CHOICES):
+            raise InvalidJob("dependent", "must be keep or repeat")
 
     @classmethod
     def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
@@ -55,16 +62,19 @@ class RetryJobs(JobCommand):
             raise InvalidJob("failure", "applies only to dead jobs, not to cancelled jobs")
         return replace(wanted, statuses=("dead",))
 
+    @property
+    def start(self) -> commands.Start:
+        """The options that decide where a workflow begins again."""
+        return commands.Start(self.from_step, self.from_start, self.new_keys, self.dependent)
+
     def consequences(self, schema: str, batch: list[int]) -> Operation[Rows]:
-        return commands.repeated_effects(schema, batch, commands.Start(self.from_step, self.new_keys), self.from_start)
+        return commands.consequences(schema, self.name, batch, **self.start._asdict())
 
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
-        repeats = self.from_step is not None or self.from_start
-        start = commands.Start(self.from_step, self.new_keys) if repeats else None
         if self.all_or_none:
-            answer.note(batch, (yield from commands.put_back(schema, batch, start)))
+            answer.note(batch, (yield from commands.put_back(schema, batch, self.start)))
         else:
-            answer.note(batch, *(yield from commands.retry(schema, batch, start)))
+            answer.note(batch, *(yield from commands.retry(schema, batch, self.start)))
 
 
 @dataclass(frozen=True)
@@ -89,9 +99,6 @@ class CancelJobs(JobCommand):
     def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
         wanted = super().select(values, any_name=any_name)
         return replace(wanted, no_follow_ups="kind" not in wanted.conditions)
-
-    def consequences(self, schema: str, batch: list[int]) -> Operation[Rows]:
-        return commands.reversed_effects(schema, batch, self.statuses)
 
     def disturbs(self, wanted: Selection) -> bool:
         return "waiting" in wanted.statuses or not {"waits_for", "need"}.isdisjoint(wanted.conditions)
@@ -120,9 +127,6 @@ class CompensateJobs(JobCommand):
     def select(cls, values: Mapping[str, Any], *, any_name: bool = False) -> Selection:
         return super().select({**values, "compensation": values.get("compensation") or "held"}, any_name=any_name)
 
-    def consequences(self, schema: str, batch: list[int]) -> Operation[Rows]:
-        return commands.reversed_effects(schema, batch, ["held"])
-
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
         answer.note(batch, [row[0] for row in (yield from commands.call(schema, "compensate_job", batch))])
 
@@ -137,9 +141,13 @@ class RescheduleJobs(JobCommand):
     effect = "The jobs become due now, or at the time that you give. Sleeping workflows wake up at that time."
     statuses = ("queued",)
     unfit = "not queued"
+    affects_steps = True
 
     at: datetime | None = None
     delay_s: float | None = None
+
+    def consequences(self, schema: str, batch: list[int]) -> Operation[Rows]:
+        return commands.consequences(schema, self.name, batch, at=self.at and self.at.isoformat(), delay_s=self.delay_s)
 
     def apply(self, schema: str, batch: list[int], answer: Answer) -> Operation[None]:
         moved = yield from commands.reschedule(schema, batch, at=self.at, delay_s=self.delay_s)
@@ -185,9 +193,6 @@ class DeleteJobs(JobCommand):
     unfit = "not in the queue or its history"
     why_left = "still running; cancel first, and delete again after the run has stopped"
     final = ends_jobs = spares_running = affects_steps = True
-
-    def consequences(self, schema: str, batch: list[int]) -> Operation[Rows]:
-        return commands.reversed_effects(schema, batch, ["queued", "done"])  # a queued job is cancelled first
 
     def check(self, schema: str, wanted: Selection) -> Operation[None]:
         if "payload_contains" not in wanted.conditions:

@@ -28,7 +28,7 @@ from __future__ import annotations
 from collections.abc import Callable, Coroutine, Iterable, Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, TypeAlias, TypeVar, Unpack, overload
 
 from supervisor import adapters
 from supervisor.control import paging
@@ -168,6 +168,7 @@ def retry_jobs(
     from_step: str | None = None,
     from_start: bool = False,
     new_keys: bool = False,
+    dependent: Literal["keep", "repeat"] | None = None,
     schema: str | None = None,
     **filters: Unpack[JobFilter],
 ) -> Retried | Coroutine[Any, Any, Retried]:
@@ -188,6 +189,9 @@ def retry_jobs(
             again. By default a step keeps its key, unless it was compensated or its name or item has changed in the
             code. With or without this option, a repeated transaction writes again, and a repeated `gather` enqueues new
             child jobs with new keys. `supervisor jobs retry ID --dry-run` lists the steps that would run again.
+        dependent: Whether to `keep` or `repeat` the child jobs and parallel steps that started after a compensated
+            step. Without it, a workflow that has such work counts as retried, but stays dead with the question as its
+            error, and a second retry keeps the work.
     """
     if new_keys and from_step is None and not from_start:
         raise InvalidJob("new_keys", "requires from_step or from_start, to select the steps to repeat")
@@ -198,7 +202,7 @@ def retry_jobs(
     if filters.get("status") == "dead" or (jobs is not None and filters.get("status") != "cancelled"):
         filters.pop("status", None)
     step = None if from_step is None else check_key("from_step", from_step)
-    command = RetryJobs(step, from_start, all_or_none=jobs is not None, new_keys=new_keys)
+    command = RetryJobs(step, from_start, all_or_none=jobs is not None, new_keys=new_keys, dependent=dependent)
     return _give(conn, schema, command, jobs, filters, dry_run, lambda answer: Retried(answer.done, len(answer.left)))
 
 

@@ -2,13 +2,14 @@
 
 The preview reads only the database. It cannot know that the handler's code has renamed a step, which changes its key.
 
-Elsewhere: how a run chooses keys (durable/journal/keys.py); the retry (durable/sql/repair.sql).
+Elsewhere: how a run chooses keys (durable/journal/keys.py); the plan (features/follow_ups/sql/retry_plan.sql).
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from supervisor.control.handler_steps import steps_of
 from supervisor.db.queries import job_commands as commands
 from supervisor.db.queries import operator as operator_sql
 
@@ -60,10 +61,14 @@ def is_compensating(conn: SyncConn, schema: str, job_id: int) -> bool:
 
 
 class Obstacles(NamedTuple):
-    """Why a retry may not help: the job died as `handled`, or its failure handler job *blocked_by* has failed."""
+    """Why a retry may not help: the job died as `handled`, or its failure handler job *blocked_by* has failed.
+
+    *unanswered* is a step that ran, but whose result could not be stored.
+    """
 
     handled: bool = False
     blocked_by: int | None = None
+    unanswered: str | None = None
 
 
 def obstacles(conn: SyncConn, schema: str, job_id: int) -> Obstacles:
@@ -73,11 +78,12 @@ def obstacles(conn: SyncConn, schema: str, job_id: int) -> Obstacles:
         return Obstacles()
     handler = row["follow_up"]
     found = {} if handler is None else operator_sql.job_names(conn, schema, [handler])
+    steps = operator_sql.job_steps(conn, schema, job_id, chars=1)
+    lost = steps_of({**row, "steps": [one for one in steps if one["needs_answer"] and one["state"] == "begun"]})
     blocks = any(one["status"] in ("dead", "cancelled") for one in found.values()) and any(
-        step["kind"] in ("step", "transaction", "jobs")
-        for step in operator_sql.job_steps(conn, schema, job_id, chars=1)
+        step["kind"] in ("step", "transaction", "jobs") for step in steps
     )
-    return Obstacles(row["reason"] == "handled", handler if blocks else None)
+    return Obstacles(row["reason"] == "handled", handler if blocks else None, lost[0].name if lost else None)
 
 
 def caveat(*, compensating: bool) -> str:
@@ -86,8 +92,16 @@ def caveat(*, compensating: bool) -> str:
 
 
 def preview(
-    schema: str, job_id: int, from_step: str | None = None, *, from_start: bool = False, new_keys: bool = False
+    schema: str,
+    job_id: int,
+    from_step: str | None = None,
+    *,
+    from_start: bool = False,
+    new_keys: bool = False,
+    dependent: str | None = None,
 ) -> Operation[list[RepeatedStep]]:
     """The steps that a retry with these options would run again, in their order. Nothing is changed."""
-    rows = yield from commands.repeated_steps(schema, job_id, commands.Start(from_step, new_keys), from_start)
+    rows = yield from commands.repeated_steps(
+        schema, job_id, commands.Start(from_step, from_start, new_keys, dependent)
+    )
     return [RepeatedStep(*row) for row in rows]

@@ -38,6 +38,7 @@ _NEVER: Final = 9999  # a run_at in this year means "no due time"
 _RUNS: Final = {str(event): end.story for event, end in RUN_ENDS.items()}
 _COMMANDS: Final = {
     "retried": "retried by an operator ({by}) after it was {status}: attempt and crash counts were reset",
+    "asked": "a retry by an operator ({by}) ran nothing: choose whether to keep or repeat the dependent work",
     "cancelled": "cancelled by an operator ({by})",
     "rescheduled": "rescheduled by an operator ({by}) from {was} to {to}",
     "expired": "expired before it could run",
@@ -52,7 +53,7 @@ _DEAD: Final = {
     "unknown_kind": "dead: no worker had a handler for it in time",
     "no_key": "dead: no worker had the key to decrypt its payload in time",
     "in_doubt": "dead: a step may or may not have taken effect; resolve it with `supervisor jobs answer`",
-    "step": "dead: a step could not be run or stored, or does not match the recorded steps",
+    "step": "dead: a step could not be run or stored, needs your choice, or does not match the recorded steps",
     "handled": "dead: its handler caught a step's error and then failed, so a plain retry would fail the same way",
     "committed": "dead: its work did not finish, but its transaction has committed; it cannot be retried",
     "signal": "dead: timed out waiting for a signal",

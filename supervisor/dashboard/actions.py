@@ -178,6 +178,8 @@ def job_command(command: str, fields: Mapping[str, str]) -> JobCommand:
     """The command for jobs that a form names, with its options. Raises RequestRefused."""
     if command not in (*JOB_COMMANDS, "force"):
         raise RequestRefused(400, f"The command must be one of {', '.join(COMMANDS)}.")
+    if command == "retry":
+        return retry(fields)
     if command == "reschedule":
         return job_commands.RescheduleJobs(**when(fields))
     return job_commands.CancelJobs(FORCE_S) if command == "force" else JOB_COMMANDS[command]()
@@ -197,7 +199,7 @@ async def carry_out(answers: SharedAnswers, command: str, ids: list[int], fields
     elif command == "send":
         done = await _send(answers, ids, fields)
     else:
-        given = retry(fields) if command == "retry" else job_command(command, fields)
+        given = job_command(command, fields)
         answer = await answers.send(lambda schema: given.carry_out(schema, ids))
         waiting = sum(one.waits_on for one in answer.moved.values())
         done = Done(command, answer.done, answer.asked, len(answer.left), len(answer.missing), waiting)
@@ -214,7 +216,13 @@ def retry(fields: Mapping[str, str]) -> JobCommand:
         raise RequestRefused(400, "Give from_step or from_start, not both.")
     if new_keys and not (from_step or from_start):
         raise RequestRefused(400, "new_keys requires from_step or from_start, to select the steps to repeat.")
-    return job_commands.RetryJobs(from_step, from_start, new_keys=new_keys)
+    dependent = parameters.choice(fields, "dependent", job_commands.CHOICES)
+    return job_commands.RetryJobs(from_step, from_start, new_keys=new_keys, dependent=dependent)
+
+
+def choice_in(fields: Mapping[str, str]) -> dict[str, str]:
+    """The only field of `retry` that applies to all jobs of a failure."""
+    return {"dependent": fields.get("dependent", "")}
 
 
 async def _answer(answers: SharedAnswers, ids: Sequence[int], fields: Mapping[str, str]) -> Done:
@@ -299,7 +307,7 @@ async def carry_out_on_failure(answers: SharedAnswers, trials: Trials, fields: M
     done = Done("retry")
     async for ids, _ in answers.batches(job_commands.RetryJobs.select({"failure": failure})):
         if ids:
-            done += await carry_out(answers, "retry", ids, {})
+            done += await carry_out(answers, "retry", ids, choice_in(fields))
     log.info("dashboard.order", order="retry", failure=failure, done=done.done, asked=0)
     return replace(done, missing=0)
 

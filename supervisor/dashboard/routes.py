@@ -8,6 +8,7 @@ GET, POST  /jobs/all, /queues/all                  order=..., and the filter of 
 POST  /jobs/order                                  order=retry|cancel|force|compensate|release, id=...
                                                    order=reschedule, id=..., and a time
                                                    order=retry, id=..., from_step=... or from_start=1, new_keys=1
+                                                   order=retry, id=..., dependent=keep|repeat
                                                    order=signal, id=..., signal=... (percent-encoded), value=JSON
                                                    order=send, id=..., topic=... (percent-encoded), value=JSON
                                                    with ask=1, these two only show what would be sent, and the others

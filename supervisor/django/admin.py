@@ -37,7 +37,7 @@ from supervisor import adapters
 from supervisor.control import consequences, paging
 from supervisor.control.commands import JobCommand
 from supervisor.control.describe import describe
-from supervisor.control.job_commands import COMMANDS
+from supervisor.control.job_commands import CHOICES, COMMANDS, RetryJobs
 from supervisor.control.selection import CONDITIONS, from_texts, select, status_words
 from supervisor.control.story import status_word, tell
 from supervisor.db.queries import operator, status
@@ -257,7 +257,7 @@ class JobAdmin(QueueAdminBase):
 
         # All in one command: if they went one by one, the end of one could start another.
         chosen, changed = list(jobs), [0]
-        operation = kind().carry_out(
+        operation = _chosen(request, kind).carry_out(
             queue_schema(None),
             sorted(job.pk for job in chosen),
             watch=lambda so_far, _: changed.append(so_far.done + so_far.asked),
@@ -277,7 +277,9 @@ class JobAdmin(QueueAdminBase):
         """The page that asks before a command for *jobs*, or None if the command needs no confirmation."""
         ids = list(jobs.values_list("pk", flat=True)) if isinstance(jobs, QuerySet) else [job.pk for job in jobs]
         try:
-            found: Any = adapters.of(queue_connection()).run(consequences.preview(queue_schema(None), kind(), ids))
+            found: Any = adapters.of(queue_connection()).run(
+                consequences.preview(queue_schema(None), _chosen(request, kind), ids)
+            )
         except SupervisorError as error:
             self.message_user(request, f"Nothing was changed: {clean(error)}", messages.ERROR)
             return HttpResponseRedirect(request.get_full_path())
@@ -287,6 +289,7 @@ class JobAdmin(QueueAdminBase):
             "title": f"{kind.verb.capitalize()} {len(ids):,} of the jobs?",
             "effect": kind.effect,
             "final": kind.final,
+            "choices": CHOICES if found.has_choice and request.POST.get("_dependent") not in CHOICES else {},
             "consequences": [clean(line) for line in found.lines],
             "fields": [(name, value) for name in request.POST for value in request.POST.getlist(name)],
             "upto": max(ids, default=0),
@@ -335,6 +338,12 @@ class JobAdmin(QueueAdminBase):
                 del fitting["compensate"]
             more |= {"story": _story(job), "commands": fitting}
         return super().change_view(request, object_id, form_url, more)
+
+
+def _chosen(request: HttpRequest, kind: type[JobCommand]) -> JobCommand:
+    """The command, with the operator's choice about dependent work."""
+    choice = request.POST.get("_dependent")
+    return RetryJobs(dependent=choice) if kind is RetryJobs and choice in CHOICES else kind()
 
 
 def _label(kind: type[JobCommand], jobs: str) -> str:

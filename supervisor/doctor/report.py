@@ -105,8 +105,3 @@ class Report:
 def commands(remedy: str) -> Iterable[str]:
     """The commands in a remedy: the parts in backquotes."""
     return remedy.split("`")[1::2]
-
-
-def counted(number: int, one: str, many: str) -> str:
-    """*number* followed by the singular or the plural phrase, such as "1 job is" or "2 jobs are"."""
-    return f"{number:,} {one if number == 1 else many}"

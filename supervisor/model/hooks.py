@@ -40,6 +40,7 @@ from supervisor.errors import InvalidHook, InvalidJob
 from supervisor.model.annotations import inspected
 from supervisor.model.job import Job
 from supervisor.model.job_options import check_seconds
+from supervisor.runtime.formatting import with_article
 
 T = TypeVar("T")
 StopFunction = TypeVar("StopFunction", bound=Callable[..., object])
@@ -85,7 +86,7 @@ class Hook:
     def __init__(self, fn: Callable[..., Any], *, given: int = 0) -> None:
         """Validate *fn*, which will be called with *given* positional arguments."""
         if not callable(fn):
-            raise InvalidHook(repr(fn), f"must be a function, not a {type(fn).__name__}")
+            raise InvalidHook(repr(fn), f"must be a function, not {with_article(type(fn).__name__)}")
         self.fn = fn
         self.name = f"{getattr(fn, '__module__', '?')}.{getattr(fn, '__qualname__', repr(fn))}"
         self.takes = provided_to(fn)

@@ -22,6 +22,7 @@ from supervisor.model.backoff import Backoff, BackoffFunction, evaluate
 from supervisor.model.outcome import Cancel, InDoubt, Outcome, Retry, Snooze, Unavailable
 from supervisor.model.transitions import JobEvent
 from supervisor.runtime.causes import leaves
+from supervisor.runtime.formatting import with_article
 
 RetryOn: TypeAlias = "Mapping[type[BaseException], Backoff | BackoffFunction | None]"
 
@@ -32,7 +33,7 @@ def check_retry_on(given: object) -> RetryOn:
     """Validate *given* and return an immutable copy. Raises ValueError for an invalid entry."""
     if not isinstance(given, Mapping):
         raise ValueError(
-            f"retry_on must map exception classes to waits, not be a {type(given).__name__}. For example, "
+            f"retry_on must map exception classes to waits, not be {with_article(type(given).__name__)}. For example, "
             "retry_on={ConnectionError: Backoff(), Exception: None} retries only connection errors"
         )
     for error, wait in given.items():

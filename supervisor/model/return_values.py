@@ -29,6 +29,7 @@ from supervisor.model.annotations import written_in
 from supervisor.model.conversions import fetched, fetched_type, is_equal
 from supervisor.model.large_floats import taking_large_floats
 from supervisor.model.payload import SIMPLE_INT_BITS, JsonText, encode_value
+from supervisor.runtime.formatting import with_article
 
 DEFAULT_MAX_BYTES: Final = 64 * 1024
 MOST_BYTES: Final = 8 * 1024 * 1024
@@ -88,7 +89,7 @@ class Returned:
             )
         except PydanticSerializationError as error:
             raise Unfit(
-                f"a {type(value).__name__} does not fit its return type: {_first(error, quoted=True)}"
+                f"{with_article(type(value).__name__)} does not fit its return type: {_first(error, quoted=True)}"
             ) from None
         except Exception as error:  # serializers are the user's code
             raise Unstorable(f"writing it as JSON raised {type(error).__name__}") from error

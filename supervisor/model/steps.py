@@ -48,6 +48,14 @@ UNDONE_HEADER: Final = "supervisor-undone"
 to all uses of the name, or is an object keyed by use ("TURN BRANCH"), with an optional "all" for the rest. Its key
 "items" has the uses that were discarded along with them, by the digest of their arguments.
 """
+DEPENDENT_HEADER: Final = "supervisor-dependent"
+"""On a retried job: its work that may depend on a compensated step (features/follow_ups/sql/dependent_work.sql)."""
+DEPENDENT_QUESTION: Final = (
+    "the retry ran nothing, because step '%s' started after step '%s', whose compensation may have undone its work "
+    "too. If that work is intact, preview keeping it with: supervisor jobs retry %s --dry-run --dependent keep. "
+    "Otherwise preview repeating it with: supervisor jobs retry %s --dry-run --from '%s'"
+)
+"""The error of a workflow that waits for this choice. Python and SQL both fill it in."""
 BEGUN_BY_HEADER: Final = "supervisor-begun-by"
 """Marks a job whose steps were begun by release 0.2.0. It keeps that release's step keys and behaviour."""
 COMPENSATION_SUFFIX: Final = ".compensate"

@@ -77,3 +77,13 @@ def first_line(text: str | None, most: int = 200) -> str | None:
         return None
     line = clean(text.strip().splitlines()[0] if text.strip() else "")
     return line if len(line) <= most else line[: most - 1] + "…"
+
+
+def counted(number: int, one: str, many: str) -> str:
+    """*number* followed by the singular or the plural phrase, such as "1 job is" or "2 jobs are"."""
+    return f"{number:,} {one if number == 1 else many}"
+
+
+def with_article(noun: str) -> str:
+    """*noun* after "a" or "an", such as "an int" or "a UUID"."""
+    return f"{'an' if noun[:1].lower() in 'aeio' else 'a'} {noun}"

@@ -12,6 +12,7 @@ from django.test.utils import setup_test_environment, teardown_test_environment
 from supervisor import enqueue
 from tests.durable.test_waiting_jobs import waiting
 from tests.follow_ups.sagas import sagas  # noqa: F401
+from tests.follow_ups.test_dependent_work import Subscription
 from tests.support.database import Database
 from tests.support.queue import Holder
 
@@ -203,3 +204,13 @@ def test_a_command_that_reverses_or_repeats_a_step_asks_first(browser: Any, db: 
         assert said in question.content.decode()
         assert db.rows("select id, status, headers from supervisor.jobs order by id") == before
         assert told(admin, "job/", action=action, _selected_action=[job], _sure=job) == [then]
+
+
+def test_a_retry_offers_to_keep_or_repeat_dependent_work(browser: Any, db: Database, sagas: Any) -> None:  # noqa: F811
+    saga, admin = Subscription(db), browser("view_job", "change_job")
+    form = {"action": "retry", "_selected_action": [saga.id]}
+    assert 'name="_dependent" value="repeat"' in admin.post("/admin/supervisor/job/", form).content.decode()
+    shown = admin.post("/admin/supervisor/job/", form | {"_dependent": "repeat"})
+    assert "enqueues its child jobs again" in shown.content.decode()
+    assert told(admin, "job/", **dict(shown.context["fields"]), _sure=saga.id) == ["Retried: 1"]
+    assert saga.work() == ["charge", "open"]

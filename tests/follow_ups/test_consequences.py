@@ -101,7 +101,7 @@ def test_the_retry_of_a_compensation_job_says_what_it_reverses(db, sagas):
 
 def test_the_command_line_says_it_before_it_asks_and_needs_no_new_flag(db, sagas, cli):
     asked = cli("jobs", "retry", "--kind", "order")
-    assert (asked.code, REPEATED in asked.err, "skipping 1 jobs that were rejected" in asked.err) == (
+    assert (asked.code, REPEATED in asked.err, "skipping 1 job that was rejected" in asked.err) == (
         exit_codes.USAGE,
         True,
         True,

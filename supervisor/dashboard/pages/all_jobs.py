@@ -35,7 +35,7 @@ from supervisor.errors import InvalidJob, SupervisorError
 
 WORK_S: Final = 1.0
 _COUNTS: Final = ("done", "asked", "taken", "missing")
-_KNOWN: Final = frozenset({*FILTERS, *_COUNTS, *Place._fields, "order", "in", "unit"})
+_KNOWN: Final = frozenset({*FILTERS, *_COUNTS, *Place._fields, "order", "in", "unit", "dependent"})
 _LATEST_S: Final = 2**37
 
 
@@ -50,7 +50,11 @@ async def ask(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
         found = await answers.read(count)
     shown = await confirmation.preview(answers, given, found)
     page = _page(params, wanted, Done(command), place, {"matching": found.total, "at_least": found.more})
-    return replace(page, data={**page.data, **shown.document()}, hints={**page.hints, "lines": shown.lines})
+    return replace(
+        page,
+        data={**page.data, **shown.document()},
+        hints={**page.hints, "lines": shown.lines, "choices": confirmation.choices(shown, params)},
+    )
 
 
 async def go_on(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
@@ -112,8 +116,8 @@ def _command(params: Mapping[str, str]) -> tuple[str, Selection]:
 
 
 def _options(params: Mapping[str, str]) -> dict[str, str]:
-    """The delay of `reschedule`."""
-    return {name: params[name] for name in ("in", "unit") if params.get(name)}
+    """The delay of `reschedule`, and the choice of `retry`."""
+    return {name: params[name] for name in ("in", "unit", "dependent") if params.get(name)}
 
 
 def _page(

@@ -11,7 +11,7 @@ from typing import Final
 
 from supervisor.control import consequences, paging
 from supervisor.control.commands import JobCommand
-from supervisor.control.job_commands import RetryJobs
+from supervisor.control.job_commands import CHOICES, RetryJobs
 from supervisor.dashboard import actions, csrf
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import SharedAnswers
@@ -23,6 +23,11 @@ async def preview(answers: SharedAnswers, command: JobCommand, found: paging.Cou
     """The consequences of *command* for the jobs that were *found*."""
     more = found.more or found.total > len(found.ids)
     return await answers.read_long(partial(consequences.preview, command=command, ids=found.ids, more=more))
+
+
+def choices(shown: consequences.Preview, fields: Mapping[str, str]) -> Mapping[str, str]:
+    """The buttons for dependent work, if a retry has such work and its form has no choice yet."""
+    return CHOICES if shown.has_choice and fields.get("order") == "retry" and not fields.get("dependent") else {}
 
 
 async def of_jobs(answers: SharedAnswers, ids: list[int], form: Sequence[tuple[str, str]]) -> Page | None:
@@ -42,7 +47,14 @@ async def of_failure(answers: SharedAnswers, fields: Mapping[str, str], query: s
         return None
     wanted = RetryJobs.select({"failure": actions.failure_of(fields)})
     found = await answers.read_long(partial(paging.count, wanted=wanted, most=MOST_READ, kept=MOST_READ))
-    return await _question(answers, RetryJobs(), found, list(fields.items()), f"/failures/order?{query}", "/failures")
+    return await _question(
+        answers,
+        actions.retry(actions.choice_in(fields)),
+        found,
+        list(fields.items()),
+        f"/failures/order?{query}",
+        "/failures",
+    )
 
 
 async def _question(
@@ -59,6 +71,7 @@ async def _question(
     jobs = f"job {found.ids[0]}" if found.total == 1 else f"{'at least ' * found.more}{found.total:,} jobs"
     hints = {
         "lines": shown.lines,
+        "choices": choices(shown, dict(form)),
         "effect": command.effect,
         "label": f"{command.verb.capitalize()} {jobs}",
         "fields": [(name, value) for name, value in form if name not in ("ask", csrf.FIELD)],

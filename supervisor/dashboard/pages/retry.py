@@ -8,8 +8,9 @@ Elsewhere: which steps run again (control/retry_preview.py); the retry (actions.
 from collections.abc import Iterable, Mapping
 from typing import Any, Final
 
-from supervisor.control import retry_preview
+from supervisor.control import consequences, retry_preview
 from supervisor.control.handler_steps import HandlerStep, steps_of
+from supervisor.control.job_commands import RetryJobs
 from supervisor.dashboard import parameters
 from supervisor.dashboard.error_pages import RequestRefused
 from supervisor.dashboard.render import Page
@@ -60,4 +61,7 @@ async def page(answers: SharedAnswers, job_id: int, params: Mapping[str, str]) -
         "may_skip_reversed": row["reason"] == "handled" and from_step in names[1:],
         "repeats": await repeats(answers, job_id, from_step, from_start=from_step is None, new_keys=new_keys),
     }
-    return Page("retry.html", f"Retry job {job_id}", data)
+    command = RetryJobs(from_step, from_step is None, new_keys=new_keys)
+    shown = await answers.read(lambda schema: consequences.preview(schema, command, [job_id]))
+    asks = shown.has_choice or any(one.first != job_id or one.effect == "lacks_child" for one in shown.found)
+    return Page("retry.html", f"Retry job {job_id}", data, {"asks": asks})

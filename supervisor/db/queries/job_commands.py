@@ -6,13 +6,14 @@ only caller (control/).
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 from datetime import datetime
 from typing import TYPE_CHECKING, Final, LiteralString, NamedTuple, TypeVar
 
 from supervisor.adapters.operation import Block, refusal, sqlstate
 from supervisor.db.arrays import numbers
-from supervisor.db.sending import array, ask, beside_claims, send
+from supervisor.db.sending import ask, beside_claims, send
 from supervisor.errors import InvalidJob
 from supervisor.runtime.encryption import seal
 
@@ -45,17 +46,19 @@ def cancel(schema: str, ids: Sequence[int], *, kill_s: float | None = None) -> O
 
 
 class Start(NamedTuple):
-    """Where retried jobs begin again: at the step *step*, or at their start if that is None."""
+    """Where retried workflows begin again, and whether they keep or repeat dependent work. By default they resume."""
 
-    step: str | None
+    step: str | None = None
+    from_start: bool = False
     new_keys: bool = False
+    dependent: str | None = None
 
 
-def retry(schema: str, ids: Sequence[int], start: Start | None = None) -> Operation[tuple[list[int], list[int]]]:
+_RESUME: Final = Start()
+
+
+def retry(schema: str, ids: Sequence[int], start: Start = _RESUME) -> Operation[tuple[list[int], list[int]]]:
     """Put dead or cancelled jobs back into their queues, with their counts reset.
-
-    Args:
-        start: Where they begin again. None: after the steps that they have finished.
 
     Returns:
         The ids that were put back, and the ids whose unique key a queued or running job holds. An id in neither list
@@ -75,15 +78,20 @@ def retry(schema: str, ids: Sequence[int], start: Start | None = None) -> Operat
     return back + more_back, taken + more_taken
 
 
-def put_back(schema: str, ids: Sequence[int], start: Start | None = None) -> Operation[list[int]]:
+def put_back(schema: str, ids: Sequence[int], start: Start = _RESUME) -> Operation[list[int]]:
     """Do what `retry` does, but for all jobs or none. If a unique key is taken, the database raises error 23505.
 
     Raises InvalidJob if one of them has no such step.
     """
-    if start is None:
+    if start.dependent is not None:
+        back = yield from _of_step(ask(schema, "retry_workflows", ids=numbers(ids), **start._asdict()))
+    elif start == _RESUME:
         back = yield from ask(schema, "retry_job", ids=numbers(ids))
-    else:
-        back = yield from _of_step(ask(schema, "retry_job_from", ids=numbers(ids), **start._asdict()))
+    else:  # a workflow goes first, or it would cancel a child job that has just been retried
+        in_order = numbers(sorted(set(ids)))
+        back = yield from _of_step(
+            ask(schema, "retry_job_from", ids=in_order, step=start.step, new_keys=start.new_keys)
+        )
     return [row[0] for row in back]
 
 
@@ -95,19 +103,14 @@ def committed(schema: str, ids: Sequence[int]) -> Operation[list[int]]:
     return [row[0] for row in (yield from send(schema, text, numbers(ids)))]
 
 
-def repeated_steps(schema: str, job_id: int, start: Start, from_start: bool) -> Operation[Rows]:
-    """The steps that a retry would run again. Without *from_start*, a *start* without a step is a plain retry."""
-    return (yield from ask(schema, "repeated_steps", id=job_id, from_start=from_start, **start._asdict()))
+def repeated_steps(schema: str, job_id: int, start: Start) -> Operation[Rows]:
+    """The steps that a retry would run again."""
+    return ask(schema, "repeated_steps", id=job_id, **start._asdict())
 
 
-def repeated_effects(schema: str, ids: Sequence[int], start: Start, from_start: bool) -> Operation[Rows]:
-    """What a retry of the jobs would do a second time. *start* and *from_start* are as in `repeated_steps`."""
-    return ask(schema, "repeated_effects", ids=numbers(ids), from_start=from_start, **start._asdict())
-
-
-def reversed_effects(schema: str, ids: Sequence[int], statuses: Sequence[str]) -> Operation[Rows]:
-    """What would be compensated for those of the jobs that are queued, running or held, as *statuses* selects."""
-    return ask(schema, "reversed_effects", ids=numbers(ids), statuses=array(statuses))
+def consequences(schema: str, command: str, ids: Sequence[int], **options: object) -> Operation[Rows]:
+    """Which steps *command* would reverse, repeat or bring forward."""
+    return ask(schema, "consequences", command=command, ids=numbers(ids), options=json.dumps(options))
 
 
 def answer_step(schema: str, job_id: int, step: str, value: str | None) -> Operation[bool]:

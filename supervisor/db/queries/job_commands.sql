@@ -33,11 +33,11 @@ select b.id from unnest(%(ids)s::bigint[]) as i (id)
  cross join lateral {schema}.retry_job_from(i.id, %(step)s, %(new_keys)s::boolean) as b (id)
 
 
--- repeated_steps: the steps that a retry of a dead or cancelled job would run again. See durable/sql/repair.sql.
+-- repeated_steps: the steps that a retry of a dead or cancelled job would run again.
 --
 -- Returns  a row per step, in their order: its label, item and kind, and whether it gets a new idempotency key.
 select r.name || case when r.number > 1 then '#' || r.number else '' end, r.item, r.kind, r.new_key
-  from {schema}.repeated_steps(%(id)s::bigint, %(step)s::text, %(from_start)s::boolean, %(new_keys)s::boolean) r
+  from {schema}.repeated_steps(%(id)s::bigint, %(step)s::text, %(from_start)s::boolean, %(new_keys)s::boolean, %(dependent)s::text) r
  order by r.place
 
 

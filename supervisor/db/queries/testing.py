@@ -262,6 +262,7 @@ def claim_dead(schema: str, session: int, job_id: int) -> Operation[ClaimedJob |
     """Retry a dead job and claim it, ignoring whatever would block it. None if it is not dead."""
     if not (yield from ask(schema, "retry_job", ids=numbers([job_id]))):
         return None
+    yield from ask(schema, "retry_job", ids=numbers([job_id]))  # keeps dependent work, if the first retry only asked
     return (yield from claim_now(schema, session, job_id))
 
 

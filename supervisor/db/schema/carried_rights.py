@@ -37,8 +37,9 @@ _CLIENT_CALLS: Final = {
     "claim_one": ("is_taken",),
     "look_past": ("look_ahead",),
     "retry_job": ("repeated_steps",),
-    "retry_job_from": ("repeated_steps",),
-    "step": ("repeated_steps",),
+    "retry_job_from": ("repeated_steps", "retry_workflows"),
+    "repeated_steps": ("command_effects",),
+    "step": ("repeated_steps", "command_effects"),
     "job": ("paused_kinds",),
     "matching": ("paused_kinds", "repeated_steps"),
 }

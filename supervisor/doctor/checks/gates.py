@@ -6,8 +6,8 @@ from typing import Final
 
 from supervisor.db.queries.doctor import identifier
 from supervisor.doctor.context import Context
-from supervisor.doctor.report import Verdict, counted, note, ok, problem, warning
-from supervisor.runtime.formatting import count, length
+from supervisor.doctor.report import Verdict, note, ok, problem, warning
+from supervisor.runtime.formatting import count, counted, length
 
 _NAMES: Final = 5
 _IDS: Final = 20

@@ -4,8 +4,8 @@ from collections.abc import Iterable
 
 from supervisor.db.queries.doctor import identifier
 from supervisor.doctor.context import Context
-from supervisor.doctor.report import Verdict, counted, note, ok, problem, warning
-from supervisor.runtime.formatting import length
+from supervisor.doctor.report import Verdict, note, ok, problem, warning
+from supervisor.runtime.formatting import counted, length
 from supervisor.settings import ALL_QUEUES
 
 _NAMES = 10

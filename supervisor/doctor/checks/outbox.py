@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 
 from supervisor.doctor.context import Context
-from supervisor.doctor.report import Verdict, counted, ok, problem, warning
-from supervisor.runtime.formatting import count, length
+from supervisor.doctor.report import Verdict, ok, problem, warning
+from supervisor.runtime.formatting import count, counted, length
 
 
 async def outbox(context: Context) -> Iterable[Verdict]:

@@ -5,9 +5,9 @@ from collections.abc import Iterable
 from supervisor.db.queries.database_health import Slot
 from supervisor.db.queries.doctor import identifier, literal
 from supervisor.doctor.context import Context
-from supervisor.doctor.report import Verdict, counted, note, ok, problem, warning
+from supervisor.doctor.report import Verdict, note, ok, problem, warning
 from supervisor.outbox.queries.debezium import DebeziumState, publication
-from supervisor.runtime.formatting import length, size
+from supervisor.runtime.formatting import counted, length, size
 
 
 async def slots(context: Context) -> Iterable[Verdict]:

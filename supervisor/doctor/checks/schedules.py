@@ -4,11 +4,11 @@ import shlex
 from collections.abc import Iterable
 
 from supervisor.doctor.context import Context
-from supervisor.doctor.report import Verdict, counted, note, ok, problem, warning
+from supervisor.doctor.report import Verdict, note, ok, problem, warning
 from supervisor.errors import InvalidSchedule
 from supervisor.features.cron.pitfalls import pitfalls
 from supervisor.features.cron.timetable import Timetable, misleading_step
-from supervisor.runtime.formatting import count, length
+from supervisor.runtime.formatting import count, counted, length
 
 _MOST_NAMES = 5
 _BEAT_FAILING_S = 30.0  # a single failure is reported for less

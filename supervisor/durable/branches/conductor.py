@@ -112,7 +112,7 @@ class Conductor:
             if not self.loaded:
                 self.open(await self.store.load(self.run))
             if self.halted is None:
-                await kept_work.check(self.run, self.store, self.journal)
+                kept_work.check(self.run, self.journal)
         except Exception as error:
             self.halt(error)
 

@@ -39,7 +39,6 @@ class Identity(TypedDict, total=False):
         at: When the handler received its outcome, in seconds since 1970.
         due: In a test, the time to which the clock advances when its wait ends.
         retried: Its timeout had expired, and was restarted.
-        asked: Its workflow stopped for it, at this undo count and follow-up (branches/kept_work.py).
         jobs: For a gather, a digest of each of its jobs.
         result: The job result that its function set, as JSON text.
         hidden: The digest and branch of its origin, whose argument-derived parts are masked by asterisks in the row.
@@ -58,7 +57,6 @@ class Identity(TypedDict, total=False):
     at: float
     due: float
     retried: bool
-    asked: list[int]
     jobs: list[str]
     result: str
     hidden: list[str]

@@ -26,6 +26,19 @@ begin
 end
 $fn$;
 
+-- cancelled_members: the own members among p_members that were cancelled only because the workflow p_id was. Internal.
+create or replace function {schema}.cancelled_members(p_id bigint, p_members bigint[]) returns bigint[]
+language plpgsql stable {pinned_joins} as $fn$
+begin
+    return array(
+        select d.id from {schema}.dead_letter d
+         where d.id = any (p_members) and d.status = 'cancelled' and d.reason in ('operator', 'parent')
+           and d.headers ->> {parent_header} = p_id::text
+           and exists (select from {schema}.job_after l where l.parent = d.id and l.child + 0 = p_id and l.withdrawn offset 0)
+         order by d.id);
+end
+$fn$;
+
 -- link_gathered: link members to the workflow p_id, so that they wake it and keep their results. Internal and
 -- idempotent; the caller has locked p_id.
 --
@@ -41,6 +54,7 @@ set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 declare
     v_new       bigint[];
     v_withdrawn bigint[];
+    v_cancelled bigint[];
     v_id        bigint;
 begin
     select array_agg(m.id) filter (where l.there is null), array_agg(m.id) filter (where l.withdrawn) into v_new, v_withdrawn
@@ -64,15 +78,13 @@ begin
         or exists (select from {schema}.result r where r.job_id = m.id offset 0);
     update {schema}.job j set headers = j.headers || jsonb_build_object({wanted_header}, 'yes')
      where j.id = any (v_new) and not j.headers ?| array[{parent_header}, {wanted_header}];
+    v_cancelled := {schema}.cancelled_members(p_id, v_withdrawn);
     update {schema}.job_after l set withdrawn = null where l.parent = any (v_withdrawn) and l.child + 0 = p_id;
-    v_withdrawn := array(select d.id from {schema}.dead_letter d
-                          where d.id = any (v_withdrawn) and d.status = 'cancelled' and d.reason in ('operator', 'parent')
-                            and d.headers ->> {parent_header} = p_id::text order by d.id);
-    if v_withdrawn <> '{}' then
+    if v_cancelled <> '{}' then
         begin
-            perform {schema}.retry_job(v_withdrawn);
+            perform {schema}.retry_job(v_cancelled);
         exception when unique_violation then
-            foreach v_id in array v_withdrawn loop
+            foreach v_id in array v_cancelled loop
                 begin
                     perform {schema}.retry_job(array[v_id]);
                 exception when unique_violation then

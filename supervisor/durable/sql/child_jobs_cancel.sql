@@ -8,6 +8,27 @@
 --                  locked, or is not reached in time, gets a timer (046_timers.sql) whose key has the cancel prefix.
 -- Rights           those of the caller, unless a function says otherwise.
 
+-- awaited_members: the queued or running members that these workflows wait for. Internal.
+create or replace function {schema}.awaited_members(p_ids bigint[]) returns table (id bigint, workflow bigint, own boolean)
+language plpgsql stable rows 1 {pinned_joins} as $fn$
+begin
+    return query
+    select l.parent, l.child, j.headers ->> {parent_header} = l.child::text from {schema}.job_after l
+     cross join lateral (select q.headers from {schema}.job q where q.id = l.parent and q.cancel_at is null offset 0) j
+     where l.child = any (p_ids) and l.failed = 'gather' and l.withdrawn is null;
+end
+$fn$;
+
+-- gatherers: the queued or running workflows that wait for this member. Internal.
+create or replace function {schema}.gatherers(p_id bigint) returns bigint[]
+language plpgsql stable as $fn$
+begin
+    return array(select l.child from {schema}.job_after l
+                  cross join lateral (select from {schema}.job j where j.id = l.child offset 0) waits
+                  where l.parent = p_id and l.failed = 'gather' and l.withdrawn is null);
+end
+$fn$;
+
 -- withdraw_links: flag that these workflows no longer wait for their queued or running members. Internal.
 --
 -- Params   p_kept: members of the first workflow to leave linked.
@@ -19,13 +40,8 @@ declare
 begin
     with withdrawn as (
         update {schema}.job_after l set withdrawn = true
-          from (select x.parent, x.child, j.headers ->> {parent_header} = x.child::text as own
-                  from (select y.parent, y.child from {schema}.job_after y
-                         where y.child = any (p_ids) and y.failed = 'gather' and y.withdrawn is null
-                        except
-                        select k.id, p_ids[1] from unnest(p_kept) as k (id)) x
-                 cross join lateral (select q.headers from {schema}.job q where q.id = x.parent and q.cancel_at is null offset 0) j) m
-         where l.parent = m.parent and l.child - m.child = 0
+          from {schema}.awaited_members(p_ids) m
+         where l.parent = m.id and l.child - m.workflow = 0 and (m.workflow <> p_ids[1] or m.id not in (select unnest(p_kept)))
         returning l.parent, m.own)
     select array_agg(w.parent order by w.parent) into v_own from withdrawn w where w.own;
     return coalesce(v_own, '{}');
@@ -60,9 +76,7 @@ begin
         v_busy := v_busy || array(select j.id from {schema}.job j where j.id = any (v_part) and j.id <> all (v_locked));
         v_part := array(
             select m.id from unnest(v_locked) as m (id)
-             where not exists (select from {schema}.job_after l
-                                cross join lateral (select from {schema}.job j where j.id = l.child offset 0) waits
-                                where l.parent = m.id and l.failed = 'gather' and l.withdrawn is null offset 0));
+             where {schema}.gatherers(m.id) = '{}');
         update {schema}.job j
            set cancel_at = clock_timestamp(),
                errors = {schema}.append_event(j.errors, jsonb_build_object(

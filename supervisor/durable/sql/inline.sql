@@ -128,3 +128,14 @@ update {schema}.stream_part p set expires_at = now() where p.job_id = any ($ids)
 when 'signals' then return {schema}.prune_signals($limit);
 when 'messages' then return {schema}.prune_messages($limit);
 when 'streams' then return {schema}.prune_streams($limit);
+
+
+-- is_open_gather(step): whether this row of step is a gather whose child jobs the next run will wait for or check again.
+($step.kind = 'jobs' and $step.state <> 'done' and ($step.again is not null or $step.state <> 'failed' and $step.seen is distinct from 0))
+
+
+-- first_pause(id): the sleep or the step's backoff that rescheduling this job ends.
+select x.name, x.number, x.place, x.kind, x.until from {schema}.step x
+ where x.job_id = $id and x.until is not null and x.seen is distinct from 0
+   and (x.state = 'begun' or x.state = 'waiting' and x.kind = 'sleep' and x.name <> {timer_step})
+ order by x.until, x.place limit 1

@@ -98,10 +98,7 @@ create or replace function {schema}.move_waits(p_id bigint, p_at timestamptz) re
 language plpgsql as $fn$
 begin
     update {schema}.step s set until = p_at
-      from (select x.name, x.number from {schema}.step x
-             where x.job_id = p_id and x.until is not null and x.seen is distinct from 0
-               and (x.state = 'begun' or x.state = 'waiting' and x.kind = 'sleep' and x.name <> {timer_step})
-             order by x.until, x.place limit 1) first
+      from ({durable.first_pause(p_id)}) first
      where s.job_id = p_id and s.name = first.name and s.number = first.number and s.until > p_at;
     update {schema}.step s set not_before = p_at where s.job_id = p_id and s.state in ('waiting', 'woken');
 end
@@ -123,10 +120,68 @@ begin
     kept as (
         insert into {schema}.past_step ({step_columns}, left_at, follow_up, renewed)
         select {step_columns}, v_now, p_follow_up, false from gone
-         where kind in ('step', 'transaction') or kind <> 'branch' and p_follow_up is not null)
+         where kind in ('step', 'transaction', 'jobs') or kind <> 'branch' and p_follow_up is not null)
     update {schema}.message m set taken = false, step = null
      where m.job_id = p_id and (m.topic, m.step) in (select g.name, g.number from gone g where g.kind = 'message');
     perform {schema}.drop_gathered(p_id);
+end
+$fn$;
+
+-- prepare_retries: carry out the plans for these jobs (features/follow_ups/sql/retry_plan.sql). Internal; a further call
+-- for the jobs that are ready changes nothing.
+--
+-- Returns  ready: the jobs to requeue. asked: those that stay dead until an operator has chosen.
+-- Links    A child job that is retried belongs to its gather again, and so is cancelled with it.
+-- Locks    the dead_letter rows of the jobs, in id order.
+create or replace function {schema}.prepare_retries(
+    p_ids bigint[], p_step text, p_from_start boolean, p_new_keys boolean, p_dependent text, out ready bigint[], out asked bigint[]
+) language plpgsql {pinned_joins} as $fn$
+declare
+    v_replaced bigint[];
+    r          record;
+begin
+    ready := array(select d.id from {schema}.dead_letter d where d.id = any (p_ids) and d.reason <> 'committed' order by d.id for update);
+    if p_step is not null then
+        perform {schema}.named_step(i.id, p_step, false) from unnest(ready) as i (id);
+    end if;
+    for r in select * from {schema}.retry_plans(ready, p_step, p_from_start, p_new_keys, p_dependent) loop
+        if r.replaced then
+            v_replaced := v_replaced || r.id;
+            continue;
+        end if;
+        update {schema}.dead_letter d set headers = d.headers - {dependent_header} || jsonb_strip_nulls(jsonb_build_object({dependent_header}, r.note))
+         where d.id = r.id and d.headers -> {dependent_header} is distinct from r.note;
+        if r.asks then
+            perform {schema}.ask_operator(r.id);
+            asked := asked || r.id;
+        elsif r.from_place is not null then
+            perform {schema}.leave_steps(r.id, array(select s.place from {schema}.step s where s.job_id = r.id and s.place >= r.from_place), null);
+            if r.new_keys then
+                update {schema}.past_step s set renewed = true where s.job_id = r.id;
+                update {schema}.dead_letter d set headers = jsonb_build_object({undone_header}, '{}'::jsonb) || d.headers where d.id = r.id;
+            end if;
+        end if;
+    end loop;
+    ready := array(select unnest(ready) except select unnest(asked || v_replaced));
+    update {schema}.job_after l set withdrawn = null
+     where l.parent = any (ready) and l.withdrawn
+       and exists (select from {schema}.step s where s.job_id = l.child and {durable.is_open_gather(s)} and l.parent = any (s.jobs) offset 0);
+end
+$fn$;
+
+-- retry_workflows: retry_job with the options for workflows. Internal.
+--
+-- Params   p_step, p_new_keys: as in retry_job_from. p_from_start: whether all steps are repeated. p_dependent: keep,
+--          repeat, or null to ask (features/follow_ups/sql/dependent_work.sql).
+-- Rights   as retry_job.
+create or replace function {schema}.retry_workflows(p_ids bigint[], p_step text, p_from_start boolean, p_new_keys boolean, p_dependent text)
+returns setof bigint
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+declare
+    v_jobs record;
+begin
+    select * into v_jobs from {schema}.prepare_retries(p_ids, p_step, p_from_start, p_new_keys, p_dependent);
+    return query select unnest(v_jobs.asked) union all select * from {schema}.retry_job(v_jobs.ready);
 end
 $fn$;
 
@@ -138,20 +193,8 @@ $fn$;
 -- Rights   as retry_job.
 create or replace function {schema}.retry_job_from(p_id bigint, p_step text, p_new_keys boolean) returns setof bigint
 language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
-declare
-    v_place integer;
 begin
-    perform from {schema}.dead_letter d where d.id = p_id and d.reason <> 'committed' for update;
-    if not found then
-        return;
-    end if;
-    v_place := case when p_step is null then 0 else ({schema}.named_step(p_id, p_step, false)).place end;
-    perform {schema}.leave_steps(p_id, array(select s.place from {schema}.step s where s.job_id = p_id and s.place >= v_place), null);
-    if p_new_keys then
-        update {schema}.past_step s set renewed = true where s.job_id = p_id;
-        update {schema}.dead_letter d set headers = jsonb_build_object({undone_header}, '{}'::jsonb) || d.headers where d.id = p_id;
-    end if;
-    return query select * from {schema}.retry_job(array[p_id]);
+    return query select * from {schema}.retry_workflows(array[p_id], p_step, p_step is null, p_new_keys, null);
 end
 $fn$;
 
@@ -159,57 +202,6 @@ $fn$;
 create or replace function {schema}.retry_job_from(p_id bigint, p_step text) returns setof bigint
 language sql security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
     select * from {schema}.retry_job_from(p_id, p_step, false)
-$fn$;
-
--- repeated_steps: the steps that a retry of a dead or cancelled job would run again. Internal.
---
--- Params   p_step, p_new_keys: as in retry_job_from. p_from_start: whether all steps are repeated.
--- Returns  the unfinished steps, those from the given step on, those that a compensation or an earlier retry has left to
---          be repeated, and those that an unfinished compensation job will reverse first (pending). finished: the step
---          has succeeded before. Waits are left out. An encrypted item is null.
--- Locks    none.
--- Index    dead_letter_pkey, follow_up_pkey, step_pkey, past_step_pkey.
-create or replace function {schema}.repeated_steps(p_id bigint, p_step text, p_from_start boolean, p_new_keys boolean)
-returns table (
-    name text, number integer, place integer, kind text, item text, new_key boolean, finished boolean, pending boolean
-) language plpgsql stable security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
-#variable_conflict use_column
-declare
-    v_from    integer;
-    v_pending jsonb;
-begin
-    select (select f.job -> 'compensates' from {schema}.follow_up f
-             where f.kind = d.kind and {schema}.pending_follow_up(d.headers) is not null
-               and not d.headers -> {follow_up_header} ? 'held')
-      into v_pending from {schema}.dead_letter d where d.id = p_id and d.reason <> 'committed';
-    if not found then
-        return;
-    end if;
-    v_from := case when p_from_start then 0 else (
-        select s.place from {schema}.step s
-         where s.job_id = p_id and s.kind <> 'branch'
-           and (s.name || '#' || s.number = p_step or s.name = p_step and s.number = 1)
-         order by s.name = p_step limit 1) end;
-    return query
-    with known as (
-        select s.name, s.number, s.place, s.kind, s.identity ->> 'item' as item, s.state, s.began_at,
-               null::timestamptz as left_at, false as renewed, p.pending,
-               p.pending or s.place >= v_from
-               or s.kind <> 'jobs' and (s.state = 'begun' and s.seen is distinct from 0 or s.again in ('next', 'retry'))
-               as repeats
-          from {schema}.step s
-         cross join lateral (select (v_pending ? s.name and s.state = 'done' and s.kind <> 'jobs') is true) p (pending)
-         where s.job_id = p_id and s.origin is distinct from {forgotten_origin}
-         union all
-        select s.name, s.number, s.place, s.kind, s.identity ->> 'item', s.state, s.began_at,
-               s.left_at, s.renewed, false, null
-          from {schema}.past_step s where s.job_id = p_id)
-    select k.name::text, k.number, k.place, k.kind::text, k.item,
-           k.kind = 'jobs' or k.renewed or k.pending or p_new_keys and (k.left_at is not null or k.place >= v_from),
-           k.state = 'done', k.pending
-      from (select x.*, max(x.began_at) over (partition by x.name, x.number) as last_begun from known x) k
-     where k.kind in ('step', 'transaction', 'jobs') and coalesce(k.repeats, k.left_at > k.last_begun);
-end
 $fn$;
 
 -- answer_step: record the outcome of a dead workflow's step by hand, and retry the workflow.

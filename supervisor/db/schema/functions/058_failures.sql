@@ -36,6 +36,7 @@ begin
         exit when v_ours;
     end loop;
     failure := left(md5(type || E'\n' || message || E'\n' || place), 12);
+    message := replace(message, '##', '#N');  -- such as a repeated step, collect#2
 end
 $fn$;
 

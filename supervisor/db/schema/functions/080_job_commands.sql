@@ -4,6 +4,8 @@
 --
 -- Returns  the requeued ids. A missing job was not dead or cancelled, or has the reason 'committed' (bury_finished). If
 --          another job now holds one of the unique keys, it raises 23505 and requeues nothing.
+-- Choice   A workflow with work that may depend on a compensated step is returned, but stays dead with a question as its
+--          error. A second call keeps that work, and retry_job_from repeats it.
 -- Gates    The job passes its gates again, with its old id, and waits for a pending follow-up
 --          (features/follow_ups/sql/when_dead.sql). If the holder of its unique_key is waiting for this job, through an
 --          ordering_key or `after`, neither could ever run, so this job is requeued without the key.
@@ -13,8 +15,9 @@ language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_
 declare
     v_back  bigint[];
     v_gated bigint[];
+    v_asked bigint[];
 begin
-    {seam.before_retry(p_ids)}
+    {seam.before_retry(p_ids, v_asked)}
     with back as (delete from {schema}.dead_letter d where d.id = any (p_ids) and d.reason <> 'committed' returning d.*),
     added as (
         insert into {schema}.job (run_at, gated, errors, {retried_columns})
@@ -30,7 +33,7 @@ begin
     select array_agg(a.id), array_agg(a.id) filter (where a.gated) into v_back, v_gated from added a;
     update {schema}.failed_job f set dead = false where f.job_id = any (v_back) and f.dead;
     {seam.retried(v_back, v_gated)}
-    return query select unnest(v_back);
+    return query select unnest(v_back || v_asked);
 end
 $fn$;
 

@@ -293,7 +293,8 @@ begin
              or p_reasons[array_position(p_ids, b.id)] = 'deadline' and not (v_followed and {schema}.must_hold(b.id))
              or v_followed and exists (select from {schema}.follow_up f where f.kind = v_ended[array_position(v_buried, b.id)]
                                           and f.job ? 'job' and not {schema}.keeps_follow_ups(f.kind))
-                           and not {schema}.must_hold(b.id);
+                           and not {schema}.must_hold(b.id)
+                           and not exists (select from {schema}.dead_letter d where d.id = b.id and {follow_ups.is_asking(d)});
     end if;
     if v_followed then
         perform {schema}.follow_up_jobs(v_buried);
@@ -326,7 +327,10 @@ exists (select from {schema}.job_after l
 perform {schema}.go_back($id, $at, true);
 
 
--- before_retry(ids): dead or cancelled jobs are about to be requeued.
+-- before_retry(ids, asked): dead or cancelled jobs are about to be requeued.
+--
+-- Params   both are variables. Jobs that stay dead until an operator has made a choice are moved from ids to asked.
+select p.ready, p.asked into $ids, $asked from {schema}.prepare_retries($ids, null, false, false, null) p;
 perform {schema}.withdraw_held($ids);
 {keys.drop_blocked_unique_keys($ids)}
 perform {schema}.await_follow_ups($ids);

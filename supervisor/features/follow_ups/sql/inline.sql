@@ -5,3 +5,22 @@
 exists (select from {schema}.job_after l
          cross join lateral (select from {schema}.key_hold h where h.job_id = l.parent and h.ended = $id offset 0) h
          where l.child = $id and exists (select from {schema}.job j where j.id = l.parent offset 0))
+
+
+-- compensates(declared, name, may_have_effect): whether `compensate=` acts on a step. declared: follow_up.job.
+--
+-- Params   may_have_effect: the step has finished or was interrupted, and has not merely raised an exception.
+($declared -> 'compensates' ? $name and ($may_have_effect or ($declared -> 'needs_result' ? $name) is not true))
+
+
+-- is_followed_up(job): whether the job has not run since its follow-up was enqueued, which is still pending.
+(($job.headers -> {follow_up_header} -> 'claims' = to_jsonb($job.claims) and {schema}.pending_follow_up($job.headers) is not null) is true)
+
+
+-- is_asking(job): whether this row of dead_letter only waits for a choice about its dependent work (dependent_work.sql).
+(($job.reason = 'step' and $job.headers -> {dependent_header} ? 'step'
+  and strpos($job.last_error, split_part({dependent_question}, ',', 1)) > 0) is true)
+
+
+-- parent_of(job): the id of the workflow that has enqueued this job as its child, or null.
+substring($job.headers ->> {parent_header} from '^[0-9]{1,18}$')::bigint

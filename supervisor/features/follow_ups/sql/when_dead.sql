@@ -12,6 +12,8 @@
 -- Params   p_kinds: a JSON object that maps each kind to its value for follow_up.job, or to null for no row. The value
 --          has `job` and `parameter` for a when_dead handler, the same two keys under `on_failure` for an on_failure
 --          handler, optionally `as_0_3` (keeps_follow_ups), and `compensates`, the names of the steps in `compensate=`.
+--          `needs_result` has those whose compensation does not accept None. `asks` is set if a retry asks about
+--          dependent work (dependent_work.sql), and `version` is that of a workflow.
 --          With `pass_on_priority`, the follow-up gets the priority of the failed job.
 create or replace function {schema}.declare_follow_ups(p_kinds jsonb) returns void
 language sql as $fn$
@@ -36,6 +38,9 @@ begin
     select (j.headers ->> {follows_header})::bigint into v_ended from {schema}.job j
      where j.id = p_id and j.claims = 0 and j.headers ->> {follows_header} ~ '^[0-9]{1,18}$';
     if not found then
+        if exists (select from {schema}.past_step s where s.job_id = p_id) then
+            perform {schema}.note_dependent_work(p_id);
+        end if;
         return true;
     elsif not {schema}.keeps_follow_ups({schema}.kind_of_ended(v_ended))
           and {schema}.wait_behind(p_id, {schema}.unstopped(v_ended)) then
@@ -74,7 +79,7 @@ begin
             where g.job_id = d.id and g.concurrency_key is not null and d.claims > 0
               and f.job -> 'job' ->> 'concurrency_key' is null and not {schema}.keeps_follow_ups(d.kind) offset 0) k on true
      where d.id = any (p_ids) and (d.errors -> -1 ? 'purged') is not true
-       and (d.headers -> {follow_up_header} -> 'claims' = to_jsonb(d.claims) and {schema}.pending_follow_up(d.headers) is not null) is not true;
+       and not {follow_ups.is_followed_up(d)} and not {follow_ups.is_asking(d)};
     if v_ended is null then
         return;
     end if;
