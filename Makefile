@@ -25,6 +25,7 @@ More tests (see tests/README.md)
   make test-all       all tests, except those that need a program that is missing
   make test-release   what CI leaves out: version matrices and slow tests (40 to 90 minutes)
   make chaos          half an hour of faults under load, then the mixer; ARGS='--seconds 60 --seed 7' for less
+  make ledger         2,000 random sagas under random commands: does each command do what its preview said?
   make bad-neighbours ten minutes of healthy jobs next to kinds that hang, crash and leak, here and on 0.6.0
   make mixer          half an hour of random jobs, options, commands, kills and deploys; the same ARGS
   make chat-kills     the chat example in Chromium, while 50 workers are killed in the middle of an answer
@@ -163,6 +164,11 @@ chaos:
 	@sh scripts/venv.sh dev
 	@.venv/bin/python -m tests.chaos --seconds 1800 --pause-s 0.4 --per-s 170 $(ARGS)
 	@.venv/bin/python -m tests.mixer --seconds 1800 --after-chaos $(ARGS)
+
+.PHONY: ledger
+ledger:
+	@sh scripts/venv.sh dev
+	@.venv/bin/python -m tests.durable.ledger $(ARGS)
 
 .PHONY: bad-neighbours
 bad-neighbours:

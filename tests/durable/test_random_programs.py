@@ -14,16 +14,16 @@ from tests.support.service import ROOT
 from tests.support.sizes import FULL
 
 
-def run(*words):
+def run(*words, module="tests.durable"):
     """Run the command in a process of its own, since it ends a run that hangs by an alarm. Returns its figures."""
     done = subprocess.run(
-        [sys.executable, "-m", "tests.durable", *words],
+        [sys.executable, "-m", module, *words],
         cwd=ROOT,
         capture_output=True,
         text=True,
         start_new_session=OWN_SHARE,
     )
-    said = f"python -m tests.durable {' '.join(words)}\n{done.stdout}{done.stderr[-3000:]}"
+    said = f"python -m {module} {' '.join(words)}\n{done.stdout}{done.stderr[-3000:]}"
     figures = {name: int(count) for name, count in re.findall(r"^(\w+) +(\d+)", done.stdout, re.MULTILINE)}
     return done.returncode, figures, said
 

@@ -1,0 +1,15 @@
+"""Random sagas under random operator commands, deploys and rollbacks, with a ledger of their effects.
+
+A command may reverse, repeat or bring forward an effect only if its preview named that step or its child jobs.
+
+python -m tests.durable.ledger --programs 2000 --seed 1        `make ledger`
+python -m tests.durable.ledger --seed 1 --first 17 --programs 1    one program, with its history if it fails
+python -m tests.durable.ledger --programs 100 --release 0.6.0  against a release
+
+programs.py    a family of workflows from a seed
+shop.py        the handlers that run a program, and what their steps do
+books.py       the ledger, which compares effects with previews
+incident.py    one program's commands, deploys and repairs
+
+Jobs run through `drain`, so no command meets a running job.
+"""

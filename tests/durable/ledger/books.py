@@ -1,0 +1,188 @@
+"""The ledger: what steps have done, what previews have named, and where the two disagree.
+
+What a preview names stays permitted while the job or one of its ancestors is queued. A reversal
+needs no preview if a step of the order has failed by itself, or if the step was not yet recorded when a child was lost.
+"""
+
+from collections import Counter, defaultdict
+from collections.abc import Iterator
+from typing import Any, NamedTuple
+
+_PERMITS = {
+    "reverse": {"compensated", "maybe_compensated", "handler", "parent_compensated", "parent_handler"},
+    "repeat": {"new_key", "same_key", "writes_again", "compensated_and_repeated", "handler_pending", "resumed"},
+    "renew": {"new_key", "writes_again", "compensated_and_repeated", "handler_pending", "resumed"},
+    "enqueue again": {"new_children"},
+    "enqueue others": {"new_children", "children_kept", "handler_pending"},
+    "wake": {"woken"},
+}
+_CERTAIN_REPEATS = ("new_key", "same_key", "writes_again", "compensated_and_repeated", "resumed")
+
+
+class Violation(AssertionError):
+    """An effect and a preview disagree."""
+
+
+class Row(NamedTuple):
+    """A job as the database has it."""
+
+    id: int
+    kind: str
+    status: str
+    reason: str | None
+    claims: int
+    parent: int | None
+    follows: int | None
+    payload: dict[str, Any] | None
+
+
+class Event(NamedTuple):
+    """Something that needs a preview. *by* is the failure handler that did it."""
+
+    what: str
+    job: int
+    step: str
+    by: int | None = None
+
+
+class Books:
+    def __init__(self) -> None:
+        self.jobs: dict[int, Row] = {}
+        self.history: list[str] = []
+        self.totals = Counter[str]()
+        self._events: list[Event] = []
+        self._named: defaultdict[int, set[tuple[str | None, str]]] = defaultdict(set)
+        self._keys: dict[tuple[int, str], str] = {}
+        self._payments: dict[tuple[object, ...], str] = {}
+        self._once: set[object] = set()
+        self._attempted_at: dict[tuple[int, str], int] = {}
+        self._ran: set[tuple[int, str]] = set()
+        self._lost_at: dict[int, int] = {}
+        self._failed: set[int] = set()
+        self._excused: set[int] = set()
+        self._losers: set[int] = set()
+
+    # ---- what handlers report
+
+    def attempts(self, job: int, step: str) -> None:
+        self._ran.add((job, step))
+        self._attempted_at.setdefault((job, step), len(self.history))
+
+    def does(self, job: int, step: str, where: str, key: str) -> None:
+        if (earlier := self._keys.get((job, where))) is not None:
+            self._events.append(Event("repeat" if earlier == key else "renew", job, step))
+        self._keys[job, where] = key
+
+    def reverses(self, job: int, step: str, key: str, by: int) -> None:
+        self._events.append(
+            Event("repeat", by, f"undo {step}") if (key, by) in self._once else Event("reverse", job, step, by)
+        )
+        self._once.add((key, by))
+
+    def wakes(self, job: int, step: str, where: str) -> None:
+        if (job, where) not in self._once:
+            self._once.add((job, where))
+            self._events.append(Event("wake", job, step))
+
+    def fails(self, job: int) -> None:
+        self._failed.add(job)
+        self.excuse(job)
+
+    def excuse(self, job: int) -> None:
+        self._excused.add(job)
+
+    def loses(self, job: int, children: list[int]) -> None:
+        self._losers.add(job)
+        if self._failed.intersection(children):
+            self.fails(job)
+
+    # ---- previews
+
+    def previewed(self, found: list[Any]) -> None:
+        """Permit what the consequences *found* name. A line for several jobs has only their kind and the first id."""
+        self._ran.clear()
+        for one in found:
+            self.history.append(f"    says {one.kind} {one.first} x{one.jobs}: {one.step} {one.effect}")
+            step = one.step and one.step.partition("#")[0]
+            for row in self.jobs.values():
+                if row.id == one.first or (one.jobs > 1 and row.kind == one.kind and row.id > one.first):
+                    self._named[row.id].add((step, one.effect.removeprefix("child_")))
+
+    def check_promises(self, found: list[Any], events: list[Event], *, refunds_work: bool) -> None:
+        """Check that what a preview has named as certain is among the *events* that followed its command."""
+        for one in found:
+            effect, row = one.effect.removeprefix("child_"), self.jobs[one.first]
+            did = {event.what for event in events if row.id in (event.job, event.by) and event.step == one.step}
+            has_finished = row.status == "done" and (row.id, one.step) in self._attempted_at
+            if (
+                (effect == "compensated" and refunds_work and "reverse" not in did)
+                or (effect in _CERTAIN_REPEATS and has_finished and (row.id, one.step) not in self._ran)
+                or (effect == "new_children" and row.status == "done" and not did)
+                or (effect == "lacks_child" and row.status == "done" and not did)
+                or (
+                    effect in _PERMITS["reverse"]
+                    and one.step
+                    and (row.follows or row.id, one.step) not in self._attempted_at
+                )
+            ):
+                raise Violation(f"named in vain: {effect} of {one.step} in job {row.id}")
+
+    # ---- the state of the jobs
+
+    def observe(self, rows: list[Row]) -> None:
+        """Learn the current *rows*. A second job for the same place in a gather is an event."""
+        for row in rows:
+            if row.id not in self.jobs and row.parent is not None:
+                place, payment = (row.parent, row.kind, row.payload["where"]), row.payload["payment"]
+                if place in self._payments:
+                    what = "enqueue again" if self._payments[place] == payment else "enqueue others"
+                    self._events.append(Event(what, row.parent, row.payload["gather"]))
+                self._payments[place] = payment
+        self.jobs = {one.id: one._replace(status="deleted") for one in self.jobs.values()} | {
+            one.id: one for one in rows
+        }
+        for row in self.jobs.values():
+            if row.status in ("queued", "done"):
+                self._lost_at.pop(row.id, None)
+                self._failed.discard(row.id)
+            else:
+                self._lost_at.setdefault(row.id, len(self.history))
+
+    def settle(self) -> list[Event]:
+        """Check and return the events since the last call. All due jobs must have run."""
+        events, self._events = self._events, []
+        self.history += [f"    did {one.what} {one.step} of {one.job}" for one in events]
+        for one in events:
+            if self._is_named(one):
+                self.totals[one.what] += 1
+            elif one.what != "reverse" or not self._is_excused(one, events):
+                raise Violation(f"not named: {one.what} of {one.step} in job {one.job}")
+        busy = {row.id for row in self.jobs.values() if row.status == "queued"}
+        for job in [one for one in self._named if busy.isdisjoint(self._line(one))]:
+            self._named[job] = {one for one in self._named[job] if one[1] == "woken"}  # the sleep stays short
+        self._failed = {one for one in self._failed if self.jobs[one].parent in busy}
+        self._excused, self._losers = set(), set()
+        return events
+
+    def _line(self, job: int | None) -> Iterator[int]:
+        while job is not None:
+            yield job
+            job = self.jobs[job].parent
+
+    def _is_named(self, event: Event) -> bool:
+        named = (*self._named.get(event.job, ()), *self._named.get(event.by, ()))
+        return any(step in (None, event.step) and effect in _PERMITS[event.what] for step, effect in named)
+
+    def _is_excused(self, event: Event, events: list[Event]) -> bool:
+        line = list(self._line(event.job))
+        replaced = {(one.job, one.step) for one in events if one.what == "enqueue others"}
+        if any(
+            one in self._excused or (self.jobs[one].parent, self.jobs[one].payload.get("gather")) in replaced
+            for one in line
+        ):
+            return True
+        losers, first = self._losers.intersection(line), self._attempted_at[event.job, event.step]
+        return any(
+            at <= first and not losers.isdisjoint(self._line(self.jobs[one].parent))
+            for one, at in self._lost_at.items()
+        )

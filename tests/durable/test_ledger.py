@@ -1,0 +1,23 @@
+"""A command reverses, repeats or brings forward only what its preview has named (ledger/__init__.py)."""
+
+import pytest
+
+from tests.durable.test_random_programs import run
+from tests.support.sizes import FULL
+
+LEDGER = "tests.durable.ledger"
+
+
+@pytest.mark.timeout(3000 if FULL else 600)
+def test_random_commands_do_what_their_previews_say():
+    code, figures, said = run("--seed=1", f"--programs={2000 if FULL else 100}", module=LEDGER)
+    assert (code, figures.get("violations")) == (0, 0), said
+    assert all(figures.get(what) for what in ("reverse", "repeat", "renew", "wake", "questions")), said
+
+
+@pytest.mark.release
+@pytest.mark.timeout(600)
+def test_the_ledger_finds_the_faults_of_release_0_6_0():
+    code, _, said = run("--seed=1", "--programs=100", "--release=0.6.0", module=LEDGER)
+    assert code == 1, said
+    assert all(f"not named: {what}" in said for what in ("reverse", "renew", "wake")), said
