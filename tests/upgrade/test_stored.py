@@ -217,8 +217,14 @@ def test_a_custom_producer_still_enqueues_many_jobs(stored):
 @pytest.mark.parametrize(
     ("granted", "gained"),
     [
-        ("select on supervisor.job, supervisor.step", {"paused_kinds", "repeated_steps", "pending_follow_up"}),
-        ("execute on function supervisor.matching", {"paused_kinds", "repeated_steps", "pending_follow_up"}),
+        (
+            "select on supervisor.job, supervisor.step",
+            {"paused_kinds", "repeated_steps", "pending_follow_up", "command_effects"},
+        ),
+        (
+            "execute on function supervisor.matching",
+            {"paused_kinds", "repeated_steps", "pending_follow_up", "command_effects"},
+        ),
         ("execute on function supervisor.celery_put", {"celery_swap", "celery_expire"}),
     ],
 )

@@ -155,7 +155,7 @@ $fn$;
 
 -- ask_operator: record the question in the header of p_id as its error. Internal; the caller has locked the job.
 create or replace function {schema}.ask_operator(p_id bigint) returns void
-language plpgsql as $fn$
+language plpgsql {pinned_joins} as $fn$
 declare
     v_kind  text;
     v_error text;

@@ -191,7 +191,7 @@ $fn$;
 -- Locks    none.
 create or replace function {schema}.command_effects(p_command text, p_ids bigint[], p_options jsonb)
 returns table (id bigint, step text, place integer, effect text)
-language plpgsql stable security definer set search_path = pg_catalog, pg_temp {pinned_scans} as $fn$
+language plpgsql stable security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
 #variable_conflict use_column
 declare
     v_ended bigint[];
