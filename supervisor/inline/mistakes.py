@@ -17,7 +17,7 @@ from typing import Final
 from supervisor.inline.sources import JOB_TYPES, name_of, named_by, sources_of
 from supervisor.model.annotations import inspected
 from supervisor.model.handler import Handler
-from supervisor.model.steps import AGENT_NOT_STRICT
+from supervisor.model.steps import AGENT_NOT_STRICT, USE_RUN_AGENT
 
 _STEPS: Final = ("step", "step_transaction")
 _FUNCTIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda)
@@ -119,7 +119,11 @@ class _Source:
             if text.endswith(_CLOCKS) or called in _RANDOM:
                 yield call.lineno, f"{text}() differs in each replay: use job.now(), job.uuid() or job.random()"
             elif call in awaited and is_global and not self._has_job([call]) and not _mentions_job(called):
-                repeated = f"each replay would call {text} again: {_as_step(text, called)}"
+                owner = self._global(call.func.value) if isinstance(call.func, ast.Attribute) else None
+                is_agent = type(owner).__module__ == "pydantic_ai.agent"
+                repeated = (
+                    f"each replay would call {text} again: {USE_RUN_AGENT if is_agent else _as_step(text, called)}"
+                )
                 yield call.lineno, AGENT_NOT_STRICT if self._is_in_steps_of(call) else repeated
 
     def _is_in_steps_of(self, call: ast.Call) -> bool:

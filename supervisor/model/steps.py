@@ -88,6 +88,10 @@ class WorkflowCode(Protocol):
         """The caller is about to send one of this package's statements on a connection of the application."""
         ...
 
+    def runs_agent(self) -> None:
+        """The caller is about to run an agent whose calls are not recorded."""
+        ...
+
     def uses_database(self, statement: str, django_connection: Any = None) -> None:
         """The caller is about to send a statement through an ORM."""
         ...
@@ -152,28 +156,37 @@ class StepName(NamedTuple):
         key: Its `step_key`.
     """
 
+    name: str
     label: str
     number: int
     key: str
 
 
 AGENT_NOT_STRICT: Final = (
-    "an agent runs steps in its own tasks, which @workflow and strict replay do not support. Declare the function "
-    'with `@handler(..., replay="inferred")` (see docs/streams.md#use-pydantic-ai)'
+    "steps_of does not work in a workflow or with strict replay. Write `await run_agent(job, agent.run(...))`. If jobs "
+    'are in progress, keep `@handler(..., replay="inferred")` (see docs/streams.md#use-pydantic-ai)'
 )
+USE_RUN_AGENT: Final = "write `await run_agent(job, agent.run(...))` (see docs/streams.md#use-pydantic-ai)"
 
 
 class Series(Protocol):
     """The steps that a library runs in one branch of an async handler. Any of the library's tasks may call it."""
 
     async def step(
-        self, name: str, function: Callable[..., Awaitable[Any]], args: tuple[Any, ...], *, only_asks: bool = False
+        self,
+        name: str,
+        function: Callable[..., Awaitable[Any]],
+        args: tuple[Any, ...],
+        *,
+        only_asks: bool = False,
+        exact: bool = False,
     ) -> tuple[StepName, Any]:
         """Like `Job.step`.
 
         Args:
             only_asks: A failed call has no side effects. If several such steps fail in a row, and the last error
                 fails the attempt, then the next attempt resumes at the first of them.
+            exact: The call never gets a step that was recorded with other *args*.
         """
         ...
 
@@ -183,10 +196,6 @@ class Series(Protocol):
 
     async def wait_for(self, signal: str, within: timedelta | None) -> Any:
         """Do what `Job.wait_for` does."""
-        ...
-
-    async def take_back(self, name: str, number: int) -> None:
-        """Retract what a recorded step has written to streams. Idempotent."""
         ...
 
     @property
@@ -199,8 +208,8 @@ class Series(Protocol):
         """Whether this run is still replaying steps that earlier runs have recorded."""
         ...
 
-    def no_retry_after(self, error: BaseException, advice: str) -> None:
-        """Mark *error* as caused by recorded values. If it fails the attempt, the job is dead with *advice*."""
+    def refuse_left_out(self, counts: Callable[[str], bool], reason: str) -> None:
+        """Halt the run if it has passed a finished step of this series whose name *counts*."""
         ...
 
 

@@ -95,8 +95,8 @@ def _findings(tree: ast.AST, function: FunctionType, steps: _Steps, is_workflow:
             )
         elif is_workflow and steps.is_of_job(call.func) and name.startswith("step") and _has_lambda(call):
             yield call.lineno, "a step of a workflow cannot be a lambda: write functools.partial(function, ...)"
-        elif agents is not None and getattr(named_by(call.func, function), "__module__", "") == agents.__name__:
-            remedy = "use @handler instead of @workflow" if is_workflow else 'keep replay="inferred"'
+        elif agents is not None and named_by(call.func, function) is agents.steps_of:
+            remedy = "use run_agent instead of steps_of" if is_workflow else 'keep replay="inferred", or use run_agent'
             yield call.lineno, f"an agent runs steps in its own tasks: {remedy}"
         elif steps.is_of_job(call.func) or (name == "map" and isinstance(call.func, ast.Name)):
             continue

@@ -27,6 +27,7 @@ from supervisor.pydantic_ai import JobDurability, steps_of
 from supervisor.testing import drain, survives
 from tests.db.shared import db, shared_dbs, shares_db
 from tests.durable import agent_shop as shops
+from tests.durable.agent_desk import Desk
 from tests.durable.agent_shop import Shop, answer_for, calls_for, parts
 
 __all__ = ["db", "shared_dbs"]
@@ -581,3 +582,42 @@ def test_a_value_beyond_the_limit_stops_the_job_and_its_tool_does_not_run_again(
     assert "the limit is 16777216" in ran.error
     retry_jobs(conn, job.id)
     assert ([ran.status for ran in to_the_end(conn)], seen) == (["dead"], ["fetched"])
+
+
+# ---- deploys
+
+
+@pytest.mark.parametrize("version", [1, 2])
+@pytest.mark.parametrize(
+    "plan",
+    [
+        [["refund 7"], ["close 7"], ["refund 8"]],
+        [["refund 7", "refund 8"], ["close 7"]],
+        [["refund 7"], ["refund 8"], ["close 7"]],
+    ],
+)
+def test_a_finished_call_that_a_changed_tool_rejects_stops_the_job_until_the_rollback(conn, plan, version):
+    desk = Desk(plan)
+    kind = f"agents.case{next(_kinds)}"
+
+    def deploy(agent, version):
+        @handler(kind, result_for=600, version=version)
+        async def answer(job: Job):
+            with steps_of(job):
+                return (await agent.run("Help", deps=job)).output
+
+        return answer
+
+    job = deploy(desk.agent(), 1).enqueue(conn)
+    assert [ran.event for ran in drain(conn)] == ["waiting"]
+    before = desk.calls.copy()
+    desk.approve(conn)
+    deploy(desk.agent(least_order=8), version)
+    [ran] = drain(conn)
+    assert (ran.status, desk.calls) == ("dead", before)
+    assert "Restore the agent's tools" in ran.error
+
+    deploy(desk.agent(), version)
+    retry_jobs(conn, job.id)
+    assert [ran.event for ran in drain(conn)] == ["done"]
+    assert (result_of(conn, job.id), desk.calls) == (desk.answer, desk.each_once)

@@ -17,7 +17,7 @@ from pydantic_ai.models.function import AgentInfo, FunctionModel
 
 from supervisor import AsyncJob, Job, Snooze, enqueue, handler, result_of, signal, workflow
 from supervisor.errors import InvalidHandler
-from supervisor.pydantic_ai import JobDurability, steps_of
+from supervisor.pydantic_ai import JobDurability, run_agent, steps_of
 from supervisor.testing import drain, run
 from tests.db.shared import own_db, shares_db
 from tests.support.database import Database
@@ -197,3 +197,42 @@ class TestAgents(DurableEngineSuite):
 
     def model_request_unit(self, name: str) -> str:
         return "model.request" if name in self.cases else "model.request_stream"
+
+
+class WorkflowEngine(Engine):
+    """The same through `run_agent`."""
+
+    def __init__(self, conn: psycopg.AsyncConnection[Any]) -> None:
+        super().__init__(conn)
+
+        @workflow("c.agent.workflow")
+        async def run(job: AsyncJob) -> None:
+            assert self._agent is not None
+            try:
+                self._output = (await run_agent(job, self._agent.run(self._prompt))).output
+            except Exception as error:
+                self._output = error
+            raise Snooze(after=1)
+
+        self._handler = run
+
+    async def _ended(self, job_id: int) -> EngineRun:
+        run = await super()._ended(job_id)
+        done, failed = ([name.partition(".")[2] for name in names] for names in (run.units, run.failed))
+        return EngineRun(run.id, run.output, done, failed=failed)
+
+
+class TestAgentsInWorkflows(TestAgents):
+    test_concurrent_units_keep_their_results = DurableEngineSuite.test_concurrent_units_keep_their_results
+
+    @pytest.fixture
+    async def engine(self, db: Database) -> AsyncIterator[Engine]:
+        async with await db.aconnect(autocommit=False) as conn:
+            yield WorkflowEngine(conn)
+            await conn.rollback()
+
+    def expected_units(self, name: str) -> list[str]:
+        return [re.sub(".*call_tool:", "tool.", unit) for unit in super().expected_units(name)]
+
+    def model_request_unit(self, name: str) -> str:
+        return "model"

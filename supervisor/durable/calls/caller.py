@@ -82,8 +82,6 @@ class StepCaller:
         """The payload with which the job will restart."""
         self.skipped_block: str | None = None
         """The latest transaction whose block was skipped, because an earlier run had committed it."""
-        self.incurable: list[tuple[BaseException, str]] = []
-        """Errors that every retry would raise again, each with advice for the operator."""
         self._names: set[str] = set()  # the names that have been validated
         self._keys = conductor.keys
         self._uses: defaultdict[tuple[object, str | None], int] = defaultdict(int)
@@ -181,10 +179,6 @@ class StepCaller:
                 drop_tracebacks(call.error)
         if conductor.halted is not None:
             drop_tracebacks(conductor.halted)
-
-    def made_anew(self, retried: list[Call]) -> list[Call]:
-        """Return the calls whose records are discarded when the next attempt retries the calls in *retried*."""
-        return []
 
     def explained(self, error: BaseException, *, by_handler: bool) -> BaseException:
         """Return the exception that the run fails with: *error*, possibly with a hint added."""

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from supervisor.durable.journal.call import label_of
 from supervisor.durable.queries.steps import StepNote
 from supervisor.errors import SupervisorError
-from supervisor.model.steps import SKIPPED_PREFIX, inside_step
+from supervisor.model.steps import SKIPPED_PREFIX, USE_RUN_AGENT, inside_step
 from supervisor.runtime.log import get_logger
 
 if TYPE_CHECKING:
@@ -65,6 +65,10 @@ class Mistakes:
         """Report a call such as `enqueue` or `signal`, if it is outside a step."""
         self._outside("enqueues a job, sends a signal or reads the queue outside a step, so each replay does so again")
 
+    def runs_agent(self) -> None:
+        """Report an agent whose calls are not recorded, if it is outside a step."""
+        self._outside("runs an agent whose calls each replay would repeat", remedy=f"Instead, {USE_RUN_AGENT}")
+
     def uses_database(self, statement: str, django_connection: Any = None) -> None:
         """Report a statement of an ORM, if it is outside a step. Raises RuntimeError if it would escape from a test."""
         if django_connection is not None and self._host.bypasses_test(django_connection):
@@ -75,17 +79,17 @@ class Mistakes:
         what = "uses the database outside a step, so each replay repeats the write or may read something else"
         self._outside(what, statement)
 
-    def _outside(self, what: str, statement: object = None) -> None:
+    def _outside(self, what: str, statement: object = "", remedy: str = _IN_A_STEP) -> None:
         if inside_step.get() is not None or self._tree.over:
             return
         kind, (file, line) = self._run.job.kind, self._definition()
         is_text = isinstance(statement, str) and statement  # drivers also take objects, whose code must not run here
         told = f"{what} (the statement begins with {str(statement)[:_QUOTED]!r})" if is_text else what
         if self._host.steps.in_test:
-            self.found.setdefault(told, Mistake(file, line, f"workflow {kind!r} {told}. {_IN_A_STEP}"))
+            self.found.setdefault(told, Mistake(file, line, f"workflow {kind!r} {told}. {remedy}"))
         elif (kind, what) not in _logged:
             _logged.add((kind, what))
-            log.warning("workflow.outside_step", at=f"{file}:{line}", reason=f"it {told}", remedy=_IN_A_STEP)
+            log.warning("workflow.outside_step", at=f"{file}:{line}", reason=f"it {told}", remedy=remedy)
 
     async def skipped(self, steps: list[StoredStep]) -> None:
         """Report that the workflow has ended before the recorded *steps*, and mark the first for the job's page."""

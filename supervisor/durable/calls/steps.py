@@ -22,6 +22,7 @@ from supervisor.client.inheriting import with_inherited
 from supervisor.durable.calls import gather, undo
 from supervisor.durable.calls.branching import Branching
 from supervisor.durable.calls.chance import NOW, Chance
+from supervisor.durable.calls.library_errors import Verdicts, failed_in_a_row, verdict_on
 from supervisor.durable.calls.step import StepFunction
 from supervisor.durable.calls.stream import StreamPart
 from supervisor.durable.journal.call import Call, Procedure, label_of
@@ -29,7 +30,7 @@ from supervisor.durable.journal.origin import digest_of_jobs, hash_of, places_in
 from supervisor.durable.journal.wordings import is_reworded
 from supervisor.durable.values.forms import ANYTHING, advice_for_uncallable, form_of
 from supervisor.durable.values.losses import PLAIN_DATA
-from supervisor.errors import InvalidStep, MessageTimeout, SignalTimeout, StepTimeout
+from supervisor.errors import InvalidStep, MessageTimeout, SignalTimeout, StepTimeout, SupervisorError
 from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.items import Item
 from supervisor.model.job_options import MAX_DELAY_S, Seconds, check_int, check_seconds, check_timeout
@@ -44,6 +45,7 @@ from supervisor.model.steps import (
     Afresh,
     Series,
     Signal,
+    StepName,
     Waiting,
     inside_step,
 )
@@ -57,6 +59,8 @@ _LOOK_S: Final = 0.002
 
 class WorkerSteps(Branching, Chance):
     """The steps of one run."""
+
+    verdicts: Verdicts = ()
 
     # ---- what a handler calls
 
@@ -205,6 +209,26 @@ class WorkerSteps(Branching, Chance):
         if own > 1 and not self.conductor.loaded:
             self.refuse("version", "job.version was read before the handler started. Read it inside the handler")
         return self.conductor.begun_by or own
+
+    # ---- for libraries that run steps
+
+    async def take_back(self, step: StepName) -> None:
+        """Retract the stream output of a recorded step. Idempotent."""
+        streams = self.conductor.notes.opened_streams()
+        streams.withdraw(step.name, step.number)
+        try:
+            await streams.flush()
+        except SupervisorError as error:  # the library would never see this error without the engine
+            self.conductor.halt(error)
+
+    def made_anew(self, retried: list[Call]) -> list[Call]:
+        """Return the calls of a library that have failed in a row."""
+        return failed_in_a_row(self.conductor, [call for call in retried if call.only_asks and call.delivered])
+
+    def explained(self, error: BaseException, *, by_handler: bool) -> BaseException:
+        """Return the exception that the run fails with, which may be a library's verdict on *error*."""
+        error = super().explained(error, by_handler=by_handler)
+        return verdict_on(error, self.verdicts, self.conductor) if self.verdicts and by_handler else error
 
     # ---- finishing the job in the handler's own transaction
 

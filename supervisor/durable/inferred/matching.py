@@ -113,6 +113,12 @@ class InferredJournal(Journal):
         return self.has_numbered_left or any(name in lineages_of(one.origin.branch) for one in self.to_come())
 
     def _take(self, call: Call, entry: Entry) -> bool:
+        if call.is_exact and entry.step.state == "done" and not likeness(call.digest, entry.origin.digest):
+            raise Unsure(
+                entry.step,
+                "the agent now makes another call in its place, which must not get the recorded result. Restore the "
+                "agent's tools, model and `stream=` for jobs that are in progress",
+            )
         marks = self._blind.marks if call.is_action and entry.item is None else ()
         is_guess = marks and any(mark in entry.origin.branch for mark in marks)
         if is_guess and is_partial(call.digest) and self._has_unequal_twin(entry):

@@ -14,14 +14,9 @@ from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
 
-from supervisor.durable.branches.conductor import Conductor
-from supervisor.durable.branches.ending import acted_on, follows_from
-from supervisor.durable.journal.call import Call
-from supervisor.durable.journal.origin import FORGOTTEN
-from supervisor.errors import SupervisorError
-from supervisor.model.outcome import Cancel, is_failure
+from supervisor.durable.journal.call import CANCELLED, Call, label_of
+from supervisor.durable.journal.origin import Origin
 from supervisor.model.steps import MAX_SERIES_STEP_BYTES, StepName, inside_step
-from supervisor.runtime.causes import with_causes
 
 if TYPE_CHECKING:
     from datetime import timedelta
@@ -37,6 +32,7 @@ class WorkerSeries:
     """The calls for *branch* or, with *for_parent*, for its nearest ancestor that no library started."""
 
     _made: Call
+    _first: Call | None = None
 
     def __init__(self, steps: WorkerSteps, branch: Branch, *, for_parent: bool) -> None:
         while for_parent and branch.parent is not None and (branch.serves or not branch.own):
@@ -47,6 +43,7 @@ class WorkerSeries:
     def adopt(self, call: Call, caller: Branch) -> None:
         """Add *call*, which *caller* made on behalf of this series' branch, to the series."""
         call.in_series, call.max_bytes, self._made = True, MAX_SERIES_STEP_BYTES, call
+        self._first = self._first or call
         helper: Branch | None = caller
         while helper is not None and helper is not self.branch:
             helper.serves = helper.serves or not helper.own
@@ -61,11 +58,17 @@ class WorkerSeries:
         return self._made, coroutine
 
     async def step(
-        self, name: str, function: Callable[..., Awaitable[Any]], args: tuple[Any, ...], *, only_asks: bool = False
+        self,
+        name: str,
+        function: Callable[..., Awaitable[Any]],
+        args: tuple[Any, ...],
+        *,
+        only_asks: bool = False,
+        exact: bool = False,
     ) -> tuple[StepName, Any]:
         """Run *function* as a step."""
         call, coroutine = self._ask(self._steps.step, name, function, args, None, 1, None, 0, None)
-        call.only_asks = only_asks
+        call.only_asks, call.is_exact = only_asks, exact
         value = await coroutine
         return self._name_of(call), value
 
@@ -77,15 +80,6 @@ class WorkerSeries:
         """Wait for *signal*, and return its value."""
         return await self._ask(self._steps.wait_for, signal, within)[1]
 
-    async def take_back(self, name: str, number: int) -> None:
-        """Retract the stream output of a recorded step."""
-        streams = self._steps.conductor.notes.opened_streams()
-        streams.withdraw(name, number)
-        try:
-            await streams.flush()
-        except SupervisorError as error:  # the library would never see this error without the engine
-            self._steps.conductor.halt(error)
-
     @property
     def running(self) -> StepName:
         """The step whose function the caller runs in."""
@@ -94,7 +88,7 @@ class WorkerSeries:
         return self._name_of(call)
 
     def _name_of(self, call: Call) -> StepName:
-        return StepName(call.label, call.stored.number, self._steps.key_of(call))
+        return StepName(call.stored.name, call.label, call.stored.number, self._steps.key_of(call))
 
     @property
     def catches_up(self) -> bool:
@@ -102,32 +96,18 @@ class WorkerSeries:
         conductor = self._steps.conductor
         return conductor.loaded and conductor.journal.wanted is not None
 
-    def no_retry_after(self, error: BaseException, advice: str) -> None:
-        """Make the job dead if *error* ends its attempt."""
-        self._steps.incurable.append((error, advice))
-
-
-def if_incurable(steps: WorkerSteps, error: BaseException) -> BaseException:
-    """Return *error*, or a Cancel if each retry would raise it again."""
-    chain = list(with_causes(error, lambda one: one.__cause__, members=True))
-    again = [call.error for call in steps.conductor.failed if call.stored.again or call.stored.origin == FORGOTTEN]
-    for known, advice in steps.incurable:
-        ends_with_it = is_failure(error) and any(one is known for one in chain)
-        if ends_with_it and not any(follows_from(known, other) for other in again):
-            cancel = Cancel(advice)
-            cancel.__cause__ = error
-            return cancel
-    return error
-
-
-def failed_in_a_row(conductor: Conductor, lasts: list[Call]) -> list[Call]:
-    """Return each unbroken run of failed `only_asks` calls that ends in one of *lasts*. A retry repeats them."""
-    failed = {(call.lineage, call.nth): call for call in conductor.failed if call.only_asks and call.stored.origin}
-    found = []
-    for last in lasts:
-        if (last.lineage, last.nth - 1) in failed and not acted_on(last, by_parents=True):
-            nth = last.nth
-            while (call := failed.get((last.lineage, nth))) is not None:
-                found.append(call)
-                nth -= 1
-    return found
+    def refuse_left_out(self, counts: Callable[[str], bool], reason: str) -> None:
+        """Halt the run if it has passed a finished step of this series whose name *counts*."""
+        journal, first, latest = self._steps.conductor.journal, self._first, self._made.step
+        if first is None or first.step is None or latest is None or journal.wanted is None:
+            return
+        branch = Origin.of(first.step).branch
+        for entry in journal.to_come():
+            step = entry.step
+            if step.place >= latest.place:
+                return
+            if step.place > first.step.place and entry.origin.branch == branch:
+                if step.name == first.name:  # the next series begins
+                    return
+                if step.state == "done" and step.seen != CANCELLED and counts(step.name):
+                    self._steps.refuse(label_of(step), reason)

@@ -22,7 +22,7 @@ from supervisor.durable.inferred.error_texts import from_text
 from supervisor.durable.inferred.items import digest_of_item
 from supervisor.durable.inferred.local_classes import variables_in
 from supervisor.durable.inferred.marks import STRANGER
-from supervisor.durable.inferred.series import WorkerSeries, asking, failed_in_a_row, if_incurable
+from supervisor.durable.inferred.series import WorkerSeries, asking
 from supervisor.durable.inferred.transaction_block import TransactionBlock
 from supervisor.durable.inferred.tree import WatchedTree
 from supervisor.durable.inferred.watch import watch
@@ -145,19 +145,14 @@ class InferredSteps(WorkerSteps):
             for timer in [one for one in dormant if one.branch in upwards(call.receiver)]:
                 dormant.pop(timer)()
 
-    def made_anew(self, retried: list[Call]) -> list[Call]:
-        """The calls of a series that have failed in a row."""
-        return failed_in_a_row(self.conductor, [call for call in retried if call.only_asks and call.delivered])
-
     def explained(self, error: BaseException, *, by_handler: bool) -> BaseException:
-        """Explain *error* if a skipped block caused it, or if every retry of a series would raise it."""
+        """Explain *error* if a skipped block caused it."""
         call = self._last_call
         if isinstance(error, InvalidStep) and call is not None and _has_only_committed(call):
             self._block_has_committed()
         if self.skipped_block is not None and transaction_block.misses_block(error):
             return transaction_block.lost_variable(self, error)
-        error = super().explained(error, by_handler=by_handler)
-        return if_incurable(self, error) if self.incurable and by_handler else error
+        return super().explained(error, by_handler=by_handler)
 
     def error_of(self, call: Call) -> BaseException:
         """Return the exception of the failed *call*. The handler may have defined its class during this run."""

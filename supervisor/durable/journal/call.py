@@ -131,6 +131,8 @@ class Call:
     """In a workflow, the digest of the arguments that `functools.partial` has bound to its function."""
     only_asks = False
     """Whether the function has no side effect when it fails."""
+    is_exact = False
+    """Whether inferred replay must not match the call to a step with other arguments."""
     max_bytes = MAX_STEP_BYTES
     limit_at = math.inf
     """When the current attempt times out (monotonic)."""

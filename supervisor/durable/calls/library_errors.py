@@ -1,0 +1,41 @@
+"""Decides how an attempt fails when the error comes from a library that runs steps, such as an agent.
+
+Always true: the handler sees the library's own error. A *verdict* replaces it only after it has ended the attempt.
+"""
+
+from supervisor.durable.branches.conductor import Conductor
+from supervisor.durable.branches.ending import acted_on, follows_from
+from supervisor.durable.journal.call import Call
+from supervisor.durable.journal.origin import FORGOTTEN
+from supervisor.model.outcome import Retry, is_failure
+from supervisor.runtime.causes import with_causes
+
+Verdicts = tuple[tuple[BaseException, Exception], ...]
+"""Pairs of a library's error and the exception that the attempt should end with instead."""
+
+
+def verdict_on(error: BaseException, verdicts: Verdicts, conductor: Conductor) -> BaseException:
+    """Return *error* or its verdict. Only a `Retry` applies if the next attempt repeats the step that caused it."""
+    if not is_failure(error):
+        return error
+    chain = list(with_causes(error, lambda one: one.__cause__, members=True))
+    again = [call.error for call in conductor.failed if call.stored.again or call.stored.origin == FORGOTTEN]
+    for known, verdict in verdicts:
+        applies = isinstance(verdict, Retry) or not any(follows_from(known, other) for other in again)
+        if applies and any(one is known for one in chain):
+            verdict.__cause__ = error
+            return verdict
+    return error
+
+
+def failed_in_a_row(conductor: Conductor, lasts: list[Call]) -> list[Call]:
+    """Return each unbroken run of failed `only_asks` calls that ends in one of *lasts*. A retry repeats them."""
+    failed = {(call.lineage, call.nth): call for call in conductor.failed if call.only_asks and call.stored.origin}
+    found = []
+    for last in lasts:
+        if (last.lineage, last.nth - 1) in failed and not acted_on(last, by_parents=True):
+            nth = last.nth
+            while (call := failed.get((last.lineage, nth))) is not None:
+                found.append(call)
+                nth -= 1
+    return found

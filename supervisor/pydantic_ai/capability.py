@@ -1,0 +1,280 @@
+"""The capability that passes an agent's calls, waits and streamed text to the current recorder (recording.py)."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterable, AsyncIterator, Awaitable, Callable, Mapping
+from contextlib import aclosing
+from dataclasses import dataclass, fields, replace
+from datetime import timedelta
+from typing import Any, ClassVar, Final
+
+from pydantic import JsonValue, ValidationError
+from pydantic_ai import AgentRunResult, RunContext
+from pydantic_ai.agent import EventStreamHandler
+from pydantic_ai.durable_exec import (
+    JSON_CODEC,
+    BaseDurabilityCapability,
+    DurabilityEngineSpec,
+    DurableOperationId,
+    ExternalEventError,
+    ExternalEventWaiter,
+    JournalCallableOperationBackend,
+    ModelRequestId,
+    RoleBasedOperationConfig,
+    conversation_id_from_run_id,
+    durable_unit_scope,
+)
+from pydantic_ai.exceptions import (
+    FallbackExceptionGroup,
+    UnexpectedModelBehavior,
+    UsageLimitExceeded,
+)
+from pydantic_ai.messages import (
+    AgentStreamEvent,
+    ModelResponseRejectedEvent,
+    PartDeltaEvent,
+    PartStartEvent,
+    TextPart,
+    TextPartDelta,
+)
+from pydantic_ai.models import Model
+from pydantic_ai.tools import AgentDepsT, ToolDefinition
+from pydantic_ai.toolsets import AbstractToolset
+
+from supervisor.errors import InvalidStep, SignalTimeout
+from supervisor.model.job import Job
+from supervisor.model.outcome import Cancel
+from supervisor.model.steps import StepName, Waiting, current_step, inside_workflow
+from supervisor.model.streams import MAX_CHUNK_BYTES, StreamWriter
+from supervisor.pydantic_ai.recording import AgentRun, Operation, Recorder, agent_run, recorder
+from supervisor.pydantic_ai.workflow import WorkflowRecorder
+from supervisor.runtime.suggestions import preview_retry
+
+_QUOTED_CHARS: Final = 300
+_CHUNK_CHARS: Final = MAX_CHUNK_BYTES // 8
+"""A character takes up to six bytes in JSON."""
+_FROM_ANSWERS: Final = (UnexpectedModelBehavior, UsageLimitExceeded, FallbackExceptionGroup)
+"""What Pydantic AI raises when it gives up on the answers of a model."""
+_PRIVATE_SPEC: Final[dict[str, Any]] = {
+    one.name: True for one in fields(DurabilityEngineSpec) if one.name == "_suspends_by_ending_run"
+}
+"""Tasks do not outlive a wait. Pydantic AI has only a private field for that, which a later version may drop."""
+
+
+def _current() -> Recorder[AgentRun]:
+    """The job of the running agent. Pydantic AI asks for steps and waits only where `in_durable_context` is true."""
+    running = recorder.get()
+    assert running is not None
+    return running
+
+
+class _Codec:
+    """Values as JSON. One that cannot be read ends the job: the model must not take it for its own mistake."""
+
+    def dump(self, tp: Any, value: Any) -> Any:
+        return JSON_CODEC.dump(tp, value)
+
+    def load(self, tp: Any, payload: Any) -> Any:
+        try:
+            return JSON_CODEC.load(tp, payload)
+        except ValidationError as error:
+            raise _invalid(error) from error
+
+
+def _invalid(error: Exception) -> InvalidStep:
+    return InvalidStep(_current().job.kind, "of an agent", f"its result cannot be stored or read back: {error}")
+
+
+class _Steps(JournalCallableOperationBackend[None]):
+    """Runs each operation of an agent as a step of the job."""
+
+    def __init__(self, agent: str, default_model_id: str | None) -> None:
+        nothing = RoleBasedOperationConfig[None](model=None, event=None, capability=None, tool=None)
+        super().__init__(agent_name=agent, default_model_id=default_model_id, config=nothing)
+        self._agent = agent
+
+    async def execute(
+        self,
+        *,
+        operation_id: DurableOperationId,
+        name: str,
+        body: Callable[[], Awaitable[object]],
+        cache_key: tuple[object, ...],
+        config: None,
+    ) -> object:
+        ctx = next((one for one in cache_key if isinstance(one, RunContext)), None)
+        run = agent_run.get(None) if ctx is None else await _current().run_of(self._agent, ctx)
+        run = run or _current().without_run(self._agent)
+        step, value = await run.record(Operation(operation_id, name, body, cache_key, ctx))
+        if isinstance(operation_id, ModelRequestId):
+            run.answer = step
+            if ctx is not None:
+                run.streamed.setdefault(ctx.run_step, []).append(step)
+        return value
+
+
+class _Signals(ExternalEventWaiter):
+    """Waits for answers from outside, such as approvals: the token is the name of the signal that brings one."""
+
+    async def wait(
+        self, name: str, *, ask: Callable[[str], Awaitable[JsonValue]], timeout: timedelta | None
+    ) -> JsonValue:
+        async def ask_in_step(token: str) -> JsonValue:
+            with durable_unit_scope():
+                return await ask(token)
+
+        try:
+            answer: JsonValue = await agent_run.get().wait(name, ask_in_step, timeout)
+        except SignalTimeout as error:
+            raise ExternalEventError(str(error)) from error
+        return answer
+
+
+async def _written(events: AsyncIterable[AgentStreamEvent], out: StreamWriter) -> AsyncIterator[AgentStreamEvent]:
+    """Pass *events* on, and write their text to *out*."""
+    async for event in events:
+        text = ""
+        if isinstance(event, PartStartEvent) and isinstance(event.part, TextPart):
+            text = event.part.content
+        elif isinstance(event, PartDeltaEvent) and isinstance(event.delta, TextPartDelta):
+            text = event.delta.content_delta
+        for start in range(0, len(text), _CHUNK_CHARS):
+            out.write(text[start : start + _CHUNK_CHARS])
+        yield event
+
+
+def _advice(job: Job, error: Exception, answer: StepName) -> str:
+    """What a person can do after *error*."""
+    what = f"{type(error).__name__}: {str(error).partition(chr(10))[0][:_QUOTED_CHARS].rstrip('.')}"
+    return (
+        f"{what}. A retry would replay the model's recorded responses and fail again. Asking the model again repeats "
+        "that step and all later ones, so it may call its tools again. Preview that with: "
+        f"{preview_retry(job.id, answer.label)}"
+    )
+
+
+@dataclass(init=False)
+class JobDurability(BaseDurabilityCapability[AgentDepsT]):
+    """A Pydantic AI capability that records an agent's calls as steps when it runs inside `run_agent` or `steps_of`.
+
+    The agent must have a name. Do not change the name while jobs are in progress, because step names are derived from
+    it.
+    """
+
+    engine_spec: ClassVar[DurabilityEngineSpec] = DurabilityEngineSpec(
+        engine_name="pg-supervisor",
+        durable_unit_noun="step",
+        durable_container_noun="job",
+        codec=_Codec(),
+        serialization_failure=_invalid,
+        # The first step that needs an MCP server connects to it, so a run that only reads its steps does not.
+        toolset_lifecycles={"function": "enter-always", "mcp": "enter-in-durable-unit", "dynamic": "enter-never"},
+        unsupported_runtime_toolset_kinds=frozenset({"function", "mcp", "dynamic"}),
+        steps_identified_by_start_order=True,
+        control_flow_error_types=(Waiting,),
+        nondeterminism_error_types=(InvalidStep,),
+        **_PRIVATE_SPEC,
+    )
+
+    @property
+    def in_durable_context(self) -> bool:
+        """Whether the calls of the agent are steps. In a step they are part of it."""
+        return recorder.get() is not None and current_step() is None
+
+    async def wrap_run(
+        self, ctx: RunContext[AgentDepsT], *, handler: Callable[[], Awaitable[AgentRunResult[Any]]]
+    ) -> AgentRunResult[Any]:
+        """Run the agent. If it gives up on the stored answers of its model, no retry of the job can help."""
+        if not self.in_durable_context:
+            if (workflow := inside_workflow.get()) is not None:
+                workflow.runs_agent()
+            return await super().wrap_run(ctx, handler=handler)
+        running = _current()
+        run = await running.run_of(self.name, ctx)
+        with run.in_progress(ctx):
+            outer = agent_run.set(run)
+            try:
+                return await super().wrap_run(ctx, handler=handler)
+            except _FROM_ANSWERS as error:
+                if run.answer is not None:
+                    running.steps.verdicts += ((error, Cancel(_advice(running.job, error, run.answer))),)
+                raise
+            finally:
+                agent_run.reset(outer)
+                running.runs.pop(ctx.run_id, None)
+
+    def get_wrapper_toolset(self, toolset: AbstractToolset[AgentDepsT]) -> AbstractToolset[AgentDepsT] | None:
+        """Make the calls of the agent's tools steps."""
+        if self.in_durable_context and isinstance(running := recorder.get(), WorkflowRecorder):
+            toolset.apply(running.check_toolset)
+        return super().get_wrapper_toolset(toolset)
+
+    async def prepare_tools(self, ctx: RunContext[AgentDepsT], tool_defs: list[ToolDefinition]) -> list[ToolDefinition]:
+        """Run tools with `durable=False` one at a time, because their waits and agents are matched by their order."""
+        if self.in_durable_context:
+            tool_defs = [replace(one, sequential=True) if one.durable is False else one for one in tool_defs]
+        return await super().prepare_tools(ctx, tool_defs)
+
+    @property
+    def _registered_models(self) -> dict[str, Model]:
+        """Also the model of the current run, as in a test. `register_model` would keep it for all later runs."""
+        running = recorder.get()
+        return super()._registered_models | (running.models if isinstance(running, WorkflowRecorder) else {})
+
+    @property
+    def has_wrap_run_event_stream(self) -> bool:
+        """Whether the model is asked for a stream, also by `agent.run`."""
+        return super().has_wrap_run_event_stream or (self.in_durable_context and _current().stream is not None)
+
+    async def wrap_run_event_stream(
+        self, ctx: RunContext[AgentDepsT], *, stream: AsyncIterable[AgentStreamEvent]
+    ) -> AsyncIterable[AgentStreamEvent]:
+        """Take back the text of an answer that is rejected, by a validator or for a fallback: another one follows."""
+        streams = self.in_durable_context and _current().stream is not None
+        events: Any = super().wrap_run_event_stream(ctx, stream=stream)
+        async with aclosing(events):
+            async for event in events:
+                if streams and isinstance(event, ModelResponseRejectedEvent):
+                    run = await _current().run_of(self.name, ctx)
+                    if answers := run.streamed.get(event.run_step):
+                        await _current().steps.take_back(answers.pop(0))
+                yield event
+
+    def _model_stream_event_handler(self) -> EventStreamHandler[AgentDepsT] | None:
+        """What gets the events of a model while it answers, in its step. The public hook would add a step per event."""
+        own, running = super()._model_stream_event_handler(), recorder.get()
+        if running is None or (name := running.stream) is None:
+            return own
+
+        async def write(ctx: RunContext[AgentDepsT], events: AsyncIterable[AgentStreamEvent]) -> None:
+            written = _written(events, running.job.stream(name))
+            if own is not None:
+                await own(ctx, written)
+            async for _ in written:
+                pass
+
+        return write
+
+    async def durable_sleep(self, seconds: float) -> None:
+        """Wait, for example between two polls for the model's answer. A long wait occupies no worker."""
+        await agent_run.get().sleep(seconds)
+
+    def external_event_waiter(self) -> ExternalEventWaiter:
+        """What waits for approvals and other answers from outside."""
+        return _Signals()
+
+    async def _get_default_run_id_for_inputs(self, get_inputs: Callable[[], Mapping[str, Any]]) -> str | None:
+        """An id that is the same in each run of the job. The public hook can neither take a step nor see the prompt."""
+        if not self.in_durable_context:
+            return None
+        run = await _current().begin(self.name, get_inputs(), for_parent=False)
+        _current().runs[run.id] = run
+        return run.id
+
+    def get_default_conversation_id(self, run_id: str) -> str | None:
+        """An id that is the same in each run of the job."""
+        return conversation_id_from_run_id(run_id) if self.in_durable_context else None
+
+    def get_durable_operation_backend(self) -> _Steps:
+        """What runs the operations of the agent."""
+        return _Steps(self.name, self.default_model_id)

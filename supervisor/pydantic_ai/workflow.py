@@ -1,0 +1,222 @@
+"""Records an agent's calls in a strict workflow. These are the steps of an agent named `shop`:
+
+    shop.run                          the start of a run; its result is the run's id
+    shop.model, .ask, .sleep          matched by their order, and not by the prompt or the model
+    shop.tool.NAME, and all others    matched by an item: the run, the round and the id of the tool call
+
+Always true: an item, and so an idempotency key, belongs to one response. If a retry asks the model again, another call
+with the same id gets neither the recorded result nor the earlier approval.
+
+Elsewhere: the helper task and the branches (durable/calls/bridge.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import json
+from collections.abc import Awaitable, Coroutine, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+from datetime import timedelta
+from functools import partial
+from typing import Any, Final, TypeVar, cast
+
+from pydantic_ai import RunContext
+from pydantic_ai.durable_exec import ModelRequestId, ToolsetCallToolId, model_error_retry_after
+from pydantic_ai.exceptions import UserError
+from pydantic_ai.models import Model
+from pydantic_ai.toolsets import AbstractToolset
+
+from supervisor.durable.calls.bridge import CANCELLED, CONCURRENT, Bridge
+from supervisor.durable.calls.steps import WorkerSteps
+from supervisor.errors import InvalidStep
+from supervisor.model.job import Job
+from supervisor.model.outcome import Retry
+from supervisor.model.steps import StepName, current_step
+from supervisor.pydantic_ai.recording import AgentRun, Ask, Body, Operation, Recorder, agent_run, recorder
+from supervisor.runtime.causes import leaves
+
+T = TypeVar("T")
+
+_NAME: Final = "run_agent"
+_LONGEST_RETRY_AFTER_S: Final = 86_400.0
+_LONGEST_CALL_ID: Final = 200
+_NOT_RECORDED: Final = (
+    "no call was recorded, because no agent with JobDurability ran. Create the agent with a name and "
+    "`capabilities=[JobDurability()]`"
+)
+
+
+async def run_agent(job: Job, run: Awaitable[T], *, stream: str | None = None) -> T:
+    """Run a Pydantic AI agent in an async workflow, and record its model calls and tool calls as steps.
+
+        result = await run_agent(job, agent.run(question))
+
+    The agent needs the `JobDurability` capability. Exceptions from the agent reach the workflow unchanged. A recorded
+    result may have up to 16 MiB. See [the guide](streams.md#use-pydantic-ai).
+
+    Args:
+        run: `agent.run(...)`, without `await`. To use `run_stream`, `run_stream_events` or `iter`, pass the coroutine
+            of your own async function, which must not call steps or waits of `job`.
+        stream: The name of a job stream that receives the model's text, as strings, while it is generated. Tool
+            arguments, structured output and thinking are not streamed. Give concurrent runs separate streams.
+
+    Returns:
+        The result of `run`.
+
+    Raises:
+        InvalidStep: The agent does something that cannot be recorded. The message names the alternative.
+    """
+    try:
+        steps = cast("WorkerSteps", job._steps())
+        if (misuse := _misuse(steps, run)) is not None:
+            steps.refuse(_NAME, misuse, is_step=False)
+        recording = WorkflowRecorder(job, stream, Bridge(steps, _NAME))
+        result = await recording.bridge.run(recording.around(run))
+    finally:
+        if isinstance(run, Coroutine):
+            run.close()  # it may never have started
+    if not recording.has_begun:
+        recording.bridge.refuse(_NOT_RECORDED)
+    return result
+
+
+def _misuse(steps: WorkerSteps, run: object) -> str | None:
+    if not isinstance(run, Awaitable):
+        return (
+            "pass the call without awaiting it: `await run_agent(job, agent.run(...))`. Put run_stream, "
+            "run_stream_events or iter into an async function, and pass `function(...)`"
+        )
+    if type(steps) is not WorkerSteps or not steps.is_on_loop():
+        return "it needs an async workflow. Declare the function with @workflow and `async def`"
+    if current_step() is not None or recorder.get() is not None:
+        return "it was called inside a step or another agent. There, write `await agent.run(...)` without run_agent"
+    return None
+
+
+@dataclass
+class WorkflowRecorder(Recorder["_Run"]):
+    """One call of `run_agent`.
+
+    Attributes:
+        innermost: The run in progress. A hook or an output function may run another agent inside it.
+        models: The model objects of its runs, which `agent.override` or `model=` may have supplied.
+    """
+
+    bridge: Bridge
+    has_begun: bool = False
+    innermost: AgentRun | None = None
+    models: dict[str, Model] = field(default_factory=dict)
+
+    async def around(self, run: Awaitable[T]) -> T:
+        """Await *run* in the helper task, and decide what its error means if the workflow does not catch it."""
+        recorder.set(self)
+        try:
+            return await run
+        except Exception as error:
+            waits = [model_error_retry_after(one, maximum=_LONGEST_RETRY_AFTER_S) for one in leaves(error)]
+            if seconds := min(filter(None, waits), default=None):
+                self.steps.verdicts += ((error, Retry(seconds, f"{type(error).__name__}: {error}")),)
+            elif isinstance(error, UserError):
+                self.steps.verdicts += ((error, InvalidStep(self.job.kind, _NAME, str(error))),)
+            raise
+
+    async def begin(self, agent: str, inputs: Mapping[str, Any], *, for_parent: bool) -> _Run:
+        """Take the first step of a run."""
+
+        async def new_id() -> str:
+            return self.job.step_key()
+
+        self.has_begun = True
+        _, run_id = await self.bridge.step(f"{agent}.run", new_id)
+        return _Run(self, agent=agent, id=run_id)
+
+    def without_run(self, agent: str) -> _Run:
+        """Return a stand-in for an operation without a context."""
+        return _Run(self, agent=agent, id="")
+
+    def check_toolset(self, leaf: AbstractToolset[Any]) -> None:
+        """Refuse a toolset whose calls Pydantic AI would make outside of steps."""
+        bases = [one for one in type(leaf).__mro__ if one.__module__.startswith("pydantic_ai.")]
+        if bases[0] is AbstractToolset:
+            self.bridge.refuse(
+                f"the calls of the custom toolset {type(leaf).__name__} cannot be recorded. Give it to the agent as "
+                '`DynamicToolset(lambda ctx: toolset, id="name")`'
+            )
+
+
+@dataclass(eq=False)
+class _Run(AgentRun):
+    of: WorkflowRecorder
+    round: int = 0
+    response_digest: str = ""
+    answered_at: str = ""
+
+    @contextmanager
+    def in_progress(self, ctx: RunContext[Any]) -> Iterator[None]:
+        of, outer = self.of, agent_run.get(None)
+        if of.innermost is not outer:
+            of.bridge.refuse(CONCURRENT)
+        if ctx.deadline is not None:
+            of.bridge.refuse(CANCELLED)
+        of.innermost = self
+        if isinstance(ctx.model, Model) and ctx.model_id is None:
+            of.models[self.id] = ctx.model
+        try:
+            yield
+        finally:
+            of.innermost = outer
+
+    async def record(self, operation: Operation) -> tuple[StepName, Any]:
+        ctx, body = operation.ctx, operation.body
+        if ctx is not None:
+            self.round = ctx.run_step
+        if isinstance(operation.id, ModelRequestId):
+            step, value = await self.of.bridge.step(f"{self.agent}.model", body, only_asks=True)
+            response = value.get("response", value)  # only a streamed response may be wrapped
+            self.response_digest = _digest(json.dumps(response["parts"], sort_keys=True))
+            self.answered_at = response["timestamp"]
+            return step, value if operation.id.streaming else response
+        name = operation.name.removeprefix(f"{self.agent}__")
+        if isinstance(operation.id, ToolsetCallToolId):
+            name = f"tool.{operation.inputs[0]}"
+            if not getattr(operation.inputs[-1], "is_async", True):
+                body = partial(_to_its_end, body)
+        return await self.of.bridge.step(f"{self.agent}.{name}", body, self._item(operation))
+
+    def _item(self, operation: Operation) -> str:
+        subject = operation.ctx or next(iter(operation.inputs), None)  # an event handler gets only the event
+        call_id = getattr(subject, "tool_call_id", None) or ""
+        if len(call_id) > _LONGEST_CALL_ID:  # some gateways put a signature into it
+            call_id = _digest(call_id)
+        return f"{_digest(self.id + self.response_digest)[:12]}:{self.round}:{call_id}"
+
+    async def wait(self, name: str, ask: Ask, timeout: timedelta | None) -> Any:
+        job = self.of.job
+
+        async def ask_once() -> object:
+            # A repeated step keeps its key, but an approval must not count for another response of the model.
+            token = f"{name}:{_digest(job.step_key() + self.response_digest + self.answered_at)}"
+            return {"token": token, "answer": await ask(token)}
+
+        _, asked = await self.of.bridge.step(f"{self.agent}.ask", ask_once)
+        if asked["answer"] is not None:
+            return asked["answer"]
+        return await self.of.bridge.call(partial(self.of.steps.wait_for, asked["token"], timeout))
+
+    async def sleep(self, seconds: float) -> None:
+        await self.of.bridge.call(partial(self.of.steps.sleep, f"{self.agent}.sleep", seconds))
+
+
+def _digest(text: str) -> str:
+    return hashlib.sha256(text.encode(errors="replace")).hexdigest()[:32]
+
+
+async def _to_its_end(body: Body) -> object:
+    """Await a synchronous tool even if its step is cancelled. Its thread cannot be stopped, so its result counts."""
+    task = asyncio.ensure_future(body())
+    while not task.done():
+        with suppress(asyncio.CancelledError):  # the engine interrupts the branch's next call instead
+            await asyncio.wait([task])
+    return task.result()
