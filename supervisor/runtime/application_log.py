@@ -65,9 +65,19 @@ def adopt_root_logger(write: Write, least: int) -> None:
     if untouched or root.level == _NOT_CHOSEN:
         root.setLevel(least)
     _install(root, ours, least)
+    _drop_djangos_console()
     for logger in _apart:
         if not logger.propagate:
             _install(logger, _take_terminals(logger, write), least)
+
+
+def _drop_djangos_console() -> None:
+    """Remove the console handler of Django's default logging, whose records also reach the root logger."""
+    if (django_log := sys.modules.get("django.utils.log")) and (logger := logging.getLogger("django")).propagate:
+        for one in logger.handlers[:]:
+            is_plain = type(one) is logging.StreamHandler and one.formatter is None and _is_terminal(one.stream)
+            if is_plain and [type(each) for each in one.filters] == [django_log.RequireDebugTrue]:
+                logger.removeHandler(one)
 
 
 def stricter_setting(least: int) -> str | None:

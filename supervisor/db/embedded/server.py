@@ -136,6 +136,20 @@ class EmbeddedPostgres:
         finally:
             os.close(fd)
 
+    def leave_to_others(self) -> None:
+        """Stop counting as a user if another process uses the server, so that the last of those stops it."""
+        if self.cluster is None or self._users_fd is None or self._pid != os.getpid():
+            return
+        with _lock(self.cluster.home):
+            try:
+                fcntl.lockf(self._users_fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except OSError:  # other processes hold the shared lock
+                atexit.unregister(self.stop)
+                os.close(self._users_fd)
+                self._users_fd = None
+            else:
+                fcntl.lockf(self._users_fd, fcntl.LOCK_SH)
+
     def _tell(self, event: str, **fields: object) -> None:
         if not self._quiet:
             log.info(event, **fields)

@@ -33,6 +33,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from enum import Enum
 from multiprocessing import resource_tracker
+from pathlib import Path
 from typing import Any, Final
 
 from supervisor.runtime.platform import processes, this_process
@@ -41,6 +42,7 @@ SETTLE_S: Final = 1.0
 """How long closing may take before something counts as open."""
 TCP_CONNECTION: Final = "TCP connection to "
 """In the description of a hazard, this is followed by host:port."""
+_PACKAGE: Final = f"{Path(__file__).parents[2]}{os.sep}"  # an editable installation is not among the libraries
 _MOST_SHOWN: Final = 20
 _MEMORY_DEVICES: Final = 1  # major numbers: null, zero, random
 _TERMINALS: Final = frozenset({4, 5, *range(128, 144)})
@@ -102,7 +104,7 @@ def hazards(before: BeforeImport, exit_functions: Iterable[str] = (), settle_s: 
 
 def of_application(places: Iterable[str]) -> list[str]:
     """Filter the source locations *places* down to those outside libraries."""
-    return [place for place in places if not _LIBRARIES.search(place)]
+    return [place for place in places if not _LIBRARIES.search(place) and not place.startswith(_PACKAGE)]
 
 
 def breaks_fork_server() -> bool:

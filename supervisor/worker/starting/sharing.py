@@ -80,6 +80,8 @@ class Sharing:
         return [] if self._allows(self._open(0.0)) or self._allows(found := self._open(SETTLE_S)) else found
 
     def _open(self, settle_s: float) -> list[Hazard]:
+        if self._can_reconnect and (embedded := sys.modules.get("supervisor.django.embedded")) is not None:
+            embedded.SERVER.leave_to_others()  # the fork server outlives the parent, which has to stop the server
         if has_celery() and self._can_reconnect:
             close_all_connections()  # Django opens them again in each worker
             close_pools()
