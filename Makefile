@@ -28,6 +28,7 @@ More tests (see tests/README.md)
   make ledger         2,000 random sagas under random commands: does each command do what its preview said?
   make bad-neighbours ten minutes of healthy jobs next to kinds that hang, crash and leak, here and on 0.6.0
   make mixer          half an hour of random jobs, options, commands, kills and deploys; the same ARGS
+  make chat-turns     the processor time of the chat example in turns 10 and 100 of a conversation
   make chat-kills     the chat example in Chromium, while 50 workers are killed in the middle of an answer
 
 Compatibility tests
@@ -110,10 +111,14 @@ portable:
 	@sh scripts/venv.sh dev
 	@sh scripts/portable.sh $(ARGS)
 
-.PHONY: chat chat-kills
+.PHONY: chat chat-kills chat-turns
 chat:
 	@sh scripts/venv.sh dev
 	@cd docs/examples/chat && "$(CURDIR)/.venv/bin/python" -m uvicorn app:app --no-access-log $(ARGS)
+
+chat-turns:
+	@sh scripts/venv.sh dev
+	@TEST_FULL=1 .venv/bin/python -m pytest tests/durable/test_chat_turns.py $(ARGS)
 
 chat-kills:
 	@sh scripts/venv.sh dev

@@ -63,5 +63,6 @@ run_tests "$@" tests/celery --ignore tests/celery/compare # the comparison makes
 # The libraries of these two extras need newer releases of others, so only their own bounds hold here.
 .venv/bin/python scripts/lowest.py mcp,pydantic-ai | grep -E '^(mcp|pydantic-ai-slim)==' > "$work/lowest.txt"
 install mcp,pydantic-ai
-run_tests "$@" tests/durable/test_agents.py tests/durable/test_stored_errors.py tests/testing/test_pydantic_ai.py \
+run_tests "$@" tests/durable/test_agents.py tests/durable/test_run_agent.py \
+    tests/durable/test_stored_errors.py tests/testing/test_pydantic_ai.py \
     tests/e2e/test_mcp.py

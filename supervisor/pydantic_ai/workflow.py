@@ -27,6 +27,7 @@ from pydantic_ai.durable_exec import ModelRequestId, ToolsetCallToolId, model_er
 from pydantic_ai.exceptions import UserError
 from pydantic_ai.models import Model
 from pydantic_ai.toolsets import AbstractToolset
+from pydantic_core import PydanticSerializationError
 
 from supervisor.durable.calls.bridge import CANCELLED, CONCURRENT, Bridge
 from supervisor.durable.calls.steps import WorkerSteps
@@ -181,6 +182,7 @@ class _Run(AgentRun):
         name = operation.name.removeprefix(f"{self.agent}__")
         if isinstance(operation.id, ToolsetCallToolId):
             name = f"tool.{operation.inputs[0]}"
+            body = partial(_or_unstorable, body)
             if not getattr(operation.inputs[-1], "is_async", True):
                 body = partial(_to_its_end, body)
         return await self.of.bridge.step(f"{self.agent}.{name}", body, self._item(operation))
@@ -211,6 +213,20 @@ class _Run(AgentRun):
 
 def _digest(text: str) -> str:
     return hashlib.sha256(text.encode(errors="replace")).hexdigest()[:32]
+
+
+async def _or_unstorable(body: Body) -> object:
+    """Leave it to the engine to refuse a result without a JSON form, so that no retry calls the tool again."""
+    try:
+        return await body()
+    except InvalidStep as error:
+        if isinstance(error.__cause__, PydanticSerializationError | TypeError):
+            return ToolResult()
+        raise
+
+
+class ToolResult:
+    """Stands for a result without a JSON form."""
 
 
 async def _to_its_end(body: Body) -> object:

@@ -36,9 +36,7 @@ class Chat:
         self._browser.wait(lambda: self._browser.script(SHOWN) == self.stored(), 30, "the page shows what is stored")
 
     def broken_answers(self):
-        return self._db.value(
-            "select count(*) from supervisor.stream_part where state = 'taken_back' and step_name = 'answer'"
-        )
+        return self._db.value("select count(*) from supervisor.stream_part where state = 'taken_back'")
 
     def kill_worker_at(self, line, words):
         """Kill the worker when the page shows so many words of this line."""

@@ -12,7 +12,7 @@ from collections import Counter
 from datetime import timedelta
 
 import pytest
-from pydantic_ai import Agent, RunContext
+from pydantic_ai import Agent, RunContext, UsageLimits
 from pydantic_ai.capabilities import HandleDeferredToolCalls, Hooks, RetryOnModelErrors
 from pydantic_ai.exceptions import ModelHTTPError, ModelRetry
 from pydantic_ai.models.fallback import FallbackModel
@@ -20,7 +20,21 @@ from pydantic_ai.models.function import FunctionModel
 from pydantic_ai.models.test import TestModel as FakeModel
 from pydantic_ai.toolsets import AbstractToolset, DynamicToolset, FunctionToolset
 
-from supervisor import AsyncJob, Chunk, Job, TakenBack, handler, result_of, retry_jobs, signal, stream_of, workflow
+from supervisor import (
+    AsyncJob,
+    Chunk,
+    Job,
+    Reject,
+    Snooze,
+    TakenBack,
+    answer_step,
+    handler,
+    result_of,
+    retry_jobs,
+    signal,
+    stream_of,
+    workflow,
+)
 from supervisor.errors import InvalidHandler, WorkflowWarning
 from supervisor.pydantic_ai import JobDurability, run_agent
 from supervisor.testing import drain, run, survives
@@ -152,6 +166,21 @@ async def test_the_writes_of_an_async_tool_commit_with_its_step(db):
         await conn.rollback()
 
 
+def test_a_synchronous_tool_can_write_in_a_transaction(db):
+    def book(ctx: RunContext, order: int):
+        with ctx.deps.transaction() as inside:
+            inside.execute("insert into booked values (%s)", [order])
+        return "booked"
+
+    with db.connect(autocommit=False) as conn:
+        conn.execute("create temp table booked (id int primary key)")
+        flow = asking(plain(Desk([["book 1", "book 2"]]).model(), tools=[book]))
+        flow.enqueue(conn)
+        assert events(drain(conn)) == ["done"]
+        assert conn.execute("select count(*) from booked").fetchone() == (2,)
+        conn.rollback()
+
+
 def test_tools_and_output_functions_can_run_other_agents(conn):
     desk = Desk([])
     inner = desk.agent("inner")
@@ -247,6 +276,30 @@ def test_a_saga_that_is_retried_after_its_compensation_gives_no_call_an_earlier_
     assert (result_of(conn, job.id), desk.calls["refund 7"]) == ("refund 8", 1)
 
 
+@pytest.mark.parametrize("mistake", ["lower limit", "changed tool", "malformed approval"])
+def test_a_mistake_that_says_nothing_about_the_order_holds_its_compensation(conn, mistake):
+    desk, limits = Desk(), UsageLimits()
+    agent = desk.agent()
+
+    def release(result: str) -> None:
+        desk.did("release")
+
+    async def work(job):
+        await job.step("reserve", desk.did, "reserve")
+        await run_agent(job, agent.run("Help", deps=job, usage_limits=limits))
+
+    as_workflow(work, compensate={"reserve": release}).enqueue(conn)
+    assert events(drain(conn)) == ["waiting"]
+    if mistake == "lower limit":
+        limits = UsageLimits(request_limit=1)
+    elif mistake == "changed tool":
+        agent = desk.agent(least_order=8, retries=0)
+    else:
+        signal(conn, desk.asked[0][0], "yes")
+    desk.approve(conn)
+    assert ([ran.status for ran in to_the_end(conn)], desk.calls["release"]) == (["dead"], 0)
+
+
 # ---- approvals and timeouts
 
 
@@ -333,6 +386,18 @@ def test_a_workflow_catches_the_original_error_in_each_replay(conn):
     assert events(to_the_end(conn)) == ["waiting", "done"]
 
 
+@pytest.mark.parametrize(("error", "statuses"), [(Reject("no"), ["cancelled"]), (Snooze(60), ["queued", "done"])])
+def test_a_tool_can_decide_the_outcome_of_its_job(conn, error, statuses):
+    errors = [error]
+
+    def decide():
+        if errors:
+            raise errors.pop()
+
+    asking(plain(tools=[decide])).enqueue(conn)
+    assert [ran.status for ran in to_the_end(conn)] == statuses
+
+
 def test_each_attempt_tries_all_fallbacks(conn):
     models = Models("first", "spare")
     job = asking(models.agent("fallback")).enqueue(conn)
@@ -389,6 +454,29 @@ def test_a_result_must_be_json_of_up_to_16_mib(size, status):
         return object() if size is None else "x" * size
 
     assert run(asking(plain(FakeModel(custom_output_text="seen"), tools=[fetch]))).status == status
+
+
+def test_an_operator_can_supply_the_result_of_a_tool(conn):
+    def fetch():
+        return "x" * 2**24
+
+    job = asking(plain(tools=[fetch])).enqueue(conn)
+    drain(conn)
+    assert answer_step(conn, job, "plain.tool.fetch", {"kind": "tool_return", "result": "short"})
+    assert (events(drain(conn)), result_of(conn, job.id)) == (["done"], '{"fetch":"short"}')
+
+
+def test_a_tool_whose_result_has_no_json_form_is_not_called_again(conn):
+    calls = []
+
+    def fetch():
+        calls.append(object())
+        return calls
+
+    job = asking(plain(tools=[fetch])).enqueue(conn)
+    drain(conn)
+    retry_jobs(conn, job.id)
+    assert ([ran.status for ran in drain(conn)], len(calls)) == (["dead"], 1)
 
 
 def test_a_test_can_override_the_model(conn):

@@ -1,4 +1,4 @@
-"""A fake language model that is slow and gives varying answers, like a real one. Call your provider in `reply`."""
+"""A fake language model that is slow and gives varying answers, like a real one."""
 
 import asyncio
 import os
@@ -6,10 +6,13 @@ import random
 import re
 import signal
 import tempfile
-from collections.abc import AsyncIterator, Sequence
-from dataclasses import dataclass
+from collections.abc import AsyncIterator
 from pathlib import Path
 
+from pydantic_ai.messages import ModelMessage, ToolReturnPart
+from pydantic_ai.models.function import AgentInfo, DeltaToolCall, DeltaToolCalls, FunctionModel
+
+WORD_S = 0.05
 SMALL_TALK = (
     "Our lamps leave the warehouse within two days.",
     "You can send any order back for a month.",
@@ -20,42 +23,32 @@ SMALL_TALK = (
 )
 
 
-@dataclass(frozen=True)
-class Line:
-    role: str
-    text: str
-
-
-@dataclass(frozen=True)
-class Refund:
-    """The model's request to call the refund tool."""
-
-    order_id: int
-
-
-async def reply(lines: Sequence[Line], request_id: str) -> AsyncIterator[str | Refund]:
+async def reply(messages: list[ModelMessage], info: AgentInfo) -> AsyncIterator[str | DeltaToolCalls]:
     """Yield the words of the next answer, followed by a tool call if there is one."""
-    last, order = lines[-1], None
-    if last.role == "tool":
-        text = f"{last.text} Is there anything else?"
-    elif order := re.search(r"refund\D*(\d{1,18})", last.text.lower()):
+    last, order = messages[-1].parts[-1], None
+    if isinstance(last, ToolReturnPart):
+        text = f"{last.content} Is there anything else?"
+    elif order := re.search(r"refund\D*(\d{1,18})", last.content.lower()):
         text = "I can do that, but a person has to approve it."
     else:
         text = " ".join(random.sample(SMALL_TALK, 4))
     words = re.findall(r"\s*\S+", text)
     for number, word in enumerate(words):
-        await asyncio.sleep(0.05)
-        if number == len(words) // 2 and "crash" in last.text.lower():
-            crash_once(request_id)
+        await asyncio.sleep(WORD_S)
+        if number == len(words) // 2 and "crash" in last.content.lower():
+            crash_once(messages[-1].run_id)
         yield word
     if order:
-        yield Refund(int(order[1]))
+        yield {0: DeltaToolCall("refund", f'{{"order_id": {int(order[1])}}}')}
 
 
-def crash_once(request_id: str) -> None:
-    """Kill this worker, but only on the first attempt of the request."""
-    crashed = Path(tempfile.gettempdir(), f"chat-crashed-{request_id}")
+def crash_once(run_id: str) -> None:
+    """Kill this worker, but only on the first attempt of the agent's run."""
+    crashed = Path(tempfile.gettempdir(), f"chat-crashed-{run_id}")
     if not crashed.exists():
         crashed.touch()
         os.kill(os.getpid(), signal.SIGKILL)
     crashed.unlink()
+
+
+fake_model = FunctionModel(stream_function=reply)
