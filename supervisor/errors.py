@@ -232,7 +232,14 @@ class UnknownArguments(PayloadInvalid):
     The job is returned to the queue, because a worker with newer code may accept them.
     """
 
+    _of_task = False  # true if the payload should have only `args` and `kwargs`
+
     def __str__(self) -> str:
+        if self._of_task:
+            return (
+                f'the payload of the task {self.kind!r} must have the form {{"args": [...], "kwargs": {{...}}}}. '
+                f'Move {self.reason} into "kwargs"'
+            )
         return (
             f"this version of the handler of kind {self.kind!r} does not accept these arguments: {self.reason}. The "
             "job is put back for workers of a newer version. If there are none, enqueue it again without these "

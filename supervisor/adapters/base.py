@@ -21,6 +21,7 @@ from psycopg.pq import TransactionStatus
 
 from supervisor.adapters.operation import Block, Finally, Statement, drive, drive_async
 from supervisor.errors import InvalidJob
+from supervisor.model.steps import inside_library
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import DriverInstruction, Instruction, Operation, Rows
@@ -167,6 +168,17 @@ class SyncAdapter(Adapter):
                 error.add_note(_too(second))
             raise
         self.fetch(Statement(commit))
+
+
+class OrmAdapter(SyncAdapter):
+    """A sync connection whose statements a workflow can see."""
+
+    def run(self, operation: Operation[T]) -> T:
+        outer = inside_library.set(True)
+        try:
+            return drive(operation, self._take)
+        finally:
+            inside_library.reset(outer)
 
 
 class AsyncAdapter(Adapter):

@@ -28,7 +28,7 @@ from psycopg import Connection, OperationalError, pq
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from supervisor.adapters import psycopg
-from supervisor.adapters.base import SyncAdapter, drained_alias
+from supervisor.adapters.base import OrmAdapter, drained_alias
 from supervisor.adapters.exactly_once import is_tolerated
 from supervisor.adapters.operation import Statement, sqlstate
 from supervisor.adapters.transaction_state import in_transaction
@@ -263,7 +263,7 @@ def divert(alias: str, usual: str) -> None:
     _diverted[alias, connections[alias].settings_dict["NAME"]] = usual
 
 
-class DjangoAdapter(SyncAdapter):
+class DjangoAdapter(OrmAdapter):
     """A connection of Django. There is no async one, because Django's transactions are sync only."""
 
     def __init__(self, wrapper: Any) -> None:

@@ -22,7 +22,8 @@ from sqlalchemy.engine import Connection as Plain
 from sqlalchemy.exc import UnboundExecutionError
 
 from supervisor.adapters import of
-from supervisor.adapters.base import AsyncAdapter, SyncAdapter
+from supervisor.adapters.base import AsyncAdapter, OrmAdapter
+from supervisor.adapters.operation import Operation
 from supervisor.adapters.transaction_state import in_transaction
 from supervisor.errors import InvalidJob
 
@@ -95,7 +96,7 @@ def _commits_by_text(sync: Any) -> bool:
     )
 
 
-class SqlAlchemyAdapter(SyncAdapter):
+class SqlAlchemyAdapter(OrmAdapter):
     """A Connection or Session."""
 
     def __init__(self, conn: Any) -> None:

@@ -213,6 +213,13 @@ def enqueue_batch(
 class _Client:
     """Sends validated jobs, for the functions above and for the methods of handlers."""
 
+    def check(self, conn: object) -> None:
+        """Raise InvalidJob unless *conn* is a usable connection."""
+        try:
+            adapters.of(conn)
+        except InvalidJob as error:
+            raise InvalidJob(error.field, f"{error.reason}. The connection comes first: enqueue(conn, ...)") from None
+
     def one(
         self,
         conn: UserConn | AsyncUserConn,

@@ -9,6 +9,7 @@ from typing import Any, NoReturn
 
 from supervisor.model.job import Job
 from supervisor.model.run_services import Lend
+from supervisor.worker.frameworks import atomic_blocks
 
 
 def job_of(kind: str, queue: str) -> Job:
@@ -21,6 +22,7 @@ class ImmediateServices:
 
     Attributes:
         result: What the task has given to `set_result`.
+        outer_blocks: The caller's `atomic()` blocks, which a worker would not have.
     """
 
     rehearsal = False
@@ -31,6 +33,7 @@ class ImmediateServices:
     def __init__(self, kind: str) -> None:
         self._kind = kind
         self.result: object = None
+        self.outer_blocks = atomic_blocks()
 
     def cancelled(self) -> bool:
         """Never."""

@@ -27,6 +27,7 @@ from supervisor.django.one_database import open_block, written_elsewhere
 from supervisor.errors import NotExactlyOnce
 from supervisor.model.job import Job
 from supervisor.model.run_services import InStep
+from supervisor.patches.django_internals import is_of_test
 from supervisor.patches.sql_text import ends_transaction, text_of, writes
 
 
@@ -71,6 +72,12 @@ def job_atomic(job: Job, *, read_committed: bool = False) -> Iterator[None]:
 
 @contextmanager
 def _lend(job: Job, alias: str, read_committed: bool, *, in_test: bool) -> Iterator[Any]:
+    of_caller = [block for _, block in getattr(job.services, "outer_blocks", ())]
+    if any(block not in of_caller and not is_of_test(block) for block in connections[alias].atomic_blocks):
+        raise RuntimeError(
+            "job_atomic cannot be nested in transaction.atomic(), because it is a durable block that must commit by "
+            "itself. Remove the outer atomic() block or @transaction.atomic decorator: job_atomic replaces it"
+        )
     # In a test, the job's transaction is a savepoint of the test's, and Django must know of it.
     block = transaction.atomic(using=alias) if in_test else own_transaction(alias, job, read_committed)
     with block as conn, connections[alias].wrap_database_errors if in_test else nullcontext():

@@ -16,8 +16,6 @@ from __future__ import annotations
 
 import json
 import time
-import traceback
-from bdb import BdbQuit
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Any, Final, cast
@@ -37,7 +35,7 @@ from supervisor.inline.savepoints import refusing_ends
 from supervisor.model.hooks import Hooks, hooks
 from supervisor.model.new_job import NewJob
 from supervisor.model.streams import Chunk
-from supervisor.runtime import log
+from supervisor.runtime import debugger, log
 from supervisor.runtime.formatting import length
 
 if TYPE_CHECKING:
@@ -63,10 +61,8 @@ class TransactionEnded(Exception):
 
 
 def quits_debugger(error: BaseException | None) -> bool:
-    """Whether *error* comes from `quit` at a breakpoint. Since Python 3.14 the debugger calls sys.exit for that."""
-    if isinstance(error, SystemExit):
-        return traceback.extract_tb(error.__traceback__)[-1].filename.endswith(("/pdb.py", "\\pdb.py"))
-    return isinstance(error, BdbQuit | DebuggerQuit)
+    """Whether *error* comes from `quit` at a breakpoint."""
+    return isinstance(error, DebuggerQuit) or debugger.is_quit(error)
 
 
 class _RealServices(Services):

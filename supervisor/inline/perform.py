@@ -12,7 +12,7 @@ import inspect
 import math
 import time
 import warnings
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, nullcontext
 from typing import TYPE_CHECKING, Any, ClassVar, Final, cast
 
@@ -52,6 +52,11 @@ class Services(WorkerRunServices):
     def conn(self) -> object:
         """The connection on which the job was claimed; None if it runs without a database."""
         return getattr(self._shared.steps, "conn", None)
+
+    @property
+    def outer_blocks(self) -> Sequence[tuple[Any, Any]]:
+        """The caller's `atomic()` blocks, which a worker would not have."""
+        return self._shared.outer_blocks
 
     def cancelled(self) -> bool:
         """Whether the run is to stop. No timer watches a plain handler, so its timeout is checked here."""

@@ -53,6 +53,8 @@ class Owner(Protocol):
 class Enqueuer(Protocol):
     """Sends validated jobs to the database. client/enqueueing.py implements it."""
 
+    def check(self, conn: object) -> None: ...
+
     def one(
         self,
         conn: UserConn | AsyncUserConn,
@@ -120,6 +122,8 @@ class BoundHandler(Generic[P]):
         try:
             payload = signature.encode(signature.given(args, kwargs))
         except InvalidJob as error:
+            if conn is not None:
+                _sender().check(conn)  # it may be meant as the first argument of the handler
             self._reject_option(error, kwargs, "enqueue(conn, ...)")
             raise
         like = self._like or self._checked()

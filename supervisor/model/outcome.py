@@ -57,6 +57,7 @@ from supervisor.errors import (
 from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.steps import Waiting
 from supervisor.model.transitions import JobEvent
+from supervisor.runtime import debugger
 from supervisor.runtime.causes import leaves, shown_before, with_causes
 from supervisor.runtime.secrets import mask
 from supervisor.runtime.suggestions import preview_retry
@@ -94,6 +95,9 @@ RECYCLED: Final = (
     "_MAX_AGE_S), or split the job into workflow steps"
 )
 
+_NO_TERMINAL: Final = (
+    "the debugger quit at a breakpoint. A worker has no terminal, so debug the job with `supervisor try KIND PAYLOAD`"
+)
 _MAX_MESSAGE_CHARS: Final = 2000
 _MAX_MASKED_CHARS: Final = 8000
 _MAX_FRAMES: Final = 200
@@ -539,7 +543,7 @@ def _written(trace: TracebackType | None) -> str:
 def _headline(exc: BaseException) -> str:
     """Return ``TypeName: message``, cut to a bounded length."""
     try:
-        message = str(exc)
+        message = _NO_TERMINAL if debugger.is_quit(exc) else str(exc)
     except BaseException:
         message = UNPRINTABLE
     message = _without_passwords(message)

@@ -180,6 +180,11 @@ class Signature:
             values = self.read_json(text).__dict__
         except ValidationError as error:
             newer = all(problem["type"] in _UNKNOWN for problem in error.errors(include_url=False))
+            if newer and self.fields.keys() - {"celery"} == {"args", "kwargs"}:
+                fields = ", ".join(_path(problem["loc"]) for problem in error.errors()[:_MAX_PROBLEMS])
+                unknown = UnknownArguments(self.kind, fields)
+                unknown._of_task = True
+                raise unknown from None
             raise (UnknownArguments if newer else PayloadInvalid)(self.kind, _describe(error)) from None
         except CannotDecrypt:  # from an encrypted part of a failure handler's payload (ended.py)
             raise

@@ -99,6 +99,8 @@ class WorkflowCode(Protocol):
 
 inside_workflow: Final[ContextVar[WorkflowCode | None]] = ContextVar("workflow", default=None)
 """Set in the code of a `@workflow`, including its steps, but not in its middleware."""
+inside_library: Final[ContextVar[bool]] = ContextVar("library", default=False)
+"""Set while this package sends its own statements through an ORM. `uses_queue` has already reported the call."""
 
 
 def current_step() -> str | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Coroutine, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING, Any, Final
@@ -15,8 +16,9 @@ from supervisor import adapters
 from supervisor.db.queries import testing as testing_sql
 from supervisor.db.statements import queue_schema
 from supervisor.model.connections import AsyncUserConn, UserConn, sync_or_async
-from supervisor.model.handler import Handler
+from supervisor.model.handler import BoundHandler
 from supervisor.runtime.encryption import open_
+from supervisor.testing.targets import Target, target_of
 
 if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Row
@@ -57,7 +59,7 @@ class EnqueuedJob:
 @sync_or_async
 def assert_enqueued(
     conn: UserConn | AsyncUserConn,
-    kind: str | Handler[...],
+    kind: str | BoundHandler[...] | Any,
     payload: Mapping[str, Any] | None = None,
     *,
     count: int | None = None,
@@ -73,8 +75,10 @@ def assert_enqueued(
 
     Args:
         conn: Any connection that `enqueue` accepts. With an async connection, await the call.
-        kind: The job's kind, or its `Handler`.
-        payload: Values that the job's payload must contain. The payload may have additional keys, at any depth.
+        kind: The job's kind, its `Handler`, or a Django or Celery task. Prefer the object, because a misspelled
+            kind matches no job.
+        payload: Values that the job's payload must contain. The payload may have additional keys, at any depth. For
+            a task, use the names of its parameters, or `args` and `kwargs`. Defaults are not part of a payload.
         count: The exact number of jobs that must match, which may be 0. By default, at least one must match.
         queue, unique_key: The queue and unique key that the job must have.
 
@@ -83,11 +87,17 @@ def assert_enqueued(
 
     Raises:
         AssertionError: Too few or too many jobs match. The message lists the jobs that were found.
+        TypeError: No job could match, because an argument has the wrong type, or `payload` has a key that is not a
+            parameter of the handler or task.
     """
     __tracebackhide__ = True
+    texts: dict[str, object] = {"queue": queue, "unique_key": unique_key}
+    for name, value in texts.items():
+        if not isinstance(value, str | None):
+            raise TypeError(f"{name} must be a string, not {type(value).__name__}")
     wanted = _Wanted(
-        kind.kind if isinstance(kind, Handler) else kind,
-        None if payload is None else to_jsonable_python(dict(payload)),
+        target_of(kind),
+        [] if payload is None else _as_stored(dict(payload)),
         count,
         queue,
         unique_key,
@@ -103,46 +113,65 @@ def assert_enqueued(
 
 @dataclass(frozen=True, slots=True)
 class _Wanted:
-    kind: str
-    payload: Any
+    target: Target
+    payloads: list[dict[str, Any]]
     count: int | None
     queue: str | None
     unique_key: str | None
+
+    @property
+    def payload(self) -> dict[str, Any] | None:
+        return next(iter(self.payloads), None)
 
     def judge(self, rows: Sequence[Row]) -> list[EnqueuedJob]:
         __tracebackhide__ = True
         jobs = [_job(*row) for row in rows]
         found = [job for job in jobs if self._fits(job)]
         if len(found) == self.count or (self.count is None and found):
+            self._check_names(jobs)
             return found
         raise AssertionError(self._failure_message(jobs, found))
 
+    def _check_names(self, jobs: list[EnqueuedJob]) -> None:
+        kind, _, names = self.target
+        stored = {key for job in jobs if job.kind == kind for key in self.target.by_name(job.payload)}
+        if names is not None and (unknown := sorted({*(self.payload or ())} - names - stored)):
+            raise TypeError(f"{unknown[0]!r} is not a parameter of {kind!r}. Use one of: {', '.join(sorted(names))}")
+
     def _fits(self, job: EnqueuedJob) -> bool:
         return (
-            job.kind == self.kind
-            and (self.payload is None or _holds(job.payload, self.payload))
+            job.kind == self.target.kind
+            and (not self.payloads or any(_holds(self.target.by_name(job.payload), one) for one in self.payloads))
             and self.queue in (None, job.queue)
             and self.unique_key in (None, job.unique_key)
         )
 
     def _failure_message(self, jobs: list[EnqueuedJob], found: list[EnqueuedJob]) -> str:
-        wanted = f"{self.kind!r}"
+        wanted = f"{self.target.kind!r}"
         for name in ("payload", "queue", "unique_key"):
             value = getattr(self, name)
             if value is not None:
                 wanted += f", {name} {value!r}"
         number = "at least 1 job" if self.count is None else f"{self.count} job{'' if self.count == 1 else 's'}"
         lines = [f"expected {number} of {wanted}; found {len(found)}"]
-        same = [job for job in jobs if job.kind == self.kind]
+        same = [job for job in jobs if job.kind == self.target.kind]
         lines += [f"  {job}" for job in same[:_MOST_SHOWN]]
         if len(same) > _MOST_SHOWN:
             lines.append(f"  and {len(same) - _MOST_SHOWN} more of this kind")
-        others = Counter(job.kind for job in jobs if job.kind != self.kind)
+        others = Counter(job.kind for job in jobs if job.kind != self.target.kind)
         if others:
             lines.append("  other kinds: " + ", ".join(f"{kind!r} ({n})" for kind, n in sorted(others.items())))
         if not jobs:
             lines.append("  this connection sees no queued or running jobs")
         return "\n".join(lines)
+
+
+def _as_stored(payload: dict[str, Any]) -> list[dict[str, Any]]:
+    """Return the JSON forms of *payload*. A handler stores bytes in base64, but models and tasks store them as text."""
+    forms = [to_jsonable_python(payload, bytes_mode="base64")]
+    with suppress(ValueError):
+        forms.insert(0, to_jsonable_python(payload))
+    return forms
 
 
 def _job(

@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, fields
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, overload
+from typing import TYPE_CHECKING, Any, Final, cast, overload
 
 from supervisor import adapters
 from supervisor.client.enqueueing import enqueue_many
@@ -92,8 +92,8 @@ def survives(
     Args:
         conn: Any connection that `enqueue` accepts, in a transaction. Writes on it are rolled back after each trial.
             With an async connection, await the call.
-        job: A handler, which is enqueued with `arguments`, or a job from `handler.new_job(...)`. Use the second form if
-            the handler has a parameter with the same name as one of this function's.
+        job: A handler or Django task, which is enqueued with `arguments`, or a job from `new_job(...)`. Use the second
+            form if the handler has a parameter with the same name as one of this function's.
         state: A function that returns anything else that must be equal in every trial, such as rows of your tables or
             the charges of a fake bank. Its value must not contain job ids or timestamps.
         reset: A function that is called before each trial, to reset any state outside the transaction of `conn`.
@@ -110,10 +110,14 @@ def survives(
     """
     if isinstance(job, BoundHandler):
         job = job.from_payload(arguments)
+    elif (of_task := getattr(job, "new_job", None)) is not None:
+        job = cast("NewJob", of_task(**arguments))
     elif arguments:
         raise TypeError(
             f"survives() got {', '.join(arguments)}, but the job already has its arguments: pass the handler"
         )
+    if any(isinstance(one, str) for one in cast("Sequence[object]", messages)):
+        raise TypeError("messages must be a list of pairs: messages=[(topic, value)]")
     where, adapter = queue_schema(schema), adapters.of(conn)
     trials = _Trials(conn, adapter, where, job, state or _nothing, reset or _nothing, dict(signals or {}), messages)
     return carry_out(adapter, trials.all())
@@ -210,7 +214,7 @@ class _Trials:
             ran: Ran | None = yield from runs.next()
             if ran is not None:
                 kinds[ran.id] = ran.kind
-                if isinstance(ran.exception, NeedsPsycopg):
+                if isinstance(ran.exception, NeedsPsycopg) or (ran.id == job_id and ran.event == "unknown"):
                     raise AssertionError(str(ran.exception))
                 if ran.id != awaited or ran.status == "queued":
                     continue

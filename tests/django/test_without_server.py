@@ -59,3 +59,30 @@ SILENCED_SYSTEM_CHECKS = ["supervisor.E001"]
 
 def test_the_embedded_server_has_the_extensions_that_the_manual_names():
     assert {one.stem for one in find_programs(18, None).parent.rglob("*.control")} == {"plpgsql", "vector"}
+
+
+DEBUGGED = """
+import logging
+from supervisor.django import task
+
+@task
+def stop():
+    logging.getLogger("django.tasks").info("a line of Django")
+    breakpoint()
+    return 1
+"""
+
+
+def test_the_log_of_a_new_project_has_each_line_once_and_explains_a_breakpoint(db, tmp_path, open_dir):
+    project = Project(tmp_path, db)
+    project.write("shop/tasks.py", DEBUGGED)
+    project.settings(f"""
+import pathlib, supervisor.db.embedded.server
+supervisor.db.embedded.server.state_root = lambda: pathlib.Path({str(open_dir)!r})
+from supervisor.django import embedded_database
+DEBUG, LOGGING, DATABASES = True, {{}}, {{"default": embedded_database({str(tmp_path)!r})}}
+""")
+    project.manage("migrate", "supervisor")
+    project.shell("from shop.tasks import stop; stop.enqueue()")
+    log = project.run(PYTHONBREAKPOINT="")
+    assert (log.count("a line of Django"), "supervisor try" in log, "not_shared" in log) == (1, True, False), log

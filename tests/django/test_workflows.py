@@ -12,11 +12,12 @@ from django.utils.functional import lazystr
 from typing_extensions import TypedDict
 
 import supervisor.django.handlers  # noqa: F401  # as a worker does
-from supervisor import AsyncJob, SyncJob, workflow
+from supervisor import AsyncJob, NewJob, SyncJob, workflow
 from supervisor.django import job_atomic, task
+from supervisor.django.discovery import _declare_late
 from supervisor.errors import InvalidHandler, WorkflowWarning
 from supervisor.model.handler import _registry
-from supervisor.testing import drain, survives
+from supervisor.testing import assert_enqueued, drain, run_job, survives
 
 pytestmark = pytest.mark.filterwarnings("error::supervisor.errors.WorkflowWarning")
 
@@ -51,6 +52,7 @@ def play(site):
     yield play
     for kind in set(_registry) - before:
         del _registry[kind]
+    _declare_late.cache_clear()
 
 
 def test_results_of_everyday_code_are_converted(play):
@@ -202,3 +204,44 @@ def test_parallel_steps_do_not_escape_from_the_transaction_of_a_test(play):
     assert count_groups() == 0
     assert play(same_flow).status == "done"
     assert count_groups() == 2
+
+
+def test_one_enqueue_outside_a_step_gets_one_warning(play):
+    def eager(job: SyncJob) -> None:
+        double.enqueue(1)
+        count_groups()
+
+    with transaction.atomic(), pytest.warns(WorkflowWarning) as caught:
+        play(eager)
+    queue, query = (str(one.message) for one in caught)
+    assert ("enqueues a job" in queue, "auth_group" in query) == (True, True)
+
+
+def test_job_atomic_inside_atomic_fails_in_a_test_as_on_a_worker(play):
+    def nested(job: SyncJob) -> None:
+        job.step("add", transaction.atomic(add_group), job, "staff")
+
+    with transaction.atomic():
+        assert "job_atomic cannot be nested" in play(nested).error
+
+
+def test_assert_enqueued_finds_a_task_by_the_names_of_its_parameters(site, play):
+    double.enqueue(7)
+    double.enqueue(number=7)
+    for named in (double, double.using(priority=1), double.module_path):
+        assert_enqueued(site, named, {"number": 7}, count=2)
+        assert_enqueued(site, named, {"args": [7]}, count=1)
+        assert_enqueued(site, named, {"number": 8}, count=0)
+    with pytest.raises(TypeError, match="'numbr' is not a parameter"):
+        assert_enqueued(site, double, {"numbr": 7}, count=0)
+
+
+def test_survives_takes_a_task(site, play):
+    with transaction.atomic():
+        assert survives(site, double, number=7)
+        with pytest.raises(AssertionError, match="no handler"):
+            survives(site, NewJob("misspelled"))
+
+
+def test_a_task_with_the_payload_of_a_handler_is_shown_its_form(site, play):
+    assert 'Move number into "kwargs"' in run_job(NewJob(double.module_path, {"number": 7})).error

@@ -94,3 +94,39 @@ async def test_on_other_connections(engine: Engine, open_async: Async, django_co
 def test_on_djangos(django_conn: Any) -> None:
     enqueue(django_conn, "mail", {"user_id": 1})
     assert_enqueued(django_conn, "mail", {"user_id": 1}, count=1)
+
+
+def test_count_0_never_passes_because_an_argument_was_misread(conn: psycopg.Connection[Any]) -> None:
+    @handler("e.read")
+    def read(order: int, data: bytes) -> None: ...
+
+    read.at(unique_key="7").enqueue(conn, 7, b"abc")
+    assert_enqueued(conn, read.at(delay=1), {"data": b"abc"}, count=1)
+    for kind, more in [
+        (read.fn, {}),
+        (read.new_job(7, b"abc"), {}),
+        (["e.read"], {}),
+        (read, {"payload": {"order_id": 7}}),
+        (read, {"unique_key": 7}),
+        (read, {"queue": ["default"]}),
+    ]:
+        with pytest.raises(TypeError):
+            assert_enqueued(conn, kind, count=0, **more)
+
+
+def test_a_celery_task_is_found_by_the_names_of_its_parameters(conn: psycopg.Connection[Any]) -> None:
+    from celery import Celery
+
+    @Celery(set_as_current=False).task(name="e.celery", bind=True, shared=False)
+    def refund(self, order): ...
+
+    enqueue(conn, "e.celery", {"args": [7], "kwargs": {}})
+    assert_enqueued(conn, refund, {"order": 7}, count=1)
+
+
+def test_an_enqueue_without_a_connection_says_so() -> None:
+    @handler("e.unconnected")
+    def ship(order: int) -> None: ...
+
+    with pytest.raises(InvalidJob, match="The connection comes first"):
+        ship.enqueue(7)

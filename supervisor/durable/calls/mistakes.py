@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from supervisor.durable.journal.call import label_of
 from supervisor.durable.queries.steps import StepNote
 from supervisor.errors import SupervisorError
-from supervisor.model.steps import SKIPPED_PREFIX, USE_RUN_AGENT, inside_step
+from supervisor.model.steps import SKIPPED_PREFIX, USE_RUN_AGENT, inside_library, inside_step
 from supervisor.runtime.log import get_logger
 
 if TYPE_CHECKING:
@@ -77,7 +77,8 @@ class Mistakes:
             self.refusal = RuntimeError(text)
             raise RuntimeError(text)
         what = "uses the database outside a step, so each replay repeats the write or may read something else"
-        self._outside(what, statement)
+        if not inside_library.get():
+            self._outside(what, statement)
 
     def _outside(self, what: str, statement: object = "", remedy: str = _IN_A_STEP) -> None:
         if inside_step.get() is not None or self._tree.over:

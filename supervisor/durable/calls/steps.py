@@ -30,6 +30,7 @@ from supervisor.durable.journal.origin import digest_of_jobs, hash_of, places_in
 from supervisor.durable.journal.wordings import is_reworded
 from supervisor.durable.values.forms import ANYTHING, advice_for_uncallable, form_of
 from supervisor.durable.values.losses import PLAIN_DATA
+from supervisor.durable.values.mocks import unmocked
 from supervisor.errors import InvalidStep, MessageTimeout, SignalTimeout, StepTimeout, SupervisorError
 from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.items import Item
@@ -84,7 +85,8 @@ class WorkerSteps(Branching, Chance):
         if type(attempts) is not int or attempts != 1:
             self._checked(name, check_int, "attempts", attempts, 1, MAX_TRIES)
         try:
-            form = form_of(function)
+            mocked = self.host.steps.in_test and unmocked(function, name, in_workflow=self.in_workflow)
+            called, form = mocked or (function, form_of(function))
         except Unstorable as error:
             self.reject(name, f"{error}. {PLAIN_DATA}")
         limit_s = None if timeout is None else self._checked(name, check_timeout, "timeout", timeout, MAX_TIMEOUT_S)
@@ -98,8 +100,8 @@ class WorkerSteps(Branching, Chance):
         if find is not None:
             call.find_after = self._checked(name, check_seconds, "find_after", find_after, MAX_DELAY_S, zero=True)
         if limit_s == 0:  # only a recorded or found result counts
-            function, attempts, limit_s = partial(_time_out, call), 1, None
-        return StepFunction(self, call, form, function, args, find, attempts, backoff, limit_s).carry_out()
+            called, attempts, limit_s = partial(_time_out, call), 1, None
+        return StepFunction(self, call, form, called, args, find, attempts, backoff, limit_s).carry_out()
 
     def undo(self, finished: EndedStep, as_step: Callable[[str], Any]) -> Any:
         """Compensate a step of the job for which this failure handler runs."""
@@ -228,7 +230,13 @@ class WorkerSteps(Branching, Chance):
     def explained(self, error: BaseException, *, by_handler: bool) -> BaseException:
         """Return the exception that the run fails with, which may be a library's verdict on *error*."""
         error = super().explained(error, by_handler=by_handler)
-        return verdict_on(error, self.verdicts, self.conductor) if self.verdicts and by_handler else error
+        if not (self.verdicts and by_handler) or (verdict := verdict_on(error, self.verdicts, self.conductor)) is error:
+            return error
+        if self.run.diverged and self.in_workflow:  # a Cancel would start the compensations
+            reason = f"the replay fails at a point that an earlier run has passed. Was the agent changed? {error}"
+            verdict = InvalidStep(self.run.job.kind, "run_agent", reason)
+        self.run.diverged |= isinstance(verdict, InvalidStep)
+        return verdict
 
     # ---- finishing the job in the handler's own transaction
 
