@@ -35,11 +35,14 @@ _SHRINK_BELOW: Final = 0.1
 _EVERY_S: Final = 2.0
 _STEP: Final = 8
 """The most connections that a worker adds before it asks again."""
+_PROBED_STEP: Final = 20
+"""The same after a probe, which takes longer, and which no other worker makes at the same time."""
 _STEP_S: Final = 0.05
-_TAKE_WITHIN_S: Final = 0.5
+_TAKE_WITHIN_S: Final = 2.0
+_TAKEN_AFTER_S: Final = 0.3
 _LEAST_RESERVE: Final = 6
 _MOST_RESERVE: Final = 30
-_PROBE_PAUSES_S: Final = (0.0, 0.5, 2.0, 10.0, 30.0)
+_PROBE_PAUSES_S: Final = (0.0, 0.2, 1.0, 2.0, 10.0, 30.0)
 """By the number of probes in a row that have added nothing. A probe of a full pooler delays its other clients."""
 _SHORTER: Final = "keep transactions shorter, and do not open one inside another"
 _OF_POOLER: Final = "enlarge the pooler's pool (default_pool_size in PgBouncer), or set SUPERVISOR_POOL_MAX"
@@ -107,6 +110,7 @@ class PoolSizer:
         self._full = asyncio.Event()
         self._vain_probes = 0
         self._probed_at = -math.inf
+        self._is_short = False
         self._obstacle = _SHORTER
         self._repeats = LogThrottle(60.0)
         for pool in pools:
@@ -173,31 +177,41 @@ class PoolSizer:
             self._obstacle = _OF_POOLER
         wanting = self._wanting()
         pause_s = _PROBE_PAUSES_S[self._vain_probes if wanting else -1]
+        if self._is_short and any(pool.limits.size > pool.limits.least for pool in self._pools):
+            pause_s = min(pause_s, _EVERY_S)
         if (left_s := self._probed_at + pause_s - time.monotonic()) > 0:
-            return min(left_s, _EVERY_S) if wanting else 5 * _STEP_S
+            return min(left_s, _EVERY_S) if wanting else _EVERY_S / 2
         # The reserve is for applications, for our own statements, and for the pools that are not in use now.
         reserve = min(_MOST_RESERVE, _LEAST_RESERVE + self._pools[0].limits.least * limit.workers)
         # Workers probe in turn, so each may take the shares of all.
-        step = min(_STEP, math.ceil(share * max(1, limit.workers))) if wanting else 0
+        missing = sum(max(_STEP, self._most() - pool.limits.size) for pool in wanting)
+        step = min(_PROBED_STEP, missing, math.ceil(share * max(1, limit.workers)))
         async with self._probe(min(reserve + step, limit.allowed - limit.used - 1)) as free:
             if free is None:
                 return _STEP_S * jitter.uniform(1, 2 * max(1, limit.workers))
             self._probed_at = time.monotonic()
+            log.debug("pool.probed", free=free, reserve=reserve)
+            was_short, self._is_short = self._is_short, free < reserve // 2
+            if was_short and self._is_short:  # a single probe may just have been slow
+                self._resize(self._pools, free - reserve // 2)
             if free > reserve:
                 self._vain_probes = 0
                 await self._take(wanting, free - reserve)
             else:
                 self._vain_probes = min(self._vain_probes + bool(wanting), len(_PROBE_PAUSES_S) - 1)
-                self._resize(self._pools, min(0, free - reserve // 2))
         return _STEP_S
 
     async def _take(self, pools: Sequence[Resizable], count: int) -> None:
         """Let *pools* open *count* more connections, but only now, because the next probe must see them."""
         self._resize(pools, count)
-        for _ in range(round(_TAKE_WITHIN_S / _STEP_S)):
-            await asyncio.sleep(_STEP_S)
-            if all(pool.stats()[0] >= pool.limits.size for pool in pools):
+        began = wanted_at = now = time.monotonic()
+        while now < min(began + _TAKE_WITHIN_S, wanted_at + _TAKEN_AFTER_S):
+            await asyncio.sleep(_STEP_S / 2)
+            now = time.monotonic()
+            if not (growing := [pool for pool in pools if pool.stats()[0] < pool.limits.size]):
                 break
+            if any(pool.stats()[2] for pool in growing):
+                wanted_at = now
         self._resize(pools, 0)
 
     def _wanting(self) -> list[Resizable]:

@@ -18,12 +18,13 @@ from typing import Final
 
 import psycopg
 
+from supervisor.db.connections.link import answered
 from supervisor.db.connections.service_connection import ServiceConnection
 
 _WAIT_S: Final = 0.2
 """A transaction is waiting in the pooler if it takes this much longer to begin than the first one did."""
-_FIRST_WAIT_S: Final = 2.0
-_BEGIN: Final = b"begin; set local idle_in_transaction_session_timeout = '3s'"
+_LONGEST_S: Final = 3.0
+_BEGIN: Final = b"begin; set local idle_in_transaction_session_timeout = '5s'"
 _LOCK: Final = b"select pg_try_advisory_xact_lock(hashtextextended('pg-supervisor pooler probe', 0))"
 _TRANSACTIONS: Final = b"""
 select count(*) from pg_catalog.pg_locks l join pg_catalog.pg_stat_activity a using (pid)
@@ -43,57 +44,55 @@ async def free_connections(conninfo: str, most: int) -> AsyncIterator[int | None
     try:
         with suppress(*_NO_CONNECTION):  # then none is known to be free
             began = time.monotonic()
-            async with asyncio.timeout(_FIRST_WAIT_S):
-                await _begin(conninfo, first)
-                patience_s = time.monotonic() - began + _WAIT_S
-                is_alone, before = await _number(first[0], _LOCK), await _number(first[0], _TRANSACTIONS)
-            free = 1 + await _further(conninfo, most - 1, before, patience_s) if is_alone else None
+            async with asyncio.timeout(_LONGEST_S):
+                await _connect(conninfo, first)
+                await first[0].execute(_BEGIN)
+                is_alone = await _number(first[0], _LOCK)
+            patience_s = time.monotonic() - began + _WAIT_S
+            free = 1 + await _further(conninfo, first[0], most - 1, patience_s) if is_alone else None
         yield free
     finally:
         await _end(first)
 
 
-async def _further(conninfo: str, most: int, before: int, patience_s: float) -> int:
-    """Return how many transactions could be added to the *before* that the server had."""
-    held: list[ServiceConnection] = []
-    attempts = [asyncio.create_task(_begin(conninfo, held)) for _ in range(most)]
+async def _further(conninfo: str, first: ServiceConnection, most: int, patience_s: float) -> int:
+    """Return how many transactions can be added to that of *first*."""
+    clients: list[ServiceConnection] = []
+    begun = 0
     try:
-        waiting, is_served = set(attempts), True
-        while waiting and is_served:  # a pooler opens its server connections one after the other
-            done, waiting = await asyncio.wait(waiting, timeout=patience_s, return_when=asyncio.FIRST_COMPLETED)
-            is_served = bool(done)
-        if not held:
-            return 0
-        async with asyncio.timeout(_FIRST_WAIT_S):
-            return max(0, min(len(held), await _number(held[-1], _TRANSACTIONS) - before))
+        # Connecting is slow, but holds no server connection. A client that is refused counts as not free.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_LONGEST_S):
+                await asyncio.gather(*(_connect(conninfo, clients) for _ in range(most)), return_exceptions=True)
+        before = await _number(first, _TRANSACTIONS)
+        with suppress(*_NO_CONNECTION):
+            async with asyncio.timeout(_LONGEST_S):
+                for conn in clients:
+                    await answered(conn, conn.execute(_BEGIN), patience_s)
+                    begun += 1
+        return max(0, min(begun, await _number(first, _TRANSACTIONS) - before))
     finally:
-        for attempt in attempts:
-            attempt.cancel()
-        await asyncio.gather(*attempts, return_exceptions=True)  # a refused connection counts as not free
-        await _end(held)
+        await _end(clients)
 
 
-async def _begin(conninfo: str, held: list[ServiceConnection]) -> None:
-    conn = await ServiceConnection.connect(conninfo, autocommit=True, prepare_threshold=None)
-    try:
-        await conn.execute(_BEGIN)
-    except BaseException:
-        conn.pgconn.finish()
-        raise
-    held.append(conn)
+async def _connect(conninfo: str, opened: list[ServiceConnection]) -> None:
+    opened.append(await ServiceConnection.connect(conninfo, autocommit=True, prepare_threshold=None))
 
 
 async def _number(conn: ServiceConnection, query: bytes) -> int:
-    [(found,)] = await (await conn.execute(query)).fetchall()
+    async with asyncio.timeout(_LONGEST_S):
+        await conn.execute(b"select pg_stat_clear_snapshot()")  # a transaction would keep its first view of sessions
+        [(found,)] = await (await conn.execute(query)).fetchall()
     return int(found)
 
 
 async def _end(held: list[ServiceConnection]) -> None:
     """Roll back before closing, or the pooler would discard its server connections."""
+    begun = [conn for conn in held if conn.info.transaction_status == psycopg.pq.TransactionStatus.INTRANS]
     try:
         with suppress(TimeoutError):
-            async with asyncio.timeout(_FIRST_WAIT_S):
-                await asyncio.gather(*(conn.execute(b"rollback") for conn in held), return_exceptions=True)
+            async with asyncio.timeout(_LONGEST_S):
+                await asyncio.gather(*(conn.execute(b"rollback") for conn in begun), return_exceptions=True)
     finally:
         for conn in held:
             conn.pgconn.finish()
