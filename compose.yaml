@@ -9,10 +9,11 @@
 #   docker compose stop                                                   graceful shutdown (drain)
 #
 # To deploy new code, first check it against the waiting jobs. The check is a separate command, because `up` stops the
-# old supervisors before it starts any dependency of the new ones:
+# old supervisors before it starts any dependency of the new ones. Set IMAGE in .env to a new tag, so
+# that the old image stays available for a rollback. Then run:
 #
 #   docker compose build &&
-#   docker compose run --rm --no-deps supervisor check --if-migrated --fail-on problem &&
+#   docker compose run --rm --no-deps supervisor check --no-import-network --if-migrated --fail-on problem &&
 #   docker compose up --wait
 #
 # .env.example lists the settings. Put your handlers in handlers/, which is built into the image. With PROJECT=../shop,

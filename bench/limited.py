@@ -23,7 +23,7 @@ import psycopg
 from bench.tools.ground import Ground, in_turns, opened
 from bench.tools.ports import free_port
 from bench.tools.service import ROOT, BenchService
-from bench.versus import _checkout, ratio
+from bench.versus import checkout, ratio
 from supervisor.db.embedded.installation import server_account
 
 _HANDLERS: Final = """
@@ -83,7 +83,7 @@ def main() -> None:
     parser.add_argument("--only", choices=_CASES, action="append", help="run only this case")
     parser.add_argument("--rounds", type=int, default=10, metavar="N", help="rounds of each (default: %(default)s)")
     options = parser.parse_args()
-    with _checkout(options.commit) as old, opened(argparse.Namespace(dir=None), print) as ground:
+    with checkout(options.commit) as old, opened(argparse.Namespace(dir=None), print) as ground:
         trees = {options.commit: old, "this tree": ROOT}
         for name in options.only or _CASES:
             found = in_turns(list(trees), options.rounds, partial(_round, ground, _CASES[name], trees))

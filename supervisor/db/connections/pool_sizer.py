@@ -190,7 +190,7 @@ class PoolSizer:
             if free is None:
                 return _STEP_S * jitter.uniform(1, 2 * max(1, limit.workers))
             self._probed_at = time.monotonic()
-            log.debug("pool.probed", free=free, reserve=reserve)
+            log.debug("pool.probed", free=free, reserve=reserve, sizes=[pool.limits.size for pool in self._pools])
             was_short, self._is_short = self._is_short, free < reserve // 2
             if was_short and self._is_short:  # a single probe may just have been slow
                 self._resize(self._pools, free - reserve // 2)
