@@ -1,9 +1,20 @@
 """`supervisor demo`: runs 500 jobs, measures each stage, and checks the figures."""
 
+import shlex
+import sys
+from pathlib import Path
+from typing import Final
+
 import typer
 
 from supervisor.cli.options import DatabaseUrl, Json
 from supervisor.runtime.platform.windows import refuse_on_windows
+
+_NEXT: Final = """
+What to try next:
+  Run a job of your own:     the first example in README.md
+  Build a small application: docs/tutorial.md
+  See all commands:          {supervisor} --help"""
 
 
 def demo(database_url: DatabaseUrl = None, as_json: Json = False) -> None:
@@ -26,3 +37,5 @@ def demo(database_url: DatabaseUrl = None, as_json: Json = False) -> None:
         output.print_json(report.document())
     if not report.ok:
         raise typer.Exit(exit_codes.FAILED)
+    program = sys.argv[0] if Path(sys.argv[0]).stem in ("supervisor", "pg-supervisor") else "supervisor"
+    screen.print(_NEXT.format(supervisor=shlex.quote(program)), markup=False, highlight=False, soft_wrap=True)

@@ -1,6 +1,6 @@
 """Runs the demo: creates a fresh schema, starts the service, runs the stages and shows the report.
 
-Always true: a run is repeated only if the service has said that a lease was not renewed in time, and never silently.
+Always true: a run is repeated only if the machine was seen to stall, and never silently.
 """
 
 import time
@@ -15,7 +15,9 @@ from supervisor.demo.service_process import DemoFailed, LabService
 from supervisor.demo.setup import LEASE_S, SETTINGS, Setup
 from supervisor.demo.stages import Stages
 
-_RUNS: Final = 3
+_LEASES_S: Final = (LEASE_S, 2.0, 10.0)
+"""The lease in each run. A machine that has stalled once is likely to do so again."""
+_RUNS: Final = len(_LEASES_S)
 
 
 def run_lab(database_url: str, console: Console) -> DemoReport:
@@ -24,23 +26,35 @@ def run_lab(database_url: str, console: Console) -> DemoReport:
     Raises:
         SupervisorError: The demo could not start. Later errors are in the report's `failure`.
     """
-    stall = f"The machine or the database stalled: a lease of {LEASE_S * 1000:.0f} ms was not renewed in time."
     report = _run_once(database_url, console, 1)
-    while report.stalled and not report.ok and report.run < _RUNS:
+    while (stall := _stall(report)) and report.run < _RUNS:
         console.print(f"{stall} Starting run {report.run + 1} of at most {_RUNS}.", style="yellow")
         report = _run_once(database_url, console, report.run + 1)
     show_report(console, report)
-    if report.stalled and not report.ok:
+    if stall:
         console.print(f"{stall} Try again when they are less busy.", style="yellow")
     return report
 
 
+def _stall(report: DemoReport) -> str | None:
+    """Why the wrong figures of *report* say nothing about the supervisor, if that is so."""
+    if report.ok or not (report.stalled or report.acted_late):
+        return None
+    lease = f"a lease of {report.lease_s * 1000:.0f} ms was not renewed in time"
+    return f"The machine or the database stalled: {lease if report.stalled else 'the demo sent a signal too late'}."
+
+
 def _run_once(database_url: str, console: Console, run: int) -> DemoReport:
-    report = DemoReport(run=run)
+    report = DemoReport(run=run, lease_s=_LEASES_S[run - 1])
     began = time.monotonic()
     with lab_database(database_url) as db:
         service = LabService(
-            {**SETTINGS, "database_url": database_url, "lab_database_url": db.calls_conninfo},
+            {
+                **SETTINGS,
+                "lease_s": report.lease_s,
+                "database_url": database_url,
+                "lab_database_url": db.calls_conninfo,
+            },
         )
         try:
             with Screen(console) as screen:

@@ -34,7 +34,6 @@ SETTINGS: Final[dict[str, object]] = {
     "processes": WORKERS,
     "concurrency": 1,
     "prefetch": BATCH - 1,
-    "lease_s": LEASE_S,
     "reap_every_s": REAP_EVERY_S,
     "retry_base_s": RETRY_BASE_S,
     "health_port": "off",
@@ -43,7 +42,6 @@ SETTINGS: Final[dict[str, object]] = {
 }
 DEADLINE_S: Final = 30.0
 _LOOK_EVERY_S: Final = 0.01
-SLACK_S: Final = 0.6
 _WARM_UP: Final = 200
 
 

@@ -15,7 +15,7 @@ Elsewhere: stage 4 (crashes.py); sizes and waiting (setup.py); the handlers (han
 import time
 
 from supervisor.demo.crashes import Deaths
-from supervisor.demo.setup import BATCH, CALLS, DEADLINE_S, JOBS, KINDS, RETRY_BASE_S, SLACK_S, SLOW_S, WORKERS, Setup
+from supervisor.demo.setup import BATCH, CALLS, JOBS, KINDS, RETRY_BASE_S, SLOW_S, WORKERS, Setup
 
 
 class Stages:
@@ -44,7 +44,7 @@ class Stages:
             self._ids.setdefault(kind, []).append(job_id)
         report = self._report
         report.equal(1, "enqueued", "jobs enqueued in one batch", JOBS, len(set(self._all)))
-        report.within(1, "enqueue_s", "time for the batch", took, most=2.0)
+        report.took(1, "enqueue_s", "time for the batch", took)
 
     def clear(self) -> None:
         """Stage 2: wait until every job has ended."""
@@ -59,7 +59,7 @@ class Stages:
         took = time.monotonic() - began
         statuses, calls = self._db.statuses(), self._db.calls(self._all)
         report = self._report
-        report.within(2, "cleared_s", "time until all had finished (the slow one takes 900 ms)", took, most=DEADLINE_S)
+        report.took(2, "cleared_s", "time until all had finished (the slow one takes 900 ms)", took)
         report.equal(2, "done", "jobs done", JOBS - KINDS["broken"], statuses.get("done", 0))
         report.equal(2, "dead", "jobs dead", KINDS["broken"], statuses.get("dead", 0))
         report.equal(
@@ -77,14 +77,15 @@ class Stages:
         report.equal(3, "broken_dead_at_3", "broken jobs dead after 3 attempts", KINDS["broken"], broken_ok)
         kept = sum("always fails" in (job.error or "") for job in broken)
         report.equal(3, "broken_errors_kept", "broken jobs with their error kept", KINDS["broken"], kept)
-        report.equal(3, "slow_attempts", "attempts of the slow job (900 ms with a 400 ms lease)", 1, slow[0].attempts)
+        label = f"attempts of the slow job (900 ms with a {report.lease_s * 1000:.0f} ms lease)"
+        report.equal(3, "slow_attempts", label, 1, slow[0].attempts)
         report.equal(3, "slow_calls", "handler calls of the slow job", 1, db.calls(self._ids["slow"]))
         # The delay is base * 2^attempts, times a random factor from 0.5 to 1.5. Then the job waits behind the others.
         for attempt in (1, 2):
             label = f"shortest wait before attempt {attempt + 1} of the broken jobs"
             least = RETRY_BASE_S * 2**attempt * 0.5
             shortest = db.shortest_retry_s("broken", attempt)
-            report.within(3, f"retry_{attempt}_least_s", label, shortest, least=least)
+            report.took(3, f"retry_{attempt}_least_s", label, shortest, least=least)
 
     def die(self) -> None:
         """Stage 4: kill a worker, and abandon a session."""
@@ -93,18 +94,20 @@ class Stages:
     def stop(self) -> None:
         """Stage 5: stop the service while it runs slow jobs."""
         self._setup.warm_up()
+        enqueued = time.monotonic()
         ids = self._setup.enqueue(["slow"] * WORKERS * BATCH)
         self._setup.until(lambda: len(self._db.callers(ids)) == WORKERS, "each worker runs a slow job")
         claimed = self._db.claimed(ids) - WORKERS
-        rest = max(0.0, SLOW_S - self._db.since_last_first_call_s(ids))
         began = time.monotonic()
+        rest = max(0.0, SLOW_S - self._db.since_last_first_call_s(ids))
         self._service.terminate()
+        self._report.acted_late |= time.monotonic() - enqueued > SLOW_S / 2
         self._setup.until(lambda: self._service.exit_code is not None, "the supervisor has exited", alive=False)
         took = time.monotonic() - began
         report, ended = self._report, self._db.outcomes(ids)
-        report.within(
+        report.took(
             5, "exit_s", f"time from SIGTERM to exit (the slow jobs needed {rest * 1000:.0f} ms more)", took,
-            least=max(0.0, rest - 0.1), most=rest + SLACK_S,
+            least=max(0.0, rest - 0.1),
         )  # fmt: skip
         report.equal(5, "exit_code", "exit code", 0, self._service.exit_code)
         report.equal(5, "finished", "running jobs that finished", WORKERS, sum(job.status == "done" for job in ended))

@@ -31,10 +31,11 @@ Start = Callable[..., "subprocess.Popen[str]"]
 def demo(db: Database, tmp_path: Path) -> Iterator[Start]:
     started: list[subprocess.Popen[str]] = []
 
-    def start(*words: str, programs: Path | None = None) -> subprocess.Popen[str]:
+    def start(*words: str, programs: Path | None = None, hooks: Path | None = None) -> subprocess.Popen[str]:
         env = {**CLEAN, "PYTHONPATH": "" if programs else str(ROOT), "SUPERVISOR_DATABASE_URL": db.conninfo}
+        env |= {"PYTHONPATH": f"{ROOT}:{hooks}"} if hooks else {}
         python = programs / "python" if programs else sys.executable
-        process = (subprocess.Popen if programs else warm.Popen)(
+        process = (subprocess.Popen if programs or hooks else warm.Popen)(
             [*without_linux.if_asked(), python, "-m", "supervisor", "demo", *words],
             cwd=tmp_path,  # from anywhere: the lab's handlers come with the package
             env=env, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, start_new_session=True,
@@ -91,11 +92,33 @@ def test_every_figure_is_as_the_article_says(db: Database, demo: Start, tmp_path
         "exit_code": 0, "finished": 4, "running": 0, "queued": 36, "stop_calls": 4,
     }  # fmt: skip
     assert {key: measured[key] for key in exact} == exact
-    assert measured["killed_back_s"] < within(1, busy_s=5)
+    limits_s = {"enqueue_s": 2, "killed_back_s": 1, "killed_replaced_s": 1, "abandoned_back_s": 1.4, "exit_s": 1.5}
+    assert {key: measured[key] for key, most_s in limits_s.items() if measured[key] > within(most_s, busy_s=5)} == {}
     assert measured["abandoned_kept_s"] >= 0.4
     assert {figure["step"] for figure in document["figures"]} == {1, 2, 3, 4, 5}
     assert "518" in err  # people who ask for JSON see the table all the same, on the other stream
     nothing_left(db)
+
+
+def test_slow_workers_do_not_fail_it_and_it_ends_with_advice(demo: Start, tmp_path: Path) -> None:
+    (tmp_path / "sitecustomize.py").write_text(
+        "import os, time; os.register_at_fork(after_in_child=lambda: time.sleep(2))"
+    )
+    process = demo("--json", hooks=tmp_path)
+    out, err = process.communicate(timeout=DEADLINE_S)
+    assert process.returncode == exit_codes.OK, err
+    assert {one["key"]: one["measured"] for one in json.loads(out)["figures"]}["killed_replaced_s"] >= 2
+    assert err.splitlines()[-4] == "What to try next:"
+
+
+def test_a_wrong_count_fails_it(demo: Start, tmp_path: Path) -> None:
+    (tmp_path / "sitecustomize.py").write_text(
+        "import sys\nif 'demo' in sys.argv:\n    from supervisor.demo import setup\n    setup.CALLS += 1"
+    )
+    process = demo("--json", hooks=tmp_path)
+    out, err = process.communicate(timeout=DEADLINE_S)
+    assert process.returncode == exit_codes.FAILED, err
+    assert "handler_calls" in [one["key"] for one in json.loads(out)["figures"] if not one["ok"]]
 
 
 def test_a_run_that_stalls_is_named_and_repeated(db: Database, demo: Start) -> None:
@@ -157,8 +180,8 @@ def test_one_wrong_figure_is_a_wrong_report() -> None:
     right, wrong = DemoReport(), DemoReport()
     for report in (right, wrong):
         report.equal(2, "done", "jobs done", 496, 496)
-        report.within(4, "back", "back", 0.5, least=0.4, most=1.0)
-    wrong.within(4, "late", "late", 1.01, most=1.0)
-    wrong.within(4, "never", "never", None)
+        report.took(4, "back", "back", 500.0, least=0.4)
+    wrong.took(4, "early", "early", 0.39, least=0.4)
+    wrong.took(4, "never", "never", None)
     assert [figure.ok for figure in wrong.figures] == [True, True, False, False]
     assert (right.document()["ok"], wrong.document()["ok"]) == (True, False)
