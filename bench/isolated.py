@@ -1,6 +1,6 @@
-"""Empty jobs that each get a process of their own: `isolated=True`, and RQ's forking worker on Redis.
+"""Empty jobs that run alone in a process: `isolated=True`, `isolated="reuse"`, and RQ's forking worker on Redis.
 
-Both sides have the same number of workers. The rate counts from the first start of a backlog to the
+All sides have the same number of workers. The rate counts from the first start of a backlog to the
 last. Pickup is the time from the enqueue of a single job to its start. Redis writes nothing to disk.
 """
 
@@ -19,7 +19,7 @@ import psycopg
 from bench.peers.env import install
 from bench.peers.registry import Peer
 from bench.tools.ground import Ground, in_turns, opened, server_options
-from bench.tools.isolated_jobs import KIND, starts
+from bench.tools.isolated_jobs import KIND, REUSING_KIND, starts
 from bench.tools.redis_server import redis_server
 from bench.tools.report import Report, Say, Shown, Table
 from bench.tools.service import ROOT, BenchService
@@ -30,6 +30,7 @@ HELP: Final = "empty jobs with isolated=True, and on RQ's forking worker; needs 
 _RQ: Final = Peer("rq", "python", "rq_side", packages=("rq",))
 _PICKUPS: Final = 20
 _RATE: Final = "jobs a second"
+_TARGETS: Final = (("supervisor", "isolated jobs a second", 1), ("reuse", "jobs a second in reused processes", 2))
 _Enqueue = Callable[[Path, int], None]
 
 
@@ -43,11 +44,11 @@ def arguments(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace, say: Say) -> Report:
-    """Measure both in turns."""
+    """Measure all in turns."""
     rq = () if options.alone else install(_RQ, say).command
     with opened(options, say) as ground:
-        sides = ["supervisor", *(["RQ"] if rq else [])]
-        found = in_turns(sides, options.rounds, lambda name, _: _measure(ground, rq if name == "RQ" else (), options))
+        sides = ["supervisor", "reuse", *(["RQ"] if rq else [])]
+        found = in_turns(sides, options.rounds, lambda name, _: _measure(ground, name, rq, options))
     rows = [
         (figure, *(f"{statistics.median(one[figure] for one in rounds):,.1f}" for rounds in found.values()))
         for figure in found["supervisor"][0]
@@ -55,16 +56,17 @@ def run(options: argparse.Namespace, say: Say) -> Report:
     table = Table("isolated", ("", *found), rows)
     say(table.markdown())
     shown = []
-    if rq:
-        ratios = [ours[_RATE] / theirs[_RATE] for ours, theirs in zip(*found.values(), strict=True)]
-        shown.append(Shown.at_least("isolated", "isolated jobs a second", 1, "RQ", Summary.of(ratios)))
+    for side, what, target in _TARGETS if rq else ():
+        ratios = [ours[_RATE] / theirs[_RATE] for ours, theirs in zip(found[side], found["RQ"], strict=True)]
+        shown.append(Shown.at_least("isolated", what, target, "RQ", Summary.of(ratios)))
     against = f", {shown[0].measured} the rate of RQ" if shown else ""
     line = f"isolated: {rows[0][1]} jobs a second{against} ({options.processes} processes; {ground.where()})"
     return Report(line, {**ground.facts(), "rounds": found}, [table], shown=shown)
 
 
-def _measure(ground: Ground, rq: tuple[str, ...], options: argparse.Namespace) -> dict[str, float]:
-    side = _rq(rq, options.processes) if rq else _supervisor(ground, options.processes)
+def _measure(ground: Ground, name: str, rq: tuple[str, ...], options: argparse.Namespace) -> dict[str, float]:
+    kind = REUSING_KIND if name == "reuse" else KIND
+    side = _rq(rq, options.processes) if name == "RQ" else _supervisor(ground, kind, options.processes)
     with tempfile.TemporaryDirectory() as notes, side as enqueue:
         waits = []
         for number in range(_PICKUPS):
@@ -78,7 +80,7 @@ def _measure(ground: Ground, rq: tuple[str, ...], options: argparse.Namespace) -
 
 
 @contextmanager
-def _supervisor(ground: Ground, processes: int) -> Iterator[_Enqueue]:
+def _supervisor(ground: Ground, kind: str, processes: int) -> Iterator[_Enqueue]:
     with (
         ground.database("isolated") as url,
         BenchService(url, handlers="bench.tools.isolated_handler", processes=processes),
@@ -86,7 +88,7 @@ def _supervisor(ground: Ground, processes: int) -> Iterator[_Enqueue]:
     ):
 
         def enqueue(notes: Path, count: int) -> None:
-            enqueue_many(conn, [NewJob(KIND, {"notes": str(notes)})] * count)
+            enqueue_many(conn, [NewJob(kind, {"notes": str(notes)})] * count)
 
         yield enqueue
 

@@ -1,6 +1,7 @@
 """Declares the job of the bench `isolated` for a supervisor."""
 
-from bench.tools.isolated_jobs import KIND, note_start
+from bench.tools.isolated_jobs import KIND, REUSING_KIND, note_start
 from supervisor import handler
 
 handler(KIND, isolated=True)(note_start)
+handler(REUSING_KIND, isolated="reuse")(note_start)

@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Final
 
 KIND: Final = "bench.isolated"
+REUSING_KIND: Final = "bench.reusing"
 _DEADLINE_S: Final = 600.0
 
 

@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 
 from supervisor.db.queries.status import QueueDepth
 from supervisor.features.queue_limits.queries import QueueSettings
-from supervisor.model.bottleneck import Bottleneck
+from supervisor.model.bottleneck import WAITS_FOR_PROCESS, Bottleneck
 from supervisor.settings.values import ALL_QUEUES
 
 _BEHIND_S: Final = 5.0
@@ -44,11 +44,7 @@ _OF_WORKERS: Final = {
         "connections", "database connections", "raise SUPERVISOR_POOL_MAX, or the limit of the pooler or the server"
     ),
     Bottleneck.MAIN_THREAD: Cause("slots", "one job at a time in each worker", "raise SUPERVISOR_PROCESSES"),
-    Bottleneck.EXTRA_WORKERS: Cause(
-        "extra_workers",
-        "processes for isolated or quarantined jobs",
-        "raise SUPERVISOR_ISOLATED_WORKERS, or for a quarantined kind SUPERVISOR_EXTRA_WORKERS",
-    ),
+    **{one: Cause(one.name.lower(), *texts) for one, texts in WAITS_FOR_PROCESS.items()},
 }
 _BY_NAME: Final = {bottleneck.name.lower(): cause for bottleneck, cause in _OF_WORKERS.items()}
 

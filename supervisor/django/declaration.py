@@ -96,7 +96,8 @@ class TaskOptions(UsingOptions, total=False):
     replay: Literal["inferred", "strict"]
     version: int
     steps: bool
-    isolated: bool
+    isolated: bool | Literal["reuse"]
+    max_processes: int
     max_memory_mb: int
 
 

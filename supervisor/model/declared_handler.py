@@ -16,6 +16,7 @@ from typing import (
     TYPE_CHECKING,
     Any,
     Final,
+    Literal,
     ParamSpec,
 )
 
@@ -30,6 +31,7 @@ from supervisor.model.bound_handler import BoundHandler
 from supervisor.model.cron import Cron, CronEntry, check_missed
 from supervisor.model.ended import Ended
 from supervisor.model.hooks import StartHook
+from supervisor.model.isolation import check_isolation
 from supervisor.model.job import Job
 from supervisor.model.job_options import check_int, check_seconds
 from supervisor.model.keys import Arguments, arguments_of, filled, named_in, warn_if_named, with_braces
@@ -100,7 +102,8 @@ class Handler(BoundHandler[P]):
         compensations: The functions in `compensate`, by step name.
         aliases, queue, priority, max_attempts, max_crashes, unique_key, replay, version, steps, main_thread: The values
             that were passed to the decorator.
-        isolated: Whether each run gets a process of its own.
+        isolated: Whether each run gets a process of its own, or `"reuse"` if later runs use that process too.
+        max_processes: How many processes a supervisor may have for this isolated handler, or `None`.
         max_memory_mb: By how many MiB an isolated run may grow, or `None` for no limit.
     """
 
@@ -140,7 +143,8 @@ class Handler(BoundHandler[P]):
     steps: bool | None
     expects_steps: bool
     main_thread: bool
-    isolated: bool
+    isolated: bool | Literal["reuse"]
+    max_processes: int | None
     max_memory_mb: int | None
     task_rules: TaskRules | None = None
     is_workflow = False
@@ -178,7 +182,8 @@ class Handler(BoundHandler[P]):
         steps: bool | None = None,
         main_thread: bool = False,
         progress_timeout: timedelta | float | None = None,
-        isolated: bool = False,
+        isolated: bool | Literal["reuse"] = False,
+        max_processes: int | None = None,
         max_memory_mb: int | None = None,
     ) -> None:
         super().__init__(self, EnqueueOptions())
@@ -206,6 +211,7 @@ class Handler(BoundHandler[P]):
             self.unique_key = None if unique_key is None else check_key("unique_key", unique_key)
             self.version = None if version is None else check_int("version", version, 1, 2**31 - 1)
             self.max_memory_mb = None if max_memory_mb is None else check_int("max_memory_mb", max_memory_mb, 1, 10**9)
+            self.max_processes = None if max_processes is None else check_int("max_processes", max_processes, 1, 1024)
             self.more = check_each(more)
             # A key requires its limits. Limits without a key are allowed, because each job may supply the key.
             own = combined(self.more, {"unique_key": unique_key})
@@ -233,10 +239,7 @@ class Handler(BoundHandler[P]):
             raise InvalidHandler(kind, f"steps must be True or False, not {steps!r}")
         if main_thread and self.is_async:
             raise InvalidHandler(kind, "main_thread is for synchronous handlers: an async def runs on the event loop")
-        if not isinstance(isolated, bool):
-            raise InvalidHandler(kind, f"isolated must be True or False, not {isolated!r}")
-        if max_memory_mb is not None and not isolated:
-            raise InvalidHandler(kind, "max_memory_mb limits the process of one run: add isolated=True")
+        check_isolation(kind, isolated, max_memory_mb, max_processes)
         self.isolated = isolated
         self.replay, self.steps, self.main_thread = replay, steps, bool(main_thread)
         self.expects_steps = batch is None and (self.signature.job_parameter is not None if steps is None else steps)

@@ -115,7 +115,8 @@ class HandlerOptions(DeclaredOptions, total=False):
     version: int | None
     steps: Literal[True]
     main_thread: bool
-    isolated: bool
+    isolated: bool | Literal["reuse"]
+    max_processes: int | None
     max_memory_mb: int | None
 
 
@@ -151,7 +152,8 @@ def handler(
     progress_timeout: timedelta | float | None = None,
     every: timedelta | float | None = None,
     jitter: timedelta | float | None = None,
-    isolated: bool = False,
+    isolated: bool | Literal["reuse"] = False,
+    max_processes: int | None = None,
     max_memory_mb: int | None = None,
     **more: Unpack[DeclaredOptions],
 ) -> HandlerDecorator:
@@ -246,8 +248,10 @@ def handler(
             thread, and runs synchronous start and stop hooks in the main thread, without an event loop. In tests, the
             handler runs in the test's thread.
         isolated: Give each run a process of its own, so that a hang or a crash affects no other job, and the run's
-            memory is returned when it ends. Start and stop hooks run in that process too. In tests, the handler runs
-            in the test's process. See docs/isolation.md.
+            memory is returned when it ends. Start and stop hooks run in that process too. With `"reuse"`, the process
+            runs one job at a time, and is kept for later jobs of this handler. In tests, the handler runs in the test's
+            process. See docs/isolation.md.
+        max_processes: The maximum number of processes that one supervisor has for this isolated handler.
         max_memory_mb: Stop an isolated run when its process and its subprocesses have grown by more than this many
             MiB. The run counts as a failed attempt. The limit is enforced only on Linux.
         more: Defaults for other job options, such as `ordering_key`, `concurrency_key`, `rate_key` and `tags`. See
@@ -297,6 +301,7 @@ def handler(
             main_thread=main_thread,
             progress_timeout=progress_timeout,
             isolated=isolated,
+            max_processes=max_processes,
             max_memory_mb=max_memory_mb,
         )
         _register(made)

@@ -121,12 +121,19 @@ class StartHook(Hook, Generic[T]):
 
     Attributes:
         timeout: The maximum time that the function may take, in seconds.
+        lazy: Whether it is called only when a job first needs its value.
     """
 
     timeout: float
+    lazy: bool
 
-    def __init__(self, fn: Callable[..., Any], timeout: timedelta | float = START_TIMEOUT_S) -> None:
+    def __init__(
+        self, fn: Callable[..., Any], timeout: timedelta | float = START_TIMEOUT_S, *, lazy: bool = False
+    ) -> None:
         super().__init__(fn)
+        if not isinstance(lazy, bool):
+            raise InvalidHook(self.name, f"lazy must be True or False, not {lazy!r}")
+        self.lazy = lazy
         try:
             self.timeout = check_seconds("timeout", timeout, _MOST_TIMEOUT_S)
         except InvalidJob as error:
@@ -194,9 +201,9 @@ def on_worker_start(fn: Callable[..., Iterator[T]], /) -> StartHook[T]: ...
 @overload
 def on_worker_start(fn: Callable[..., T], /) -> StartHook[T]: ...
 @overload
-def on_worker_start(*, timeout: timedelta | float) -> StartDecorator: ...
+def on_worker_start(*, timeout: timedelta | float = ..., lazy: bool = ...) -> StartDecorator: ...
 def on_worker_start(
-    fn: Callable[..., Any] | None = None, /, *, timeout: timedelta | float = START_TIMEOUT_S
+    fn: Callable[..., Any] | None = None, /, *, timeout: timedelta | float = START_TIMEOUT_S, lazy: bool = False
 ) -> StartHook[Any] | StartDecorator:
     """Register a function that each worker process calls before its first job.
 
@@ -222,13 +229,19 @@ def on_worker_start(
     Args:
         timeout: The maximum time for the hook, in seconds or as a `timedelta`. When it expires, the worker is killed
             and another is started. A hook that takes more than 15 seconds is logged as `worker.slow_start`.
+        lazy: Call the hook only when a job first needs its value, once in each process. Every job needs the values
+            that middleware and error hooks take. A synchronous lazy hook runs in a thread of its own, and jobs do not
+            see the context variables that a lazy hook sets. If it raises, the jobs that wait for it fail an attempt,
+            and the next job calls it again. If it times out, they fail too, and the worker is replaced. A job's
+            `timeout` is suspended while it waits, for up to ten times its length. A stop hook that takes the value is
+            called only if the lazy hook has run.
 
     Raises:
         InvalidHook: The function has a parameter that the worker cannot supply.
     """
 
     def declare(fn: Callable[..., Any], /) -> StartHook[Any]:
-        made = StartHook[Any](fn, timeout)
+        made = StartHook[Any](fn, timeout, lazy=lazy)
         _add(_hooks.life, made)
         return made
 

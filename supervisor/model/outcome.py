@@ -89,6 +89,7 @@ REJECTED: Final = "rejected"
 DIVERGED_PREFIX: Final = "~"
 
 #: The error of a run that was interrupted because its worker was recycled.
+FROZEN: Final = "a timeout passed while one of several jobs had frozen its worker"
 RECYCLED: Final = (
     f"{RECYCLED_PREFIX} its worker had reached a limit and was recycled. From the third time in a row, this "
     "counts as an attempt. Raise SUPERVISOR_DRAIN_TIMEOUT_S or the limit (SUPERVISOR_MAX_RSS_MB, _MAX_JOBS, "

@@ -135,6 +135,7 @@ RUN_ENDS: Final[Mapping[JobEvent, RunEnd]] = {
     JobEvent.SUSPECT: RunEnd(
         Move(Status.QUEUED, attempts=-1, suspect=True),
         "its worker died while it ran several jobs: not counted; the job runs alone next",
+        ("warning", "job.interrupted"),
     ),
     JobEvent.UNKNOWN: RunEnd(
         Move(Status.QUEUED, attempts=-1, later=True),

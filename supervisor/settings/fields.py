@@ -328,7 +328,7 @@ class Fields(BaseSettings):
     )
     isolated_workers: int = _computed(
         "Maximum number of jobs with [`isolated=True`](isolation.md#give-each-run-its-own-process) that run "
-        "at the same time.",
+        'at the same time. Processes for `isolated="reuse"` count too.',
         lambda data: max(data.get("processes", 1), data.get("concurrency", 10)),
         "the larger of `SUPERVISOR_PROCESSES` and `SUPERVISOR_CONCURRENCY`",
         ge=1,

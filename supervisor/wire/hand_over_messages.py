@@ -1,15 +1,15 @@
 """The messages with which jobs and slots pass between regular and extra workers. README.md shows their order.
 
     regular worker -> parent   HandOver, Retiring, CallEnded
-    parent -> regular worker   Apart, HandedOver, Lent, CallEnded
-    parent -> extra worker     TakeOver
-    extra worker -> parent     TookOver, Retiring, CallEnded
+    parent -> regular worker   Offer, HandedOver, Lent, CallEnded, Retire
+    parent -> extra worker     TakeOver, Retire
+    extra worker -> parent     TookOver, Takes, Retiring, CallEnded
 
 Elsewhere: all other messages, and the rules for every message (messages.py).
 """
 
 from collections.abc import Hashable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal, NamedTuple, TypeAlias
 
 from supervisor.wire.worker_config import Role
@@ -30,14 +30,54 @@ class HandlerCall(NamedTuple):
         return self.runs[0]
 
 
+class ProcessNeeds(NamedTuple):
+    """What the handler of a kind requires of the process that runs it."""
+
+    kind: str
+    handler: str  # the handler's own kind, of which *kind* may be an alias
+    reuses: bool = False
+    has_lazy_hooks: bool = False
+    batch: int = 1
+    max_memory_mb: int | None = None
+    max_processes: int | None = None
+
+
 @dataclass(frozen=True, slots=True)
-class Apart:
-    """Which jobs a regular worker hands over, and which it does not claim."""
+class Offer:
+    """Which jobs a regular worker hands over, and how many of them it may claim.
+
+    The isolated kinds compete for the same processes, so each figure in *room* assumes that only its kind is claimed.
+    """
 
     quarantined: tuple[str, ...] = ()  # kinds, possibly cut as on the scoreboard
-    full: tuple[str, ...] = ()  # kinds for which there is no extra worker at present
-    isolates: bool = True  # whether jobs with `isolated=True` get their own processes
-    t: Literal["apart"] = "apart"
+    room: dict[str, int] = field(default_factory=dict)  # for how many calls of a kind there are extra workers
+    seen: int = 0  # how many hand-overs of this worker *room* accounts for
+    isolates: bool = True  # whether isolated jobs get their own processes
+    t: Literal["offer"] = "offer"
+
+    @property
+    def key(self) -> Hashable:
+        return self.t
+
+
+@dataclass(frozen=True, slots=True)
+class Takes:
+    """Pacing lets this quarantine worker hold so many *calls* in all."""
+
+    calls: int
+    t: Literal["takes"] = "takes"
+
+    @property
+    def key(self) -> Hashable:
+        return self.t
+
+
+@dataclass(frozen=True, slots=True)
+class Retire:
+    """Start no more jobs, as if the worker had noticed this *limit* itself. Unlike a drain, this has no deadline."""
+
+    limit: str
+    t: Literal["retire"] = "retire"
 
     @property
     def key(self) -> Hashable:
@@ -49,10 +89,9 @@ class HandOver:
     """The worker has lent a slot to *call*, whose jobs are leased to *session*, and asks for an extra worker."""
 
     call: HandlerCall
-    kind: str
     role: Role
     session: int
-    max_memory_mb: int | None = None
+    needs: ProcessNeeds
     suspect: bool = False  # also with the role ISOLATED
     t: Literal["hand_over"] = "hand_over"
 
@@ -137,4 +176,4 @@ class Retiring:
         return self.t
 
 
-HandOverMessage = Apart | HandOver | TakeOver | TookOver | HandedOver | Lent | CallEnded | Retiring
+HandOverMessage = Offer | Takes | Retire | HandOver | TakeOver | TookOver | HandedOver | Lent | CallEnded | Retiring

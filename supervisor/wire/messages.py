@@ -26,7 +26,7 @@ from typing import Annotated, Any, Final, Literal, NamedTuple
 from pydantic import ConfigDict, Field, TypeAdapter, ValidationError
 
 from supervisor.model.cron import CronEntry
-from supervisor.wire.hand_over_messages import HandOverMessage
+from supervisor.wire.hand_over_messages import HandOverMessage, ProcessNeeds
 
 MAX_TEXT: Final = 100_000  # characters of a traceback; so the longest message stays far below channel.MAX_MESSAGE_BYTES
 
@@ -216,6 +216,7 @@ class Starting:
 
     hook: str | None
     limit_s: float = 0.0
+    lazy: bool = False
     t: Literal["starting"] = "starting"
 
     @property
@@ -234,6 +235,8 @@ class Ready:
     queues: tuple[str, ...] = ()  # the queues known by name, in the order of their numbers on the scoreboard
     entries: tuple[CronEntry, ...] = ()  # schedules
     declared: dict[str, str] = field(default_factory=dict)  # for each kind, the job options of its handler, as JSON
+    async_kinds: tuple[str, ...] = ()
+    isolated: tuple[ProcessNeeds, ...] = ()
     t: Literal["ready"] = "ready"
 
     @property
@@ -300,12 +303,14 @@ class Drained:
         released: Unstarted jobs released since the worker started, not only during the drain.
         interrupted: Jobs that were still running at the deadline, or whose results could not be stored.
         closed: Whether the worker has closed its session, which it does only if it holds no job.
+        threads: The names of the threads that isolated runs have left, and that end with the process.
     """
 
     finished: int
     released: int
     interrupted: int
     closed: bool = False
+    threads: tuple[str, ...] = ()
     t: Literal["drained"] = "drained"
 
     @property

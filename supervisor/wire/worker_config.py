@@ -21,7 +21,7 @@ class Role(StrEnum):
 
     @property
     def runs_alone(self) -> bool:
-        """Whether the worker runs one call of a handler at a time, and is never recycled."""
+        """Whether the worker runs one call of a handler at a time, and is recycled only between two calls."""
         return self in (Role.SUSPECT, Role.ISOLATED)
 
 
@@ -41,6 +41,8 @@ class WorkerConfig:
     role: Role = Role.REGULAR
     alias: int | None = None
     """A number that no living worker has, if a retired worker still uses `number`."""
+    kind: str = ""
+    """The kind for which an extra worker is started, if that is known."""
 
     @property
     def identity(self) -> int:

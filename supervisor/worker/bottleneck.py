@@ -47,4 +47,4 @@ class BottleneckWatch:
             return Bottleneck.PROCESSOR
         if self._jobs.slots_used >= self._jobs.slots:
             return Bottleneck.MAIN_THREAD if self._jobs.one_by_one else Bottleneck.SLOTS
-        return Bottleneck.EXTRA_WORKERS if self._jobs.hand_overs.is_full else Bottleneck.NONE
+        return Bottleneck.NONE

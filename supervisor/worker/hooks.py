@@ -8,7 +8,7 @@ Always true: whatever the middleware does, a handler is called at most once, and
 exception from a stop hook or an error hook is logged and has no other effect.
 
 Elsewhere: declaring hooks (model/hooks.py); when they run (starting/start_hooks.py, invoke.py); the timeout of a start
-hook (parent/workers/stuck_workers.py).
+hook (parent/workers/stuck_workers.py); lazy hooks (lazy_hooks.py).
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from supervisor.model.hooks import Hook, Hooks, StartHook
 from supervisor.model.job import Job
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.worker.frameworks import flask_middleware
+from supervisor.worker.lazy_hooks import LazyHooks, in_new_thread
 
 T = TypeVar("T")
 
@@ -82,6 +83,8 @@ class RunningHooks:
         self.around: tuple[Hook, ...] = ()
         self.errors: tuple[Hook, ...] = ()
         self._ends: list[tuple[Hook, Callable[[], Awaitable[object]]]] = []
+        self._order: dict[Hook, int] = {}
+        self.lazy = LazyHooks(self._begin_lazy)
         self._repeats = LogThrottle(5.0)
 
     # ---- the life of a worker
@@ -99,18 +102,24 @@ class RunningHooks:
         Args:
             on_begin: Called with each start hook before it runs.
             call: Overrides how synchronous start hooks are called.
-            one_run: Only one run follows, so it may share the caller's application context.
+            one_run: Only one run follows, so it may share the caller's application context. It needs all of
+                *hooks*, so lazy ones are called too.
 
         Raises:
             StartFailed: A hook raised an exception. The remaining hooks were not called.
         """
         for hook in hooks.life:  # the list may grow: hooks may import modules that declare others
+            self._order[hook] = len(self._order)
             if isinstance(hook, StartHook):
                 if hook in self.made:
                     continue
-                on_begin(hook)
+                if hook.lazy and not one_run:
+                    self.lazy.pending[hook] = contextvars.copy_context()
+                    continue
                 try:
-                    self.made[hook] = await self._begin(hook, call or self._for_life)
+                    await self.load(hook.takes.values(), on_begin)
+                    on_begin(hook)
+                    self.made[hook] = await self._begin(hook, call or self._for_life, self._for_life)
                 except (Exception, SystemExit) as error:
                     raise StartFailed(hook, error) from error
             else:
@@ -118,7 +127,24 @@ class RunningHooks:
         self.around = (*(() if one_run else flask_middleware()), *hooks.around)
         self.errors = tuple(hooks.errors)
 
-    async def _begin(self, hook: StartHook[Any], call: CallPlain) -> Any:
+    def missing(self, taken: Iterable[StartHook[Any]]) -> list[StartHook[Any]]:
+        """The lazy hooks that have yet to run for a job whose handler has *taken* these values."""
+        of_every_job = [start for hook in (*self.around, *self.errors) for start in hook.takes.values()]
+        return [hook for hook in (*of_every_job, *taken) if hook in self.lazy.pending]
+
+    async def load(self, hooks: Iterable[StartHook[Any]], on_begin: Callable[[StartHook[Any]], object]) -> None:
+        """Call the lazy ones among *hooks* as part of the worker's start."""
+        for hook in hooks:
+            if hook in self.lazy.pending:
+                await self.load(hook.takes.values(), on_begin)
+                on_begin(hook)
+                await self.lazy.provide([hook])
+
+    async def _begin_lazy(self, hook: StartHook[Any]) -> None:
+        call = directly if hook.is_async else in_one_context(in_new_thread)
+        self.made[hook] = await self._begin(hook, call, call)
+
+    async def _begin(self, hook: StartHook[Any], call: CallPlain, at_stop: CallPlain) -> Any:
         made = await call(lambda: hook.fn(**self.given(hook)))
         if inspect.iscoroutine(made):
             return await made
@@ -127,19 +153,22 @@ class RunningHooks:
         value = await (anext(made, _NOTHING) if hook.is_async else call(lambda: next(made, _NOTHING)))
         if value is _NOTHING:
             raise RuntimeError("it returned without yielding")
-        self._ends.append((hook, lambda: self._finish(hook, made)))
+        self._ends.append((hook, lambda: self._finish(hook, made, at_stop)))
         return value
 
-    async def _finish(self, hook: Hook, made: Any) -> None:
+    async def _finish(self, hook: Hook, made: Any, call: CallPlain) -> None:
         """Run the rest of a start hook's generator, after its `yield`."""
-        over = await (anext(made, _NOTHING) if hook.is_async else self._for_life(lambda: next(made, _NOTHING)))
+        over = await (anext(made, _NOTHING) if hook.is_async else call(lambda: next(made, _NOTHING)))
         if over is not _NOTHING:
             raise RuntimeError("it yields twice")
 
     async def stop(self, patience_s: Callable[[], float]) -> None:
         """Run the stop hooks and the start hooks' teardown, in reverse order. *patience_s* returns the time left."""
+        self._ends.sort(key=lambda end: self._order[end[0]])  # lazy hooks have run out of turn
         while self._ends:
             hook, end = self._ends.pop()
+            if not self.lazy.pending.keys().isdisjoint(hook.takes.values()):
+                continue
             try:
                 async with asyncio.timeout(max(_LEAST_STOP_S, patience_s())):
                     await end()

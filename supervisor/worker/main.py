@@ -20,7 +20,9 @@ import signal
 import socket
 import time
 from collections.abc import Callable, Mapping
+from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from supervisor import metrics
@@ -37,7 +39,7 @@ from supervisor.runtime.log import get_logger
 from supervisor.runtime.pauses import Pauses, wait_at_most
 from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.channel import Channel
-from supervisor.wire.hand_over_messages import Apart, CallEnded, HandedOver, Lent, Retiring, TakeOver
+from supervisor.wire.hand_over_messages import CallEnded, HandedOver, Lent, Offer, Retire, Retiring, TakeOver
 from supervisor.wire.messages import (
     BootFailed,
     CancelJob,
@@ -68,7 +70,10 @@ from supervisor.worker.drain import WorkerDrain, quietly
 from supervisor.worker.features import WorkerFeatures, declarations
 from supervisor.worker.hooks import RunningHooks, in_one_context
 from supervisor.worker.isolation.crash_suspects import isolate
-from supervisor.worker.isolation.hand_overs import HandOvers
+from supervisor.worker.isolation.freezes import FreezeWatch
+from supervisor.worker.isolation.hand_overs import HandOvers, needs_of
+from supervisor.worker.isolation.intake import Intake
+from supervisor.worker.isolation.run_leftovers import RunLeftovers
 from supervisor.worker.isolation.taken_calls import TakenCalls
 from supervisor.worker.leftovers import subprocesses
 from supervisor.worker.orphan import keep_alive
@@ -114,14 +119,14 @@ class Worker:
         self._is_extra = config.role is not Role.REGULAR
         self._links: list[Link] = []
         self._has_retired = False
-        self._foreign: tuple[str, ...] = ()
-        self._full: tuple[str, ...] = ()
+        self._leftovers: RunLeftovers | None = None
         self._draining = WorkerDrain(config.number, config.settings.drain_timeout_s)
         self._reports = ClaimReports(self._report)
         self._limits = WorkerLimits(
             config.settings, handlers, stop_claiming=self._stop_claiming, recycle=self._ask_for_recycling
         )
         self._hooks = RunningHooks(for_life=None if main_thread is None else in_one_context(main_thread.call_hook))
+        self._hooks.lazy.on_timeout = self._replace_worker
         self._start_hooks = StartHooks(self._hooks, self._heed_sigterm if main_thread is None else None)
 
     @property
@@ -206,23 +211,25 @@ class Worker:
             needs=self._features.needs,
             guard=PrefetchGuard(guarded) if (guarded := guarded_kinds(self._handlers)) else None,
             limits=self._limits if self._limits.apply and not config.role.runs_alone else None,
-            hand_overs=None if self._is_extra else HandOvers(self._send, lambda: self._session.id),
-            paces=settings.pacing and not self._is_extra,
+            hand_overs=None if self._is_extra else HandOvers(self._send, lambda: self._session.id, self._handlers),
+            paces=settings.pacing and not config.role.runs_alone,
             has_peers=settings.processes > 1,
             main_thread=self._main_thread,
             needs_main=partial(needs_main_thread, settings),
         )
         self._claim_loop.executor = self._executor
         self._vitals = Vitals(self._board, self._executor, self._claim_loop, pools, self._links, self._replace_worker)
+        self._freezes = FreezeWatch(self._executor.running, lambda: self._executor.pacer.meter.ended_at)
+        self._executor.calls.was_frozen = self._freezes.excuses
         if self._is_extra:
-            self._vitals.has_slots = False
-            self._claim_loop.stop_claiming()
-            self._claim_loop.taken = TakenCalls(self._send, self._taken_calls_ended)
+            self._become_extra()
+        own = self._handlers.get(config.kind)
+        taken = None if not self._is_extra else () if own is None else own.signature.provided.values()
         loop = asyncio.get_running_loop()
         self._heed_sigterm()
         self._channel = Channel(self._sock, on_message=self._on_message, on_eof=self._parent_gone)
         with gevent_check.around_start_hooks(), workflow_engine.around_start_hooks(self._handlers):
-            leaves = await self._start_hooks.call(self._channel.send)
+            leaves = await self._start_hooks.call(self._channel.send, taken)
         if leaves is not None:
             self._drain(leaves)
         if hooks().life:
@@ -245,18 +252,32 @@ class Worker:
         finally:
             ticker.cancel()
 
+    def _become_extra(self) -> None:
+        config = self._config
+        self._vitals.has_slots = False
+        self._claim_loop.stop_claiming()
+        self._claim_loop.taken = taken = TakenCalls(self._send, lambda: None)
+        if config.role is Role.QUARANTINE:
+            taken.publish = Intake(self._executor, config.kind, self._send).report
+        elif self._settings.max_rss_mb:
+            taken.publish = self._vitals.show_progress
+        if config.role is Role.ISOLATED:
+            self._leftovers = RunLeftovers(Path(config.metrics_dir))
+
     def _ready(self) -> Ready:
         rss = self._limits.birth_rss = resident_bytes()
         queues = metrics.known_labels("queue")
+        on_loop = tuple(kind for kind, one in self._handlers.items() if one.is_async)
         if self._is_extra:  # the regular workers have described the handlers
-            return Ready(os.getpid(), self._session.id, (), rss, queues)
+            return Ready(os.getpid(), self._session.id, (), rss, queues, async_kinds=on_loop)
         kinds = tuple(sorted(self._handlers))
         entries = tuple(entry for kind in kinds for entry in self._handlers[kind].entries if entry.kind == kind)
         declared = {
             kind: json.dumps(one.for_service(self._settings.kill_after_s) | declarations(one))
             for kind, one in sorted(self._handlers.items())
         }
-        return Ready(os.getpid(), self._session.id, kinds, rss, queues, entries, declared)
+        isolated = tuple(needs_of(kind, one) for kind, one in self._handlers.items() if one.isolated)
+        return Ready(os.getpid(), self._session.id, kinds, rss, queues, entries, declared, on_loop, isolated)
 
     def _heed_sigterm(self) -> None:
         def drain() -> None:
@@ -289,7 +310,7 @@ class Worker:
     def _stop_claiming(self) -> None:
         self._claim_loop.stop_claiming()
         self._executor.stop_starting()
-        if self._config.role is Role.QUARANTINE:
+        if self._is_extra:
             self._send(Retiring((), self._limits.reached))
 
     def _retire_if_idle(self) -> None:
@@ -304,10 +325,6 @@ class Worker:
             self._claim_loop.taken = TakenCalls(self._send, lambda: None)
             self._claim_loop.taken.watched += calls
             self._send(Retiring(calls, self._limits.reached))
-
-    def _taken_calls_ended(self) -> None:
-        if self._config.role is Role.ISOLATED:
-            self._drain("done")
 
     def _ask_for_recycling(self, limit: str) -> None:
         self._vitals.show_progress()  # the parent logs these figures
@@ -365,16 +382,19 @@ class Worker:
                     [Lane(gone.queue, gone.priority) for gone in message.remove],
                 )
             case Foreign():
-                self._foreign = message.kinds
-                self._marks.leave_to_others((*self._foreign, *self._full))
-            case Apart():
+                self._marks.leave_to_others(message.kinds)
+            case Offer():
                 self._executor.jobs.hand_overs.learn(message)
-                self._full = message.full
-                self._marks.leave_to_others((*self._foreign, *self._full))
-                self._claim_loop.wake()
+                if any(message.room.get(kind, 1) for kind in self._marks.without_room):
+                    self._claim_loop.wake()
+            case Retire():
+                self._limits.reach(message.limit)
+                self._limits.tick(len(self._executor.running))
             case TakeOver():
-                if self._config.role is Role.SUSPECT and (self._limits.apply or self._settings.max_rss_mb):
-                    self._send(Retiring((), None))  # it does not check these limits, so it takes no second call
+                if self._config.role is Role.SUSPECT and self._limits.apply:
+                    self._send(Retiring((), None))  # the parent does not know the limits of Celery
+                if self._leftovers is not None:
+                    self._leftovers.begin_run()
                 self._claim_loop.take_over(message)
             case HandedOver():
                 self._executor.lending.handed_over(message.call, message.jobs)
@@ -461,7 +481,7 @@ class Worker:
         await self._hooks.stop(lambda: drain.left_s)
         self._counts.flush_samples()
         self._board.set_header(state=WorkerState.DRAINED)
-        self._channel.send(drained)
+        self._channel.send(drained if self._leftovers is None else replace(drained, threads=self._leftovers.threads()))
         await self._channel.flush(0.5)
         if self._executor.running:
             drain.log_cut(self._executor)
@@ -488,6 +508,7 @@ class Worker:
         """Give each component its regular turn."""
         while True:
             self._vitals.tick()
+            self._freezes.tick()
             if (patched := gevent_check.problem()) is not None:
                 self._replace_worker(patched)
             self._limits.tick(len(self._executor.running))

@@ -61,19 +61,19 @@ class WorkerLimits:
         self._jobs_left -= 1
         self._tasks_left -= handler.task_rules is not None
         if self._tasks_left <= 0:
-            self._reach("max_tasks")
+            self.reach("max_tasks")
         elif self._jobs_left <= 0:
-            self._reach("max_jobs")
+            self.reach("max_jobs")
 
     def ended(self, run: Run, running: int) -> None:
         """Check the limits after *run*, before the next job starts. *running* other jobs still run."""
         if (rules := run.task_rules) is not None:
             if rules.was_interrupted():
-                self._reach("interrupted")
+                self.reach("interrupted")
             elif rules.max_peak_bytes and peak_resident_bytes() > rules.max_peak_bytes:
-                self._reach("max_memory")
+                self.reach("max_memory")
             elif self._max_growth and self._growth() > self._max_growth:
-                self._reach("max_rss")
+                self.reach("max_rss")
         if not running:
             self._ask()
 
@@ -88,7 +88,8 @@ class WorkerLimits:
         except OSError:  # no file descriptor is left; the worker's next tick replaces it for that
             return 0
 
-    def _reach(self, limit: str) -> None:
+    def reach(self, limit: str) -> None:
+        """Start no more jobs, because of *limit*."""
         if self.reached is None:
             self.reached = limit
             self._stop_claiming()

@@ -160,6 +160,19 @@ def test_an_async_workflow_that_fails_before_its_first_step_is_held_too(stage, s
     assert (stage.effects, shop.held()) == (["charge 1"], 1)
 
 
+@pytest.mark.parametrize("reason", ["no_key", "unknown_kind"])
+def test_a_begun_workflow_that_no_worker_accepts_is_held(stage, shop, reason):
+    job_id = shop.start()
+
+    stage.conn.execute(
+        "select supervisor.move_jobs(array[%s::bigint], '{unknown}', '{no}', array[%s], null, null, null, -1, null)",
+        [job_id, reason],
+    )
+
+    stage.go().error(reason)
+    assert (stage.effects, shop.held()) == (["charge 1"], 1)
+
+
 def test_arguments_that_no_longer_fit_are_no_reason_for_a_refund(stage, shop, key):
     shop.start()
     _registry.pop("order"), _registry.pop("order.compensate")

@@ -41,7 +41,7 @@ def _at_most(limit: int, claims: Sequence[Claim]) -> Cases:
 class Checker:
     """The rules. Times are those of one machine, so the producer's clock is the database's."""
 
-    RULES = ("ends", "keys", "order", "limits", "rates", "times", "parents", "unique", "follow_ups")
+    RULES = ("ends", "keys", "order", "limits", "rates", "times", "parents", "unique", "replaced", "follow_ups")
 
     def __init__(self, asked: Sequence[Asked], commands: Mapping[str, Mapping[int, float]], ledger: Ledger) -> None:
         self._asked, self._ledger = asked, ledger
@@ -174,6 +174,15 @@ class Checker:
                 yield _unless(
                     freed or second.answered_at - first.at >= first.option("unique_for"), second, "beside", first
                 )
+
+    def replaced(self) -> Cases:
+        """A job ends with its last replacement, unless a worker had claimed the job before that arrived."""
+        replacing = [one for one in self._asked if one.option("on_conflict") == "replace"]
+        for job, (*_, last) in _grouped(replacing, lambda one: one.id if one.id in self._ends else None).items():
+            end, claims = self._ends[last.id or 0], self._claims.get(job, ())
+            was_held = any(claim.began - claim.took <= last.answered_at for claim in claims)
+            if not was_held and end.at > last.answered_at and job not in self._retried:
+                yield _unless(end.n is not None and self._asked[end.n].at >= last.at, end, "has dropped", last)
 
     def follow_ups(self) -> Cases:
         """A job whose handler declares one has one follow-up if it has ended badly, and else none."""

@@ -14,6 +14,8 @@ from supervisor.errors import MessageTimeout, SignalTimeout
 RELEASE: Final = "MIXER_RELEASE"
 NEEDS: Final = ("api:0", "api:1", "api:2")
 TIMEOUT_S: Final = 1.0
+QUARANTINED: Final = "mix.quarantined"
+"""It is in quarantine from the start. Crashes add other kinds."""
 
 
 @handler("mix.follow_up")
@@ -43,6 +45,10 @@ DECLARED: Final[dict[str, dict[str, Any]]] = {
     "mix.batch": {"batch": 5, "batch_by": (), "tags": ("mixed", "batch"), "when_dead": follow_up},
     "mix.steps": {"tags": ("steps", "of:{account}"), "when_dead": follow_up, "finish_within": 3600},
     "mix.strict": {"replay": "strict", "version": 2, "when_dead": follow_up},
+    "mix.isolated": {"isolated": True, "rate_key": "r:{tenant}", "rate_limit": 10, "rate_period": 1, "rate_cost": 1},
+    "mix.reused": {"isolated": "reuse", "max_processes": 2, "unique_key": "u:{account}:{tenant}"},
+    QUARANTINED: {"ordering_key": "o:{account}"},
+    "mix.computing": {},
     "mix.every": {"every": 2, "jitter": 1, "progress_timeout": 20, "payload": {"account": 98},
                   "isolated": True, "max_memory_mb": 500},
     "mix.cron": {"cron": "*/3 * * * * *", "tz": "Asia/Tokyo", "missed": 2, "payload": {"account": 99},
@@ -102,6 +108,16 @@ def thread(job: Job, account: int, tenant: int = 0, act: str = "ok", until: floa
     return account
 
 
+@_handler("mix.computing")
+async def computing(job: Job, account: int, tenant: int = 0, act: str = "ok", until: float = 0.0) -> None:
+    for _ in range(6):
+        end = time.thread_time() + 0.01
+        while time.thread_time() < end:
+            sum(range(1000))
+        await asyncio.sleep(0)
+    await _run(job, act, tenant, until)
+
+
 @dataclass
 class Item:
     account: int
@@ -148,5 +164,5 @@ async def strict(job: Job, account: int, tenant: int = 0, act: str = "ok", until
     await steps.fn(job, account, tenant, act, until)
 
 
-_OWN: Final = {"mix.thread": thread, "mix.batch": batch, "mix.steps": steps, "mix.strict": strict}
+_OWN: Final = {one.kind: one for one in (thread, computing, batch, steps, strict)}
 HANDLERS: Final[dict[str, Any]] = {kind: _OWN.get(kind) or _declare(kind) for kind in DECLARED}

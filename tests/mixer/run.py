@@ -15,7 +15,7 @@ from supervisor.runtime.exit_codes import CUT
 from tests.mixer import ledger
 from tests.mixer.checker import Checker
 from tests.mixer.commands import Operator
-from tests.mixer.handlers import RELEASE
+from tests.mixer.handlers import QUARANTINED, RELEASE
 from tests.mixer.leftovers import leftovers
 from tests.mixer.producer import Producer
 from tests.support.database import Database
@@ -101,6 +101,7 @@ def run(db: Database, *, seed: int, seconds: float, per_s: float) -> Report:
     """Mix for about *seconds* on the fresh database *db*. A slow machine takes longer for the same jobs."""
     rng, key = random.Random(seed), Fernet.generate_key().decode()
     db.execute(ledger.SCHEMA)
+    db.execute("insert into supervisor.quarantine values (%s, 'crash', 86400, now() + '1 day')", [QUARANTINED])
     producer = Producer(db.connect(), random.Random(rng.random()), key)
     operator = Operator(db.connect(), random.Random(rng.random()))
     turns = round(seconds * per_s)

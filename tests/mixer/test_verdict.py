@@ -64,3 +64,10 @@ def test_rows_that_nothing_removes_are_found(db: Database) -> None:
     db.execute("insert into supervisor.gated (job_id, due_at) values (7, now())")
     db.execute("insert into supervisor.gate_note (gate, key) values (1, '7')")
     assert {row.partition(":")[0] for row in leftovers(db, 0)} == {"left in gated", "left in gate_note"}
+
+
+@pytest.mark.parametrize(("claimed_at", "ends_as", "is_right"), [(10, 1, True), (10, 0, False), (8.5, 0, True)])
+def test_a_dropped_replacement(claimed_at: float, ends_as: int, is_right: bool) -> None:
+    asked = [Asked("mix.reused", {}, {"on_conflict": "replace"}, at, at + 0.1, 1, at == 8) for at in (8, 9)]
+    ledger = Ledger([Claim(1, ends_as, claimed_at, 11)], [End(1, ends_as, "done", None, 11)])
+    assert any(Checker(asked, {}, ledger).replaced()) is not is_right

@@ -9,6 +9,8 @@ import os
 import socket
 import subprocess
 import sys
+import tempfile
+import threading
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -16,6 +18,9 @@ from pathlib import Path
 
 from supervisor import AsyncJob, Batch, Job, handler, on_worker_start, workflow
 from tests.support.handlers import record
+
+LEAKED: list[bytes] = []
+PRELOADED = bytearray(b"x") * (int(os.environ.get("PRELOAD_MB", "0")) * 2**20)
 
 
 def until(job: Job, file: str) -> None:
@@ -32,6 +37,12 @@ def misbehave(job: Job, how: str, file: str) -> None:
     record(job, "start")
     if how == "hang":
         time.sleep(600)
+    elif how == "freeze":
+        ctypes.PyDLL(None).sleep(int(file or 600))  # PyDLL keeps the GIL
+    elif how == "thread":
+        threading.Thread(target=time.sleep, args=[600], name="uploader").start()
+    elif how == "leak":
+        LEAKED.append(b"x" * (40 * 2**20))
     elif how == "crash":
         ctypes.string_at(0)
     record(job, "done")
@@ -49,7 +60,9 @@ def bind_port() -> Iterator[None]:
 
 @on_worker_start
 def load_model() -> None:
-    """Takes START_S seconds, and then waits while the file START_GATE exists."""
+    """Takes START_S seconds, and then waits while the file START_GATE exists. Fails while START_ERROR exists."""
+    if os.path.exists(os.environ.get("START_ERROR", "")):
+        raise ConnectionError("the model store is down")
     time.sleep(float(os.environ.get("START_S", "0")))
     while os.path.exists(os.environ.get("START_GATE", "")):
         time.sleep(0.02)
@@ -149,3 +162,56 @@ async def flow(job: AsyncJob) -> None:
     await job.step("first", record, job, "first")
     await job.sleep("pause", 0.1)
     await job.step("second", record, job, "second")
+
+
+@handler("a.warm", isolated="reuse", max_processes=1, max_memory_mb=60, kill_after=0.2, max_attempts=1, max_crashes=1)
+def warm(job: Job, how: str = "well", file: str = "") -> None:
+    misbehave(job, how, file)
+
+
+@handler("a.large", isolated=True, max_memory_mb=400)
+def large(job: Job, file: str) -> None:
+    until(job, file)
+
+
+@handler("a.indirect", isolated=True, max_memory_mb=30, max_attempts=1)
+def indirect(shared: bool) -> None:
+    memory = mmap.mmap(-1, len(PRELOADED)) if shared else PRELOADED
+    for page in range(0, len(memory), mmap.PAGESIZE):
+        memory[page] = 1
+    time.sleep(600)
+
+
+@handler("a.scratch", isolated="reuse", max_processes=1, max_crashes=1)
+def scratch(job: Job, how: str, media: str) -> None:
+    Path(tempfile.mkdtemp(prefix=how), "page").touch()
+    for place in (None, media):
+        os.close(tempfile.mkstemp(prefix=how, dir=place)[0])
+    misbehave(job, how, "")
+
+
+@handler("a.compute", max_crashes=1)
+def compute(job: Job, how: str = "well") -> None:
+    if how == "crash":
+        misbehave(job, how, "")
+    record(job, "start")
+    end = time.thread_time() + 0.08
+    while time.thread_time() < end:
+        sum(range(10_000))
+    record(job, "done")
+
+
+@handler("a.webhook", max_attempts=1)
+async def webhook(job: Job, file: str) -> None:
+    record(job, "start")
+    while not os.path.exists(file):
+        await asyncio.sleep(0.02)
+    await asyncio.sleep(0.05)
+
+
+@handler("a.swell")
+async def swell(job: Job) -> None:
+    record(job, "start")
+    for _ in range(100):
+        LEAKED.append(b"x" * (2 * 2**20))
+        await asyncio.sleep(0.1)

@@ -201,6 +201,7 @@ def test_a_second_sigterm_moves_the_deadline_to_now(db: Database, service: Start
     assert one.alive
     assert one.stop(deadline_s=CUT_S) == exit_codes.CUT
     assert one.events("supervisor.hurried")
+    assert (len(one.events("worker.drained", interrupted=1)), one.events("worker.killed")) == (1, [])
     assert (job(db, job_id)["status"], job(db, job_id)["attempts"]) == ("queued", 0)
 
 

@@ -7,6 +7,7 @@ import pytest
 
 from supervisor import cancel_jobs, handler, result_of
 from supervisor.errors import InvalidHandler
+from supervisor.model.isolation import check_isolation
 from supervisor.runtime import exit_codes
 from tests.process.apart import DEADLINE_S, most_at_once, pids, start, wait_started, wait_status
 from tests.support.jobs import enqueue, job
@@ -148,3 +149,27 @@ def test_a_stop_lets_isolated_runs_finish_and_starts_no_others(db, service, tmp_
 def test_a_memory_limit_needs_a_process_of_its_own():
     with pytest.raises(InvalidHandler, match="add isolated=True"):
         handler("a.refused", max_memory_mb=100)(lambda: None)
+
+
+def test_a_memory_limit_in_bytes_gets_a_warning():
+    with pytest.warns(RuntimeWarning, match="write max_memory_mb=500$"):
+        check_isolation("a.bytes", True, 500 * 1024 * 1024, None)
+
+
+def test_shared_memory_and_changes_to_preloaded_data_count_towards_the_limit(db, service):
+    start(service, env={"PRELOAD_MB": "60"})
+
+    wait_status(db, jobs := [enqueue(db, "a.indirect", {"shared": shared})[0] for shared in (True, False)], "dead")
+
+    assert all(job(db, one)["last_error"].startswith("memory limit") for one in jobs)
+
+
+def test_slow_hooks_and_ended_threads_get_one_warning_each_and_holding_the_gil_gets_none(db, service):
+    one = start(service, env={"START_S": "0.8"}, retry_base_s=0.02)
+    jobs = enqueue(db, "a.alone", {"how": "thread"}, count=2) + enqueue(db, "a.alone", {"how": "freeze", "file": "2"})
+    wait_status(db, jobs + enqueue(db, "a.commit", {"value": 1}) + enqueue(db, "a.flow"), "done")
+
+    assert one.stop() == exit_codes.OK
+    assert [said["threads"] for said in one.events("isolated.threads_ended")] == [["uploader"]]
+    assert len(one.events("isolated.slow_hook", hook="tests.process.apart_handlers.load_model")) == 1
+    assert one.events("worker.blocked", kinds=["a.alone"]) == []

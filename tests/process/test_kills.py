@@ -1,11 +1,12 @@
 """Workers are killed at random moments under load: no job is lost, and only a job that ran alone is charged.
 
-    feeder --jobs--> queue --> 4 workers <--SIGKILL, one after the other--
+    feeder --jobs--> queue --> 4 workers and their extra workers <--SIGKILL, one after the other--
 
 Each job notes `start` and `done` by a connection of its own, with the pid it ran in. So what ran where when
 a worker died is known without asking the service.
 """
 
+import contextlib
 import json
 import os
 import random
@@ -14,13 +15,14 @@ import statistics
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 
 import pytest
 
 from tests.support.database import Database
 from tests.support.service import Service
 from tests.support.sizes import FULL
+from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
 ROUNDS = 100 if FULL else 6
@@ -63,6 +65,19 @@ class Feeder:
         return {"kind": kind, "payload": {"seconds": self._rng.uniform(0.0, LONGEST_S)}, "max_crashes": 1000}
 
 
+def stop_busy_process(db: Database, rng: random.Random, killed: Collection[int]) -> int | None:
+    """Stop a random process in the middle of a job, be it a regular or an extra worker. None if that has failed."""
+    busy = "select pid from effects group by pid having sum(case note when 'start' then 1 else -1 end) > 0"
+    if not (found := [pid for (pid,) in db.rows(busy) if pid not in killed]):
+        return None
+    with contextlib.suppress(ProcessLookupError):  # the worker of a suspect exits after its job
+        os.kill(pid := rng.choice(found), signal.SIGSTOP)
+        if (pid,) in db.rows(busy):
+            return int(pid)
+        os.kill(pid, signal.SIGCONT)
+    return None
+
+
 @pytest.mark.timeout(400)
 @pytest.mark.parametrize("concurrency", [10, 1])
 def test_random_kills_lose_nothing_and_charge_only_the_culprit(
@@ -75,15 +90,17 @@ def test_random_kills_lose_nothing_and_charge_only_the_culprit(
     )
     feeder = Feeder(db, rng)
     feeder.start()
-    killed: dict[int, tuple[int, float]] = {}  # pid -> slot, when
+    killed: dict[int, tuple[int | None, float]] = {}  # pid -> slot (None for an extra worker), when
     for _ in range(ROUNDS):
-        slot, pid = rng.choice(list(one.workers().items()))
+        time.sleep(rng.uniform(0.0, 0.25))  # the moment of the kill is random
+        pid = wait_until(lambda: stop_busy_process(db, rng, killed), 60, "a process runs a job")
+        slot = next((int(event["slot"]) for event in one.events("worker.ready", pid=pid)), None)
         readies = len(one.events("worker.ready", slot=slot))
-        # The moment of the kill is random.
-        time.sleep(rng.uniform(0.0, 0.25))
         killed[pid] = (slot, time.time())
         os.kill(pid, signal.SIGKILL)
-        one.wait_event("worker.ready", 20, slot=slot, count=readies + 1)
+        one.wait_event("worker.recovered", 20, pid=pid)
+        if slot is not None:
+            one.wait_event("worker.ready", 20, slot=slot, count=readies + 1)
     # The kills may have quarantined both kinds. Then jobs run in extra workers, and the last successor gets none.
     went_on = "select count(*) >= %s from effects where at > to_timestamp(%s)"
     db.wait_for(went_on, True, 60, [QUEUE_DEPTH, time.time()])
@@ -115,6 +132,8 @@ def test_random_kills_lose_nothing_and_charge_only_the_culprit(
         [list(killed)],
     ):
         unfinished.setdefault(pid, set()).add(job_id)
+    hits = [pid for pid in killed if recovered[pid].keys() & {"crashed", "suspect"}]
+    assert len(hits) >= 0.8 * ROUNDS, "too few kills have hit a running job"
     for pid, event in recovered.items():
         culprit = event["charged_job"]
         if culprit is not None:
@@ -133,18 +152,22 @@ def test_random_kills_lose_nothing_and_charge_only_the_culprit(
         successors.setdefault(int(event["slot"]), []).append(int(event["pid"]))
     gaps = []
     for pid, (slot, at) in killed.items():
+        if slot is None:
+            continue
         row = successors[slot]
         successor = row[row.index(pid) + 1]
         if successor in first:  # a successor may be killed before it ran anything
             gaps.append(first[successor] - at)
     late = [gap for gap in gaps if gap > 1.0]
     report(
-        f"concurrency {concurrency}: {ROUNDS} kills, {feeder.count} jobs, {sum(crashes.values())} crashes charged, "
+        f"concurrency {concurrency}: {ROUNDS} kills, {len(hits)} hits, {feeder.count} jobs, "
+        f"{sum(crashes.values())} crashes charged, "
         f"{sum(len(ran) for ran in unfinished.values())} runs cut; first job of the replacement after: "
         f"median {statistics.median(gaps or [0]):.3f} s, max {max(gaps, default=0):.3f} s, "
         f"{len(late)} of {len(gaps)} above 1 s"
     )
-    if FULL:
+    if FULL and concurrency == 1:  # with more slots, both kinds are soon quarantined, and replacements run no jobs
         assert len(gaps) >= 0.7 * ROUNDS
+    if FULL and gaps:
         assert max(gaps) < CLAIMS_AGAIN_WITHIN_S
         assert statistics.median(gaps) < HALF_WITHIN_S

@@ -161,6 +161,7 @@ def test_if_a_start_hook_binds_a_port_the_supervisor_says_so_once_and_goes_on(db
     assert set(pids(db, later)) == set(one.wait_workers(1))
     [said] = one.events("extra_workers.unavailable")
     assert "bind_port" in said["reason"]
+    db.wait_for("select detail -> 'isolation_suspended' from supervisor.parent", True, DEADLINE_S)
     assert db.rows("select id from supervisor.history where attempts <> 1 or crashes <> 0") == []
     assert one.stop() == exit_codes.OK
 

@@ -79,3 +79,26 @@ def test_the_age_limit_keeps_its_deadline_but_spares_an_unrepeatable_job(db, ser
     wait_status(db, fax, "done")
 
     assert len(pids(db, fax)) == 1
+
+
+def test_a_worker_that_has_stopped_growing_finishes_its_jobs(db, service, tmp_path):
+    one = start(service, max_rss_mb=30, drain_timeout_s=1)
+    wait_started(db, long := enqueue(db, "a.healthy", {"file": str(tmp_path / "end")}))
+
+    for turn in (2, 3):  # the second worker is recycled only after the deadline of the first
+        wait_status(db, enqueue(db, "a.fragile", {"how": "leak"}), "done")
+        one.wait_event("worker.ready", DEADLINE_S, count=turn)
+    (tmp_path / "end").touch()
+
+    wait_status(db, long, "done")
+    assert len(pids(db, long)) == 1
+
+
+@pytest.mark.parametrize("cause", ["growth", "no room"])
+def test_the_memory_limit_otherwise_keeps_its_deadline(db, service, tmp_path, cause):
+    start(service, max_rss_mb=30, drain_timeout_s=1, extra_workers=None if cause == "growth" else 0)
+    wait_started(db, long := enqueue(db, "a.healthy", {"file": str(tmp_path / "end")}))
+
+    enqueue(db, "a.swell") if cause == "growth" else enqueue(db, "a.fragile", {"how": "leak"})
+
+    wait_until(lambda: len(pids(db, long)) > 1, DEADLINE_S)

@@ -207,3 +207,39 @@ def test_short_suspects_take_turns_in_a_worker_that_was_slow_to_start(db, servic
     assert most_at_once(db, jobs) == 1
     assert (len(set(pids(db, jobs))) == 3) == (max_jobs == 1)
     one.wait_event("worker.exited", DEADLINE_S, pid=pids(db, jobs)[-1])
+
+
+@pytest.mark.parametrize("thaws", [False, True])
+def test_a_job_is_not_charged_for_a_timeout_that_passed_while_another_had_frozen_the_worker(
+    db, service, tmp_path, thaws
+):
+    end = tmp_path / "end"
+    one = start(service, kill_after_s=30 if thaws else 0.2)
+    wait_started(db, webhook := enqueue(db, "a.webhook", {"file": str(end)}, timeout=3, max_attempts=2, max_crashes=0))
+
+    guilty = enqueue(db, "a.fragile", {"how": "freeze", "file": "4" if thaws else "600"}, timeout=30 if thaws else 4)
+    blocked = one.wait_event("worker.blocked", DEADLINE_S, kinds=["a.fragile", "a.webhook"])
+    end.touch()
+
+    wait_status(db, webhook, "done")
+    wait_status(db, guilty, "done" if thaws else "dead")
+    assert (job(db, webhook[0])["attempts"], job(db, webhook[0])["crashes"]) == (1, 0)
+    assert one.events("kind.quarantined", kind="a.webhook") == []
+    assert "make the handler synchronous" not in blocked["remedy"]
+
+
+def test_short_suspects_do_not_wait_for_the_end_of_a_long_one(db, service, tmp_path):
+    make_suspects(db, long := enqueue(db, "a.healthy", {"file": str(tmp_path / "end")}))
+    start(service, extra_workers=1, concurrency=2, renew_every_s=0.5)
+    wait_started(db, long)
+
+    make_suspects(db, short := enqueue(db, "a.fragile", count=3, delay=3600))
+    db.wait_for("select detail -> 'bottlenecks' from supervisor.parent", ["suspects"], DEADLINE_S)
+
+    wait_status(db, short, "done")
+    assert len(pids(db, long)) == most_at_once(db, short) == 1
+    make_suspects(db, guilty := enqueue(db, "a.fragile", {"how": "crash"}, delay=3600))
+    wait_status(db, guilty, "dead")
+    (tmp_path / "end").touch()
+    wait_status(db, long, "done")
+    assert job(db, long[0])["crashes"] == 0

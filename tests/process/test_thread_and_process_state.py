@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from supervisor.runtime import exit_codes
+from supervisor.worker.starting.fork_hazards import of_application
 from supervisor.worker.starting.gevent_check import ADVICE
 from tests.process.test_subprocesses import notes, until
 from tests.support import proc, warm
@@ -252,3 +253,7 @@ def test_a_fork_opens_its_own_connections(db: Database, service: Start, tmp_path
     """
     service(processes=1, **application(tmp_path, code))
     assert run(db, "sessions") == ["(4, True)"]
+
+
+def test_exit_functions_of_a_c_extension_are_not_taken_for_the_applications():
+    assert of_application(["<frozen importlib._bootstrap>:241", "/srv/shop.py:8"]) == ["/srv/shop.py:8"]

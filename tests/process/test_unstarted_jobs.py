@@ -53,3 +53,26 @@ def test_a_stopped_process_keeps_only_what_it_runs(db: Database, service: Start)
     db.wait_for(ENDED, 3000, 30)
     assert set(db.effects().values()) == {1}, "nothing ran twice"
     assert db.rows("select id from supervisor.history where attempts <> 1 or crashes <> 0") == []
+
+
+def test_jobs_that_were_given_back_do_not_start_when_their_claim_is_read_after_all(
+    db: Database, service: Start
+) -> None:
+    one = service(processes=1, lease_s=60)
+    enqueue_many(db.connect(), [NewJob("t.effect")])
+    db.wait_for(ENDED, 1)  # the worker knows the lane
+    [worker], holder = one.worker_pids(), db.connect()
+    holder.execute("select pg_advisory_lock(supervisor.claims_key())")
+    enqueue_many(db.connect(), [NewJob("t.effect")] * 2)
+    waits = """select count(*)::int from pg_stat_activity
+                where datname = current_database() and wait_event = 'advisory' and application_name ~ 'worker'"""
+    db.wait_for(waits, 1)
+
+    os.kill(worker, signal.SIGSTOP)
+    holder.close()
+    one.wait_event("jobs.given_back")
+    os.kill(worker, signal.SIGCONT)
+
+    db.wait_for(ENDED, 3)
+    assert one.stop() == 0
+    assert list(db.effects().values()) == [1, 1, 1]

@@ -24,7 +24,7 @@ from supervisor.model.handler import registry
 from supervisor.model.hooks import hooks
 from supervisor.model.new_job import NewJob
 from supervisor.settings import PREFETCH, PREFETCH_SHORT
-from supervisor.wire.hand_over_messages import Apart, HandlerCall, HandOver
+from supervisor.wire.hand_over_messages import HandlerCall, HandOver, Offer, ProcessNeeds
 from supervisor.wire.scoreboard import Phase, Scoreboard
 from supervisor.wire.worker_config import Role
 from supervisor.worker.claiming.session_recovery import SessionRecovery
@@ -188,7 +188,15 @@ async def test_a_suspect_gets_the_next_free_slot_and_is_handed_over(board: Score
     slots.take_alone(claimed(4, suspect=True))
     resume(slots)
 
-    assert sent == [HandOver(HandlerCall(((4, 1),), ("default",), False), "x.wait", Role.SUSPECT, 77, suspect=True)]
+    assert sent == [
+        HandOver(
+            HandlerCall(((4, 1),), ("default",), False),
+            Role.SUSPECT,
+            77,
+            ProcessNeeds("x.wait", "x.wait"),
+            suspect=True,
+        )
+    ]
     assert (list(slots.running), len(slots.jobs.backlog), slots.jobs.by_queue()) == ([(2, 1)], 1, {"default": 3})
     slots.lending.handed_over((4, 1), [4])
     assert [entry.job_id for entry in board.read().entries if entry.phase is not Phase.RETURNED] == [2, 3]
@@ -220,7 +228,7 @@ async def test_batches_that_wait_for_an_extra_worker_do_not_overflow_the_scorebo
 
 async def test_a_hand_over_that_is_confirmed_during_a_change_of_session_is_not_dropped_too(board: Scoreboard) -> None:
     slots = executor(board, Returned(), hand_overs=HandOvers(lambda _: None))
-    slots.jobs.hand_overs.learn(Apart(quarantined=("x.wait",)))
+    slots.jobs.hand_overs.learn(Offer(quarantined=("x.wait",)))
     slots.take([claimed(1)])
 
     async def move(_: object) -> set[object]:
@@ -237,7 +245,7 @@ async def test_a_hand_over_that_is_confirmed_during_a_change_of_session_is_not_d
 async def test_a_job_that_no_extra_worker_has_taken_is_released_once(board: Scoreboard, why: str) -> None:
     sink = Returned()
     slots = executor(board, sink, hand_overs=HandOvers(lambda _: None))
-    slots.jobs.hand_overs.learn(Apart(quarantined=("x.wait",)))
+    slots.jobs.hand_overs.learn(Offer(quarantined=("x.wait",)))
     slots.take([claimed(1)])
     assert [run.key for run in slots.jobs.all()] == [(1, 1)]
 

@@ -2,12 +2,18 @@
 
 import math
 from datetime import UTC, datetime
+from types import SimpleNamespace
 
 import pytest
 
 from supervisor.db.queries.isolation import StoredQuarantine
-from supervisor.parent.workers.extra_policy import Headroom, host_for, may_isolate, shortage, suspects_allowed
+from supervisor.parent.workers import extra_failures
+from supervisor.parent.workers.extra_policy import Headroom, host_for, shortage, suspects_allowed
+from supervisor.parent.workers.extra_room import ExtraRoom
+from supervisor.parent.workers.fleet_events import FleetEvents
 from supervisor.parent.workers.quarantine import Quarantine
+from supervisor.settings import Settings
+from supervisor.wire.worker_config import Role
 
 
 @pytest.mark.parametrize(
@@ -28,11 +34,47 @@ def test_only_the_first_worker_for_a_purpose_may_take_the_last_place(spare, firs
         assert found is None if expected is None else expected in found
 
 
-def test_one_isolated_run_may_always_start_and_further_ones_need_memory():
-    assert may_isolate(running=0, limit=1, memory=-1)
-    assert may_isolate(running=1, limit=2, memory=1)
-    assert not may_isolate(running=1, limit=2, memory=0.9)
-    assert not may_isolate(running=2, limit=2, memory=math.inf)
+def test_connections_that_workers_have_open_are_not_spare():
+    settings = Settings(processes=1, pool_size=4)
+    worker = SimpleNamespace(role=Role.REGULAR, board=SimpleNamespace(connections=1))
+    fleet = SimpleNamespace(
+        **vars(FleetEvents()), extra_roles=list, living=lambda: [worker], ready=list, starting=0, spawner_pid=None
+    )
+    room = ExtraRoom(settings, fleet, lambda: 7)
+    assert room.shortage(is_first=True) is None
+
+    worker.board.connections = 3 + settings.pool_size
+
+    assert "connections" in room.shortage(is_first=True)
+
+
+@pytest.mark.parametrize(
+    ("has_worked", "regular_starts", "facts", "gives_up"),
+    [
+        (False, False, {}, True),
+        (False, False, {"in_application": False}, False),
+        (False, False, {"regular_are_ready": False}, False),
+        (True, False, {}, False),
+        (True, True, {}, True),
+    ],
+)
+def test_isolation_ends_only_for_a_hook_that_keeps_failing_in_extra_workers_alone(
+    monkeypatch, has_worked, regular_starts, facts, gives_up
+):
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    monkeypatch.setattr(extra_failures, "time", clock)
+    failures, seen = extra_failures.ExtraFailures(), []
+    if has_worked:
+        failures.started(regular_are_ready=True)
+
+    for _ in range(6):
+        clock.now += 30
+        failures.failed("no", **{"in_application": True, "regular_are_ready": True, **facts})
+        seen.append(failures.has_given_up)
+        if regular_starts:
+            failures.regular_started()
+
+    assert seen == [False] * 5 + [gives_up]
 
 
 @pytest.mark.parametrize(

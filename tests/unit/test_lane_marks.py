@@ -209,3 +209,19 @@ def test_the_suspects_of_a_known_lane_are_found_before_the_parent_has_found_thei
     marks.publish([(A, at(5)), (B.of_suspects, at(7))])
     lanes, found, _ = marks.plan_suspects()
     assert dict(zip(lanes, found, strict=True)) == {A.of_suspects: Mark(), B.of_suspects: at(7)}
+
+
+def test_each_combination_of_kinds_without_room_keeps_its_own_marks():
+    lane, front, end = Lane("q", 0), Mark(mark_at(5), 1), Mark(mark_at(900), 7)
+    marks = LaneMarks({"*": 1})
+    marks.publish([(lane, front)])
+    marks.leave_waiting(frozenset({"pdf"}))
+    marks.learn(marks.plan()[0], WorkAnswer([], {0: end}, 0, [], True, None, 0.0), 0.0)
+
+    def mark_without(*kinds):
+        marks.leave_waiting(frozenset(kinds))
+        return marks.current()[1][0]
+
+    assert [mark_without(), mark_without("pdf"), mark_without()] == [front, end, front]
+    marks.set_back(lane, mark_at(20))
+    assert mark_without("pdf") == Mark(mark_at(20), 0)

@@ -17,6 +17,7 @@ from supervisor.parent.workers.memory_pressure import MemoryWatch
 from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.platform.cgroup import Memory, directories, memory, usable_cpus
 from supervisor.wire.scoreboard import ScoreboardSnapshot, WorkerState
+from supervisor.wire.worker_config import Role
 from tests.support.waiting import wait_until
 
 MIB = 2**20
@@ -34,6 +35,7 @@ class Worker:
         assert self.process.stdout.readline() == b"full\n"
         self.number = number
         self.pid = self.process.pid
+        self.role = Role.REGULAR
         self.state = ProcessState.READY
         self.birth_rss = 10 * MIB
         self.caused: str | None = "drain"

@@ -109,7 +109,9 @@ class ThreadPool:
             self._opening = True
         try:
             # The thread outlives the requesting job, so it must not inherit its context variables.
-            contextvars.Context().run(lambda: threading.Thread(target=self._open, name="pool", daemon=True).start())
+            contextvars.Context().run(
+                lambda: threading.Thread(target=self._open, name="supervisor-pool", daemon=True).start()
+            )
         except (RuntimeError, MemoryError) as error:  # the next loan or return tries again
             self._opening = False
             pool_limits.warn_of_failure(error)

@@ -81,6 +81,7 @@ class Dispatch:
             on_wanted=self.poller.look_now,
             slots=workers.slots,
             quarantine=workers.extras.quarantine,
+            waits=workers.waits_report,
         )
         flood_changed.add(self.heartbeat.beat_now)
         common.kinds.on_stored.add(self.heartbeat.name_handlers)
@@ -117,6 +118,8 @@ class Dispatch:
         workers.on_look.add(lambda: self.poller.look_now() if fleet.recycling.needs_poll else None)
         self.notifications.on_quarantine.add(workers.quarantines.refresh)
         self.on_listening_again.add(workers.quarantines.refresh)
+        workers.line.lanes = lambda: self.lanes.known
+        fleet.on_extra_failed.add(lambda *_: self.heartbeat.beat_now())
         common.kinds.on_foreign.add(self._foreign_known)
 
     # ---- lifecycle

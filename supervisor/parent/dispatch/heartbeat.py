@@ -43,6 +43,7 @@ class Heartbeat:
         throttle: Reports whether notifications are throttled.
         on_wanted: Called when notifications are turned on. Jobs enqueued earlier may have sent none.
         slots: Receives the worker concurrency that an operator has set.
+        waits: Returns the fields that say why jobs wait.
     """
 
     def __init__(
@@ -59,6 +60,7 @@ class Heartbeat:
         on_wanted: Callable[[], None],
         slots: WorkerSlots,
         quarantine: Quarantine,
+        waits: Callable[[], dict[str, object]] = dict,
     ) -> None:
         self._link = link
         self._settings = settings
@@ -70,6 +72,7 @@ class Heartbeat:
         self._throttle = throttle
         self._on_wanted = on_wanted
         self._slots = slots
+        self._waits = waits
         self._quarantine = quarantine
         quarantine.on_change.add(self.beat_now)
         self._lacked_workers = False
@@ -144,7 +147,7 @@ class Heartbeat:
                         "workers": [one for role, one in workers if role is Role.REGULAR],
                         "extra_workers": [{**one, "role": role} for role, one in workers if role is not Role.REGULAR],
                         "quarantined": self._quarantine.causes,
-                        "bottlenecks": [worker.board.bottleneck.name.lower() for worker in self._fleet.ready()],
+                        **self._waits(),
                         "listening": self._health.listening,
                         **self._of_celery_beat(),
                         "processes": settings.processes,

@@ -17,6 +17,8 @@ If the worker's own code failed, a job may or may not have caused it, so all run
 charged only if the worker's code fails again while it runs alone. Without that charge, a handler that breaks the
 worker's code would be retried forever.
 
+If the worker was frozen when a timeout passed, all running jobs become suspects too (timeout_watchdog.py).
+
 Suspects become due a millisecond apart, the latest start first. That job is the likeliest cause, and the jobs that have
 run longest are the likeliest to keep the others waiting.
 
@@ -39,13 +41,14 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from supervisor.model.claims import Settlement
-from supervisor.model.outcome import CANCELLED_PREFIX, MAX_ERROR_BYTES, RECYCLED, TIMEOUT_PREFIX, Outcome
+from supervisor.model.outcome import CANCELLED_PREFIX, FROZEN, MAX_ERROR_BYTES, RECYCLED, TIMEOUT_PREFIX, Outcome
 from supervisor.model.transitions import JobEvent
 from supervisor.parent.workers.exit_reasons import OVER_LIMIT
 from supervisor.runtime.tracebacks import shorten_traceback
 from supervisor.wire.scoreboard import Phase, ScoreboardEntry, ScoreboardSnapshot
 
 _TURN_S: Final = 0.001
+_HEAD_START_S: Final = 2.0  # long enough for the worker to be replaced
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,12 +61,14 @@ class Death:
             recycle, max_memory, or fault (an error in the worker's own code, which a job may or may not have caused).
         trace: The stack traces of all threads, as the interpreter wrote them when it died.
         stacks: The stack traces of the runs that caused the kill, by job and token.
+        frozen: Whether a timeout had passed while one of several jobs blocked the worker.
     """
 
     why: str
     caused: str | None = None
     trace: str = ""
     stacks: Mapping[tuple[int, int], str] = field(default_factory=dict)
+    frozen: bool = False
 
 
 def judge(board: ScoreboardSnapshot, death: Death, *, base_s: float, cap_s: float) -> list[Settlement]:
@@ -93,6 +98,11 @@ def _outcome(entry: ScoreboardEntry, started: list[ScoreboardEntry], death: Deat
         return Outcome(JobEvent.FAILED, f"memory limit: {death.why}", None, "error")
     if death.caused == "fault" and not (entry.suspect and len(started) == 1):
         return Outcome(JobEvent.SUSPECT, f"its worker failed while running it: {death.why}", None, "suspect")
+    turn = sum(other.started_ns > entry.started_ns for other in started)
+    if death.frozen and death.caused is not None:
+        # Jobs with a timeout go first, whatever their priority, because they cannot keep the others waiting for long.
+        wait_s = turn * _TURN_S + (0.0 if entry.deadline_ns else _HEAD_START_S)
+        return Outcome(JobEvent.SUSPECT, f"{FROZEN}; {death.why}", wait_s, "killed")
     if death.caused == "recycle":
         return Outcome(JobEvent.INTERRUPTED, f"{RECYCLED}\n{death.why}", reason="interrupted")
     if guilty := [f"job {one.job_id} ({one.kind})" for one in started if one.killed]:
@@ -109,7 +119,6 @@ def _outcome(entry: ScoreboardEntry, started: list[ScoreboardEntry], death: Deat
     error = f"its worker died while running it and jobs {others}: {death.why}"
     if entry.progressed:
         return Outcome(JobEvent.INTERRUPTED, error, None, "progress")
-    turn = sum(other.started_ns > entry.started_ns for other in started)
     return Outcome(JobEvent.SUSPECT, error, turn * _TURN_S, "suspect")
 
 
@@ -153,9 +162,9 @@ def uncounted(
 
 
 def crashing_kind(board: ScoreboardSnapshot, death: Death) -> str | None:
-    """Return the kind that has crashed the worker, if all running jobs had one kind. It is cut as on the scoreboard."""
+    """Return the kind that has crashed or frozen the worker, if all running jobs had one. It is cut as on the board."""
     kinds = {entry.kind for entry in board.entries if entry.phase is Phase.STARTED}
-    return kinds.pop() if len(kinds) == 1 and death.caused is None else None
+    return kinds.pop() if len(kinds) == 1 and (death.caused is None or death.frozen) else None
 
 
 def culprit(settlements: list[Settlement]) -> int | None:

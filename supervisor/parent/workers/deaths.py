@@ -52,7 +52,7 @@ class Autopsy:
             why += f": {worker.boot_failure.reason}"
         if caused in (None, "fault") and (worker.session or worker.role is Role.REGULAR):
             metrics().crashes.labels(death_word(code)).inc()
-        return Death(why, caused, worker.board.fault(), worker.last_stacks), orderly
+        return Death(why, caused, worker.board.fault(), worker.last_stacks, worker.is_frozen), orderly
 
 
 def routine_level(worker: WorkerProcess) -> int:

@@ -2,13 +2,13 @@
 
     an automatic extra worker starts     within SUPERVISOR_EXTRA_WORKERS, with spare connections and spare memory
     a further one for the same purpose   only if a place stays free for another purpose
-    a worker for an isolated run         within SUPERVISOR_ISOLATED_WORKERS, with spare memory unless it is the first
 
     a job of a quarantined kind goes     to an empty worker of its kind; else to a new one; else to the least busy one
 
 Always true: these are pure functions. Connections are spare if the manual's formula allows them and nobody uses them.
 
-Elsewhere: acting on the decisions (extra_workers.py); measuring what is spare (extra_room.py).
+Elsewhere: acting on the decisions (extra_workers.py); isolated runs (isolated_policy.py);
+measuring what is spare (extra_room.py).
 """
 
 from collections.abc import Sequence
@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 CONNECTIONS: Final = 2
 """What is set aside for an extra worker: its own connection, and one for its handlers' transactions."""
+LACKS_MEMORY: Final = "the container has too little free memory"
 _SLOW_START_S: Final = 1.0
 
 
@@ -41,13 +42,8 @@ def shortage(spare: Headroom, *, is_first: bool) -> str | None:
     if spare.connections < wanted * CONNECTIONS:
         return "the other workers use the supervisor's database connections"
     if spare.memory < wanted:
-        return "the container has too little free memory"
+        return LACKS_MEMORY
     return None
-
-
-def may_isolate(*, running: int, limit: int, memory: float) -> bool:
-    """Whether a worker for an isolated run may start. *memory* is for how many such workers the container has room."""
-    return running < limit and (running == 0 or memory >= 1)
 
 
 def host_for(loads: Sequence[int], *, may_start: bool, processes: int, most_calls: int) -> int | None:

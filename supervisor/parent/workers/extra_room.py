@@ -1,20 +1,19 @@
-"""Measures what a supervisor can spare for extra workers, and pauses their starts after one has failed.
+"""Measures what a supervisor can spare for extra workers.
 
-Always true: a pause is logged once, until an extra worker has started again.
-
-Elsewhere: the rules that use these figures (extra_policy.py).
+Elsewhere: the rules that use these figures (extra_policy.py, isolated_policy.py).
 """
 
 import math
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
-from supervisor.parent.workers.extra_policy import CONNECTIONS, Headroom
+from supervisor.parent.workers.extra_failures import ExtraFailures
+from supervisor.parent.workers.extra_policy import CONNECTIONS, Headroom, shortage
 from supervisor.parent.workers.fleet import Fleet
 from supervisor.parent.workers.memory_pressure import free_bytes
-from supervisor.runtime.log import get_logger
-from supervisor.runtime.pauses import Pauses
+from supervisor.parent.workers.worker_process import WorkerProcess
+from supervisor.runtime.platform.cgroup import usable_cpus
 from supervisor.runtime.platform.processes import resident_bytes
 from supervisor.settings import Settings
 from supervisor.wire.worker_config import Role
@@ -23,11 +22,7 @@ _MIB: Final = 2**20
 _OWN_BYTES: Final = 32 * _MIB  # the pages that a fork soon copies, and a margin for its job
 _PARENT_CONNECTIONS: Final = 7
 _WORKER_CONNECTIONS: Final = 3  # in addition to its pool
-_MEASURED_FOR_S: Final = 0.05  # reading the container's memory for each call would cost more than its hand-over
-_HOOK_PAUSE_S: Final = (60.0, 3600.0)
-_OTHER_PAUSE_S: Final = (1.0, 30.0)
-
-log = get_logger("fleet")
+_NO_LIMIT_FOR_S: Final = 5.0  # a limit is rarely added to a running container
 
 
 class ExtraRoom:
@@ -39,49 +34,39 @@ class ExtraRoom:
         """The maximum number of automatic extra workers."""
         self._fleet = fleet
         self._parent_connections = parent_connections
-        self._pauses = {True: Pauses(*_HOOK_PAUSE_S), False: Pauses(*_OTHER_PAUSE_S)}
-        self._paused_until = 0.0
-        self._lasting = False
-        self._has_logged = False
+        self.failures = ExtraFailures()
+        self._cores = usable_cpus()
         self._free_bytes = math.inf
         self._measured_at = 0.0
-
-    @property
-    def paused(self) -> bool:
-        """Whether no extra worker is started at present, because the last one has failed."""
-        return time.monotonic() < self._paused_until
-
-    @property
-    def impossible(self) -> bool:
-        """Whether the pause is due to the application's own code, so that waiting is unlikely to help."""
-        return self._lasting and self.paused
-
-    def started(self) -> None:
-        """Note that an extra worker is ready."""
-        self._has_logged = False
-        for pauses in self._pauses.values():
-            pauses.reset()
-
-    def failed(self, reason: str, *, lasting: bool) -> None:
-        """Pause, because an extra worker could not start. It is *lasting* if the application's own code has failed."""
-        if self.paused and self._lasting >= lasting:
-            return  # several were started at once
-        self._lasting, self._paused_until = lasting, time.monotonic() + self._pauses[lasting].next_s()
-        if not self._has_logged:
-            self._has_logged = True
-            log.warning(
-                "extra_workers.unavailable",
-                reason=f"an extra worker could not start: {reason}",
-                did="running all jobs in the regular workers, even those with isolated=True, and trying again later"
-                if lasting
-                else "continuing without extra workers, and trying again shortly; jobs with isolated=True wait",
-                remedy="make start hooks work in any number of processes; for example, do not bind a fixed port"
-                if lasting
-                else "check the server's max_connections, and the limits on memory, processes and file descriptors",
+        fleet.on_ready.add(lambda *_: self.failures.regular_started())
+        fleet.on_extra_ready.add(lambda _: self.failures.started(regular_are_ready=self._regular_are_ready()))
+        fleet.on_extra_failed.add(
+            lambda reason, own: self.failures.failed(
+                reason, in_application=own, regular_are_ready=self._regular_are_ready()
             )
+        )
 
-    def spare(self) -> Headroom:
-        """What is left for automatic extra workers."""
+    def _regular_are_ready(self) -> bool:
+        return len(self._fleet.ready()) == self._settings.processes
+
+    def shortage(self, *, is_first: bool) -> str | None:
+        """Why no automatic extra worker may start now, or None if one may."""
+        if self.failures.paused:
+            return "the last one could not start"
+        return shortage(self.spare(is_first=is_first), is_first=is_first)
+
+    def starts_left(self) -> int:
+        """How many more extra workers may begin to start now. Regular workers that are starting leave them one core."""
+        starting = self._fleet.starting_roles()
+        regular = starting.count(Role.REGULAR)
+        return 0 if self.failures.paused else max(1, self._cores - regular) - (len(starting) - regular)
+
+    def spare(self, *, is_first: bool = True) -> Headroom:
+        """What is left for automatic extra workers.
+
+        The first one for a purpose may use memory that isolated runs have reserved. Otherwise its jobs would use that
+        memory in a regular worker.
+        """
         settings, fleet = self._settings, self._fleet
         automatic = [role for role in fleet.extra_roles() if role is not Role.ISOLATED]
         pool = settings.concurrency if settings.pool_size == "auto" else settings.pool_size
@@ -93,15 +78,28 @@ class ExtraRoom:
             if worker.role is not Role.ISOLATED:
                 used += max(0, opened - (1 if worker.role is Role.REGULAR else CONNECTIONS))
         allowed = _PARENT_CONNECTIONS + settings.processes * each
-        return Headroom(self.limit - len(automatic), allowed - used, self.memory())
+        if (memory := self.free_bytes()) < math.inf:
+            memory = (memory - (0 if is_first else self.reserved_bytes())) / self.worker_bytes()
+        return Headroom(self.limit - len(automatic), allowed - used, memory)
 
-    def memory(self, growth_mb: int = 0) -> float:
-        """For how many more workers the container has memory, if each also grows by *growth_mb*."""
-        if (now := time.monotonic()) - self._measured_at > _MEASURED_FOR_S:
-            self._free_bytes, self._measured_at = free_bytes(), now
-        if (free := self._free_bytes) == math.inf:
-            return free
+    @property
+    def has_memory_limit(self) -> bool:
+        """Whether the container had a memory limit at the last call of `free_bytes`."""
+        return self._free_bytes < math.inf
+
+    def free_bytes(self) -> float:
+        """The container's free memory, less what starting workers will take. Infinite without a limit."""
+        if self.has_memory_limit or time.monotonic() - self._measured_at > _NO_LIMIT_FOR_S:
+            self._free_bytes, self._measured_at = free_bytes(), time.monotonic()
+        starting = self._fleet.starting if self.has_memory_limit else 0
+        return self._free_bytes - (starting and starting * self.worker_bytes())
+
+    def reserved_bytes(self) -> int:
+        """How much more memory the running isolated jobs may take."""
+        return sum(worker.memory.unused_bytes() for worker in self._fleet.living())
+
+    def worker_bytes(self, like: Iterable[WorkerProcess] = ()) -> int:
+        """The memory that a new worker takes, if it is *like* these or the regular ones."""
         fleet = self._fleet
         shared = resident_bytes(pid) if (pid := fleet.spawner_pid) else 0
-        at_start = max((worker.birth_rss - shared for worker in fleet.living()), default=0)
-        return free / (max(0, at_start) + _OWN_BYTES + growth_mb * _MIB) - fleet.starting
+        return max([0, *(worker.birth_rss - shared for worker in like or fleet.ready())]) + _OWN_BYTES

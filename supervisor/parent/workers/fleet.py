@@ -50,7 +50,7 @@ from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.stop_budget import KILL_AFTER_DRAIN_S
 from supervisor.settings import Settings
 from supervisor.wire import program_marks
-from supervisor.wire.hand_over_messages import CallEnded, HandOver, Retiring, TookOver
+from supervisor.wire.hand_over_messages import CallEnded, HandOver, Retiring, Takes, TookOver
 from supervisor.wire.messages import (
     BootFailed,
     CompanionWanted,
@@ -64,6 +64,7 @@ from supervisor.wire.messages import (
     Slots,
     Starting,
 )
+from supervisor.wire.scoreboard_layout import kind_on_board
 from supervisor.wire.worker_config import Role, WorkerConfig
 
 _SPAWN_RETRY_S: Final = 1.0
@@ -153,7 +154,11 @@ class Fleet(FleetEvents):
     @property
     def starting(self) -> int:
         """How many workers are being forked, or are not ready yet."""
-        return len(self._forking) + sum(worker.state is ProcessState.STARTING for worker in self.living())
+        return len(self.starting_roles())
+
+    def starting_roles(self) -> list[Role]:
+        """Return the role of each worker that is `starting`."""
+        return [*self._forking.values(), *(one.role for one in self.living() if one.state is ProcessState.STARTING)]
 
     @property
     def spawner_pid(self) -> int | None:
@@ -202,7 +207,7 @@ class Fleet(FleetEvents):
 
         *started* gets its process, or None if it could not be forked.
         """
-        config = self._reserve(None, role)
+        config = replace(self._reserve(None, role), kind=kind)
         self._spawning += 1
 
         async def start() -> None:
@@ -311,7 +316,7 @@ class Fleet(FleetEvents):
     def _received(self, worker: WorkerProcess, message: Message) -> None:
         match message:
             case Starting():
-                worker.start_hook = message
+                worker.begins_hook(message)
             case CompanionWanted():
                 worker.celery_tasks = frozenset(message.tasks)
                 self.on_companion_wanted()
@@ -320,6 +325,7 @@ class Fleet(FleetEvents):
                 worker.session = message.session
                 worker.birth_rss = message.rss
                 worker.queues = message.queues
+                worker.async_kinds = frozenset(map(kind_on_board, message.async_kinds))
                 if worker.role is not Role.REGULAR:
                     self.on_extra_ready(worker)
                     return
@@ -346,10 +352,10 @@ class Fleet(FleetEvents):
                 self.on_hand_over(worker, message)
                 if worker.role is Role.REGULAR and worker.alive:
                     self.recycling.retiring(worker, message.limit)
-            case HandOver() | TookOver() | CallEnded():
+            case HandOver() | TookOver() | Takes() | CallEnded():
                 self.on_hand_over(worker, message)
             case Drained():
-                worker.has_closed = message.closed
+                worker.has_closed, worker.left_threads = message.closed, message.threads
                 log.log(
                     routine_level(worker),
                     "worker.drained",
@@ -389,7 +395,7 @@ class Fleet(FleetEvents):
         else:
             self._later(self._recovery.run(worker, board, death))
         if (kind := crashing_kind(board, death)) is not None:
-            self.on_culprit(worker, kind, "crash")
+            self.on_culprit(worker, kind, "timeout" if death.frozen else "crash")
         if worker.role is Role.REGULAR:
             self._restart(worker, code, death, orderly)
         else:
@@ -401,7 +407,10 @@ class Fleet(FleetEvents):
         if not worker.session:
             if not self.stopping:
                 no_session = worker.boot_failure is not None and worker.boot_failure.no_session
-                self.on_extra_failed(death.why, not no_session and code != -signal.SIGKILL)
+                in_lazy_hook = (
+                    worker.start_hook is not None and worker.start_hook.lazy
+                )  # no regular worker has tried it
+                self.on_extra_failed(death.why, not no_session and not in_lazy_hook and code != -signal.SIGKILL)
             return
         is_routine = death.caused not in (None, "fault") and code == exit_codes.OK
         level = routine_level(worker) if is_routine else 30 if death.caused in (None, "fault") else 20

@@ -29,6 +29,7 @@ from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.log import LogThrottle, get_logger
 from supervisor.runtime.platform.cgroup import Memory, memory
 from supervisor.runtime.platform.processes import children_by_parent, resident_bytes
+from supervisor.wire.worker_config import Role
 
 _MIB: Final = 2**20
 _SHARE: Final = 1 / 16
@@ -121,7 +122,9 @@ class MemoryWatch:
             limit_mb=found.limit // _MIB,
             reason="the container's memory was nearly used up, and this worker had grown most",
             did="killed it before the kernel could kill the whole container; this counts as a crash",
-            remedy="raise the container's memory limit, lower SUPERVISOR_CONCURRENCY, or set SUPERVISOR_MAX_RSS_MB",
+            remedy="raise the container's memory limit, or give every isolated handler a max_memory_mb that fits in it"
+            if worker.role is Role.ISOLATED
+            else "raise the container's memory limit, lower SUPERVISOR_CONCURRENCY, or set SUPERVISOR_MAX_RSS_MB",
         )
 
 

@@ -9,6 +9,9 @@ A worker that starts no more jobs, but has idle slots, *retires*: it becomes an 
 at once. If there is no room for an extra worker, it is *stalled*. The drain timeout then begins when jobs are waiting
 for it, and is called off if it can retire after all.
 
+A worker that has grown too much may keep its jobs beyond the drain timeout, as long as it has stopped growing, the
+container has memory to spare, and it is not stalled. The leak is then probably in another kind.
+
 For the limits in the supervisor's settings, one worker is recycled at a time, so that the others keep working. The age
 limit also varies by up to a tenth between workers. A worker that has reached SUPERVISOR_MAX_JOBS takes no more jobs
 anyway, so it waits for its turn only briefly. The limits of Celery take effect at once.
@@ -35,9 +38,12 @@ from supervisor.runtime.clock import remaining
 from supervisor.runtime.log import get_logger
 from supervisor.runtime.stop_budget import KILL_AFTER_DRAIN_S
 from supervisor.settings import Settings
+from supervisor.wire.hand_over_messages import Retire
 from supervisor.wire.worker_config import Role
 
 _SPREAD: Final = (0.9, 1.1)
+_GROWTH: Final = 0.1
+"""A further share of SUPERVISOR_MAX_RSS_MB at which a worker counts as still growing."""
 _TURN_S: Final = 3.0
 """The longest time that a worker at SUPERVISOR_MAX_JOBS waits for another one to exit."""
 
@@ -50,11 +56,22 @@ class _Stall:
     deadline: float | None = None
 
 
+@dataclass(slots=True)
+class _Oversize:
+    """A worker that finishes its jobs after it has grown too much. *grown_mb* is its size halfway to the deadline."""
+
+    deadline: float
+    grown_mb: float
+
+
 class Recycling:
     """Decides which worker is recycled next. *retire* replaces a worker early, and returns False if it cannot."""
 
     def __init__(self, settings: Settings, retire: Callable[[WorkerProcess], bool]) -> None:
         self._retire = retire
+        self.has_memory: Callable[[], bool] = lambda: True
+        """Returns whether the container has memory to spare."""
+        self._oversized: dict[WorkerProcess, _Oversize] = {}
         self._stalled: dict[WorkerProcess, _Stall] = {}
         self._logged: dict[WorkerProcess, str] = {}  # with the limit
         self._settings = settings
@@ -77,6 +94,7 @@ class Recycling:
             self._retired_at,
             self._stalled,
             self._logged,
+            self._oversized,
         ):
             known.pop(worker, None)
         self._still_busy.discard(worker)
@@ -147,6 +165,8 @@ class Recycling:
             self._retire_or_stall(worker, stall.limit)
             if worker in self._stalled and stall.limit and stall.deadline and not remaining(stall.deadline):
                 self._recycle(worker, stall.limit, is_due=True)
+        for worker, oversize in self._oversized.items():
+            self._check_growth(worker, oversize)
         self.take_turns()
         if self._one_is_leaving():
             return
@@ -154,16 +174,29 @@ class Recycling:
         for worker in ready:
             if worker.role.runs_alone:
                 continue
-            if most_mb is not None and _grown_mb(worker) > most_mb:
-                self._recycle(worker, "max_rss")
+            if most_mb is not None and worker.grown_mb > most_mb and worker not in self._oversized:
+                self._log(worker, "max_rss")
+                self._oversized[worker] = _Oversize(time.monotonic() + self._settings.drain_timeout_s, worker.grown_mb)
+                worker.tell(Retire("max_rss"))
                 return
             if time.monotonic() - worker.born > self._max_age_s[worker]:
                 self._recycle(worker, "max_age")
                 return
 
+    def _check_growth(self, worker: WorkerProcess, oversize: _Oversize) -> None:
+        left_s = remaining(oversize.deadline)
+        if left_s > self._settings.drain_timeout_s / 2:
+            oversize.grown_mb = max(oversize.grown_mb, worker.grown_mb)
+        elif not left_s:
+            grows = worker.grown_mb - oversize.grown_mb > _GROWTH * (self._settings.max_rss_mb or 0)
+            is_silent = worker.blocked_since is not None  # so it does not report its size
+            if grows or is_silent or worker in self._stalled or not self.has_memory():
+                self._recycle(worker, "max_rss", is_due=True)
+
     def _one_is_leaving(self) -> bool:
         has_just_retired = any(time.monotonic() - at < _TURN_S for at in self._retired_at.values())
-        return has_just_retired or any(not worker.runs_protected for worker in self._leaves_by)
+        in_time = [worker for worker, oversize in self._oversized.items() if remaining(oversize.deadline)]
+        return has_just_retired or any(not worker.runs_protected for worker in (*self._leaves_by, *in_time))
 
     def _recycle(self, worker: WorkerProcess, reason: str, *, is_due: bool = False) -> None:
         if worker.state is ProcessState.READY:
@@ -181,7 +214,7 @@ class Recycling:
             pid=worker.pid,
             reason=reason,
             jobs=worker.board.read_header().ended,
-            grown_mb=round(_grown_mb(worker), 1),
+            grown_mb=round(worker.grown_mb, 1),
             age_s=round(time.monotonic() - worker.born, 1),
         )
 
@@ -206,7 +239,3 @@ class Recycling:
             remedy="give these kinds a timeout, or run code that never returns to Python in a subprocess",
         )
         worker.kill("recycle")
-
-
-def _grown_mb(worker: WorkerProcess) -> float:
-    return (worker.board.read_header().rss - worker.birth_rss) / 2**20

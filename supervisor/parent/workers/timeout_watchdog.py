@@ -4,16 +4,20 @@
 First the job's stack trace is requested and its scoreboard entry is marked, so that recovery charges only this job. The
 kill is deferred while the worker has other protected runs (worker/run.py).
 
+If the worker is *frozen*, so that even its event loop does not run, any of its jobs may have kept the others from
+finishing in time. With several jobs, none is then charged, and all become suspects.
+
 Elsewhere: releasing the unstarted jobs of a blocked worker (unstarted_jobs.py).
 """
 
 import asyncio
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
 from supervisor.metrics import metrics
 from supervisor.parent.workers.concurrency import WorkerSlots
+from supervisor.parent.workers.deaths import routine_level
 from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.clock import to_ns
@@ -28,6 +32,16 @@ STARVED_AFTER_S: Final = 5.0
 _BLOCKED_BY_HANDLER: Final = {
     "reason": "the worker's event loop is blocked: a handler is running without awaiting, or the process is stopped",
     "remedy": "make the handler synchronous (def), so that it runs in a thread, or await regularly",
+}
+_BLOCKED_BY_THREAD: Final = {
+    "reason": "the worker does not respond: a handler holds the GIL in a long call, or the process gets no CPU",
+    "remedy": 'declare that handler with isolated="reuse", so that it delays no other job',
+}
+_BLOCKED_BY_EITHER: Final = {
+    "reason": "the worker's event loop is blocked: an async handler is running without awaiting, a synchronous one "
+    "holds the GIL in a long call, or the process is stopped",
+    "remedy": 'find the handler with `supervisor jobs stack ID`, and declare it with isolated="reuse". If it is async, '
+    "you can also move the blocking call to a thread",
 }
 _BLOCKED_BY_TASK: Final = {
     "reason": "the worker does not respond: a Celery task holds the GIL in a long call, or the process gets no CPU",
@@ -52,7 +66,24 @@ def _overdue(worker: WorkerProcess, glance: Glance) -> list[ScoreboardEntry]:
     if worker.state is ProcessState.KILLED:
         return []
     overdue = worker.board.overdue(to_ns(time.monotonic()), glance.started)
-    return overdue if overdue and worker.may_kill_for(overdue, "deadline") else []
+    worker.is_frozen = False
+    if not overdue:
+        return []
+    # A protected run cannot be repeated to find the cause.
+    if len(glance.started) > 1 and not any(entry.protected for entry in overdue):
+        has_run_since = worker.board.read_header().tick_ns >= min(entry.deadline_ns for entry in overdue)
+        if not has_run_since and worker.blocked_since is None:
+            return []  # its next tick decides
+        worker.is_frozen = not has_run_since
+    return overdue if worker.may_kill_for(overdue, "deadline") else []
+
+
+def _why_blocked(worker: WorkerProcess, kinds: Collection[object]) -> dict[str, str]:
+    if _runs_only_celery(worker, kinds):
+        return _BLOCKED_BY_TASK
+    if worker.async_kinds.issuperset(kinds):
+        return _BLOCKED_BY_HANDLER
+    return _BLOCKED_BY_THREAD if worker.async_kinds.isdisjoint(kinds) else _BLOCKED_BY_EITHER
 
 
 class TimeoutWatchdog:
@@ -96,7 +127,16 @@ class TimeoutWatchdog:
         overdue = _overdue(worker, worker.board.glance()) if worker.alive else []  # they may have ended meanwhile
         if not overdue:
             return
-        for entry in overdue:
+        if worker.is_frozen:
+            log.error(
+                "worker.killed",
+                slot=worker.number,
+                pid=worker.pid,
+                **worker.snapshot().runs_named(),
+                reason=f"it was frozen when job {overdue[0].job_id} timed out, and any of its jobs may be the cause",
+                did="killed it; each of these jobs runs alone next, without using an attempt",
+            )
+        for entry in () if worker.is_frozen else overdue:
             worker.board.mark_killed(entry.index)
             log.error(
                 "job.killed",
@@ -117,8 +157,11 @@ class TimeoutWatchdog:
         stale = time.monotonic() - header.tick_ns / 1e9
         if stale < BLOCKED_AFTER_S:
             if worker.blocked_since is not None:
-                log.info(
-                    "worker.unblocked", slot=worker.number, after_s=round(time.monotonic() - worker.blocked_since, 1)
+                log.log(
+                    routine_level(worker),
+                    "worker.unblocked",
+                    slot=worker.number,
+                    after_s=round(time.monotonic() - worker.blocked_since, 1),
                 )
                 worker.blocked_since = None
             return
@@ -126,6 +169,8 @@ class TimeoutWatchdog:
             worker.blocked_since = time.monotonic() - stale
             self._on_blocked(worker)
             running = worker.snapshot().runs_named()
+            if worker.role is Role.ISOLATED and running["kinds"]:
+                return  # it delays no other job
             metrics().errors.labels("loop_blocked").inc()
             log.warning(
                 "worker.blocked",
@@ -133,7 +178,7 @@ class TimeoutWatchdog:
                 pid=worker.pid,
                 for_s=round(stale, 1),
                 **running,
-                **(_BLOCKED_BY_TASK if _runs_only_celery(worker, running["kinds"]) else _BLOCKED_BY_HANDLER),
+                **_why_blocked(worker, running["kinds"]),
             )
 
     def _starved(self, worker: WorkerProcess, glance: Glance) -> None:

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from typing import Final
 
 from supervisor.metrics import OTHER
+from supervisor.parent.workers.memory_meter import MemoryMeter
 from supervisor.parent.workers.spawning import Spawned
 from supervisor.parent.workers.worker_states import NEXT, Happened, ProcessState
 from supervisor.runtime.clock import to_ns
@@ -70,6 +71,8 @@ class WorkerProcess:
         self.queues: tuple[str, ...] = ()
         """The queues that its scoreboard refers to by number, from 1."""
         self.celery_tasks: frozenset[str] = frozenset()
+        self.async_kinds: frozenset[str] = frozenset()
+        """The kinds with async handlers, cut as on its scoreboard."""
         self.counted_before = 0.0
         """How many runs its metrics files had when it was forked."""
         self.hungry = False
@@ -80,13 +83,15 @@ class WorkerProcess:
         """Whether it has said that it closed its session."""
         self.retiring = False
         """Whether it has said that it starts no more jobs."""
-        self.max_memory_mb: int | None = None
-        self.memory_before_run = 0
-        """The bytes that do not count towards `max_memory_mb`."""
+        self.memory = MemoryMeter(self.pid)
+        self.left_threads: tuple[str, ...] = ()
+        """The threads of isolated runs that were still alive when it had drained."""
         self.over_limit = ""
         """By how much it has exceeded `max_memory_mb`, as a clause, if it was killed for that."""
         self._on_overdue = on_overdue
         self.blocked_since: float | None = None
+        self.is_frozen = False
+        """Whether a timeout has passed while it was blocked, and several jobs may be the cause."""
         self.waited_ns = 0
         """When jobs last waited while all its slots were taken, in monotonic nanoseconds."""
         self.starved_ns = 0
@@ -94,6 +99,9 @@ class WorkerProcess:
         self.boot_failure: BootFailed | None = None
         self.start_hook: Starting | None = None
         """The start hook that it calls now; None before the first one. After the last one, its `hook` is None."""
+        self.eager_hooks_s: dict[str, float] = {}
+        """How long each start hook has taken, except the lazy ones."""
+        self._hook_began = 0.0
         self.spawned = spawned
         self.board = spawned.board
         self.record_last_stacks: Callable[[Iterable[ScoreboardEntry]], Awaitable[None]] = _do_nothing
@@ -107,6 +115,17 @@ class WorkerProcess:
     def happened(self, what: Happened) -> None:
         """Apply the state transition for *what*."""
         self.state = NEXT[self.state, what]
+
+    def begins_hook(self, hook: Starting) -> None:
+        """Note that it has finished the previous start hook, and calls *hook*."""
+        if (previous := self.start_hook) is not None and previous.hook is not None and not previous.lazy:
+            self.eager_hooks_s[previous.hook] = time.monotonic() - self._hook_began
+        self.start_hook, self._hook_began = hook, time.monotonic()
+
+    @property
+    def grown_mb(self) -> float:
+        """By how much its resident memory has grown since it became ready, as it last reported."""
+        return (self.board.read_header().rss - self.birth_rss) / 2**20
 
     @property
     def alive(self) -> bool:
@@ -144,7 +163,7 @@ class WorkerProcess:
         Not while it has other protected runs. In that case it is drained, and the caller asks again later.
         """
         for entry in entries:
-            if (entry.job_id, entry.token) not in self._overdue and reason == "deadline":
+            if (entry.job_id, entry.token) not in self._overdue and reason == "deadline" and not self.is_frozen:
                 self._on_overdue(self, entry.kind)
             self._overdue.add((entry.job_id, entry.token))
         if all((entry.job_id, entry.token) in self._overdue for entry in self._protected()):

@@ -20,6 +20,7 @@ from typing import Final
 
 from supervisor import compatibility
 from supervisor.db.queries.sessions import suspect_at_risk
+from supervisor.model.bottleneck import Bottleneck
 from supervisor.parent.background_tasks import BackgroundTasks
 from supervisor.parent.common import Common
 from supervisor.parent.health import Degraded
@@ -32,6 +33,7 @@ from supervisor.parent.workers.fleet import Fleet
 from supervisor.parent.workers.fork_server import ForkServer
 from supervisor.parent.workers.head_start import can_fork
 from supervisor.parent.workers.housekeeping import Housekeeping
+from supervisor.parent.workers.isolated_aftermath import IsolatedAftermath
 from supervisor.parent.workers.leases import LeaseHolder, Leases
 from supervisor.parent.workers.lost_claims import LostClaims
 from supervisor.parent.workers.memory_pressure import MemoryWatch
@@ -41,9 +43,11 @@ from supervisor.parent.workers.side_process import SideProcess, side_processes
 from supervisor.parent.workers.spare import Spare
 from supervisor.parent.workers.timeout_watchdog import TimeoutWatchdog
 from supervisor.parent.workers.unstarted_jobs import UnstartedJobs
+from supervisor.parent.workers.waiting_line import WaitingLine
 from supervisor.parent.workers.worker_process import WorkerProcess
 from supervisor.parent.workers.worker_states import ProcessState
 from supervisor.runtime.callbacks import Callbacks
+from supervisor.runtime.formatting import clean
 from supervisor.runtime.this_worker import RunOptions
 from supervisor.wire.messages import Wake
 from supervisor.wire.worker_config import Role, WorkerConfig
@@ -92,11 +96,13 @@ class Workers:
         )
         self.slots = WorkerSlots(settings, self.fleet)
         self.room = room = ExtraRoom(settings, self.fleet, lambda: common.connections)
-        self.extras = ExtraWorkers(settings, self.fleet, room)
+        self.line = WaitingLine(common)
+        self.extras = ExtraWorkers(settings, self.fleet, room, self.slots, self.line)
+        IsolatedAftermath(self.fleet, self.extras.processes, common.metrics_dir)
         self.quarantines = SharedQuarantine(common, self.extras.quarantine, applies=lambda: room.limit > 0)
         self.suspects = SuspectTurns(self.fleet, self.extras, self.slots, settings.processes)
-        self.fleet.on_extra_failed.add(lambda reason, lasting: room.failed(reason, lasting=lasting))
-        self.fleet.may_retire = lambda: not self.extras.shortage(is_first=Role.RETIRED not in self.fleet.extra_roles())
+        self.fleet.may_retire = self._may_retire
+        self.fleet.recycling.has_memory = lambda: room.free_bytes() - room.reserved_bytes() > room.worker_bytes()
         self.on_look.add(self.extras.look)
         self.lost_claims = LostClaims(common.lease_link, settings, common.id)
         self.dashboard, self.roles = side_processes(settings, common.database_url, str(common.metrics_dir))
@@ -124,6 +130,7 @@ class Workers:
         start("leases", self.leases.run, longest_pause_s=common.settings.renew_every_s / 10)
         start("house", housekeeping.run)
         start("quarantine", self.quarantines.run)
+        start("waiting_line", self.line.run)
         start("giveback", unstarted.run)
         start("suspects", lambda: self.suspects.watch_risk(common.periodic, self._suspect_at_risk))
         start("deadlines", TimeoutWatchdog(fleet.living, self.slots, unstarted.blocked).run)
@@ -156,6 +163,23 @@ class Workers:
         return [*self.roles, *([self.dashboard] if self.dashboard else [])]
 
     # ---- callbacks
+
+    def waits_report(self) -> dict[str, object]:
+        """What the heartbeat says about why jobs wait."""
+        failures, waits, obstacle = self.room.failures, self.extras.waits(), self.suspects.obstacle
+        with_room = next(iter(waits.values()), Bottleneck.SUSPECTS if obstacle else Bottleneck.NONE)
+        return {
+            "bottlenecks": [(worker.board.bottleneck or with_room).name.lower() for worker in self.fleet.ready()],
+            "kinds_wait": {kind: cause.name.lower() for kind, cause in waits.items()},
+            "suspects_wait": obstacle,
+            "start_failure": clean(failures.recent[:500]),
+            "isolation_suspended": failures.has_given_up,
+        }
+
+    def _may_retire(self) -> bool:
+        # A replacement that fails would call off the deadline of the old worker each time.
+        is_first = Role.RETIRED not in self.fleet.extra_roles()
+        return not self.room.failures.recent and not self.room.shortage(is_first=is_first)
 
     def _config(self, number: int) -> WorkerConfig:
         common = self._common

@@ -105,27 +105,6 @@ def resident_bytes(pid: int) -> int:
         return 0
 
 
-def anonymous_bytes(pid: int) -> int:
-    """Return `resident_bytes` without mapped files, whose pages the kernel can reclaim."""
-    try:
-        _, resident, mapped, *_ = map(int, Path(f"/proc/{pid}/statm").read_bytes().split())
-    except (OSError, ValueError):
-        return 0
-    return (resident - mapped) * os.sysconf("SC_PAGE_SIZE")
-
-
-def private_bytes(pid: int) -> int:
-    """Return the memory that a process has written and shares with no other. This reads all its page tables.
-
-    If the kernel does not tell, it is `anonymous_bytes`.
-    """
-    with contextlib.suppress(OSError, IndexError, ValueError):
-        for line in Path(f"/proc/{pid}/smaps_rollup").read_bytes().splitlines():
-            if line.startswith(b"Private_Dirty:"):
-                return min(int(line.split()[1]) * 1024, anonymous_bytes(pid))
-    return anonymous_bytes(pid)
-
-
 def wait_until_ended(child: int) -> None:
     """Wait for a child to exit, without reaping it. Needs Linux."""
     os.waitid(os.P_PID, child, os.WEXITED | os.WNOWAIT)

@@ -23,6 +23,7 @@ from collections.abc import Callable, Collection, Set
 from typing import Final
 
 from supervisor.db.connections.link import RETRYABLE, DatabaseError, Link, first_line
+from supervisor.db.queries import isolation as isolation_sql
 from supervisor.db.queries import worker as worker_sql
 from supervisor.errors import DatabaseUnavailable, SessionClosed
 from supervisor.metrics import metrics
@@ -136,6 +137,8 @@ class ClaimLoop:
         """Check again whether a requested claim can be made."""
         if self._wants_jobs():
             self._event.set()
+        elif self.taken is not None:
+            self.taken.publish()
 
     def wake(self, job: int | None = None) -> None:
         """Request a claim, by id if *job* is given. If the lease may have expired, also check the session."""
@@ -332,6 +335,8 @@ class ClaimLoop:
             await self._floods.put_back()
             self.room_made()
         done = await self._results.gather() if self._results.has_any else []
+        if (offered := self.executor.jobs.hand_overs.room).calls or self._marks.without_room:
+            self._marks.leave_waiting(offered.full_kinds(self.executor.jobs.backlog))
         if self._suspect_request is not None:
             await self._claim_suspect(done)
         elif not await self._claim(done) and (done or self._check_session):
@@ -344,7 +349,7 @@ class ClaimLoop:
         named, self._named = self._named, None
         if named is not None:
             is_all = self._requests == self._served and not (done or self._check_session or self._limited)
-            if (plan := self.plan(only_named=is_all)) is None:
+            if (plan := self.plan(only_named=is_all and not self._marks.without_room)) is None:
                 self._on_full()
             elif plan.form is ClaimForm.BY_ID and await self._claim_one(named, plan):
                 return True
@@ -438,6 +443,8 @@ class ClaimLoop:
         skipped: tuple[str, ...] | None = None,
     ) -> tuple[WorkAnswer, float]:
         """Acknowledge *done* and claim as planned. Return the reply, and the time at which it was requested."""
+        if (offered := self.executor.jobs.hand_overs.room).calls and offered.may_exceed(plan.limit):
+            await self._fit_offer(plan, dict(zip(lanes, marks, strict=True)), lookback_s, skipped)
         limit, running = plan.limit, None
         if self._limited:
             held = self.executor.jobs.by_queue()
@@ -479,6 +486,19 @@ class ClaimLoop:
         if done:
             self._results.acknowledged(done, answer)
         return answer, sent
+
+    async def _fit_offer(
+        self, plan: ClaimPlan, lanes: dict[Lane, Mark], lookback_s: float, skipped: tuple[str, ...] | None
+    ) -> None:
+        """Shorten *plan*, so that it claims no job for which the extra workers have no room."""
+        foreign = self._marks.foreign if skipped is None else skipped
+        found = await self._link.call(
+            lambda conn: isolation_sql.next_kinds(
+                conn, self._schema, lanes=lanes, foreign=foreign, lookback_s=lookback_s, limit=plan.limit
+            )
+        )
+        plan.limit, limited = self.executor.jobs.hand_overs.room.limits(found, plan.limit)
+        plan.limited = min(plan.limited, limited)
 
     async def _store_apart(self) -> None:
         """Store the outcomes that need statements of their own."""
@@ -530,7 +550,7 @@ class ClaimLoop:
             taken.took(request.call, jobs)
         if jobs:
             self._counts.answered(now, claimed=None, acked=0, sent=sent)
-            self.executor.take(jobs, frozenset(), sent)
+            self.executor.take(jobs, frozenset(), sent, admitted=len(jobs))  # the parent has observed its pacing
 
     def _take(self, answer: WorkAnswer, sent: float, plan: ClaimPlan, *, took_all: bool) -> None:
         self._limited, self._last_named = answer.limited, 0

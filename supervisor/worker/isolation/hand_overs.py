@@ -9,13 +9,14 @@ Elsewhere: when a job's turn comes (executor.py); the other side (taken_calls.py
 """
 
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
 from supervisor.model.handler import Handler
-from supervisor.wire.hand_over_messages import Apart, CallKey, HandlerCall, HandOver
+from supervisor.wire.hand_over_messages import CallKey, HandlerCall, HandOver, Offer, ProcessNeeds
 from supervisor.wire.scoreboard_layout import kind_on_board
 from supervisor.wire.worker_config import Role
+from supervisor.worker.isolation.offered_room import OfferedRoom
 from supervisor.worker.run import Run
 
 
@@ -31,6 +32,19 @@ def call_of(runs: list[Run], *, main_thread: bool) -> HandlerCall:
     return HandlerCall(tuple(run.key for run in runs), tuple(run.job.queue for run in runs), main_thread)
 
 
+def needs_of(kind: str, handler: Handler[...]) -> ProcessNeeds:
+    """Describe the process that a job of *kind* needs."""
+    return ProcessNeeds(
+        kind,
+        handler.kind,
+        reuses=handler.isolated == "reuse",
+        has_lazy_hooks=any(hook.lazy for hook in handler.signature.provided.values()),
+        batch=handler.batch or 1,
+        max_memory_mb=handler.max_memory_mb,
+        max_processes=handler.max_processes,
+    )
+
+
 class HandOvers:
     """The hand-overs of one worker.
 
@@ -39,20 +53,24 @@ class HandOvers:
         session: Returns the id of the worker's session.
     """
 
-    def __init__(self, send: Callable[[HandOver], object] | None = None, session: Callable[[], int] = int) -> None:
+    def __init__(
+        self,
+        send: Callable[[HandOver], object] | None = None,
+        session: Callable[[], int] = int,
+        handlers: Mapping[str, Handler[...]] | None = None,
+    ) -> None:
         self._send = send
         self._session = session
         self._isolates = True
         self._pending: dict[CallKey, list[Run]] = {}
         self.quarantined: frozenset[str] = frozenset()
-        self.is_full = False
-        """Whether some kinds have no room in extra workers."""
+        self.room = OfferedRoom({} if handlers is None else handlers)
         self.loans: dict[CallKey, LentSlot] = {}
 
-    def learn(self, apart: Apart) -> None:
+    def learn(self, offer: Offer) -> None:
         """Use what the parent has said about extra workers."""
-        self.quarantined, self._isolates = frozenset(apart.quarantined), apart.isolates
-        self.is_full = bool(apart.full)
+        self.quarantined, self._isolates = frozenset(offer.quarantined), offer.isolates
+        self.room.learn(offer)
 
     def role_for(self, run: Run, handler: Handler[...], *, alone: bool) -> Role | None:
         """Which extra worker *run* needs, or None if it runs here. *alone* means that no job would run next to it."""
@@ -70,7 +88,9 @@ class HandOvers:
     def begin(self, call: HandlerCall, runs: list[Run], handler: Handler[...], role: Role) -> None:
         """Ask the parent for an extra worker for *call*, which consists of *runs*."""
         assert self._send is not None
-        self._send(HandOver(call, runs[0].job.kind, role, self._session(), handler.max_memory_mb, runs[0].job.suspect))
+        job = runs[0].job
+        self._send(HandOver(call, role, self._session(), needs_of(job.kind, handler), job.suspect))
+        self.room.handed_over(job.kind)
         self._pending[call.key] = runs
 
     def lend(self, call: HandlerCall) -> None:

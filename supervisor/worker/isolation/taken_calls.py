@@ -21,12 +21,12 @@ class TakenCalls:
 
     Args:
         send: Sends a message to the parent.
-        on_idle: Called each time that the last call has ended, or could not be taken.
+        publish: Updates what the parent uses to decide on the next call.
     """
 
-    def __init__(self, send: Callable[[TookOver | CallEnded], object], on_idle: Callable[[], None]) -> None:
+    def __init__(self, send: Callable[[TookOver | CallEnded], object], publish: Callable[[], None]) -> None:
         self._send = send
-        self._on_idle = on_idle
+        self.publish = publish
         self.asked: deque[TakeOver] = deque()
         """The calls that the claim loop has yet to take."""
         self.watched: list[HandlerCall] = []
@@ -38,10 +38,9 @@ class TakenCalls:
 
     def report_ended(self, held: Iterable[Run]) -> None:
         """Report the calls that have no run among those that the worker has still *held*."""
+        self.publish()
         keys = {run.key for run in held}
         ended = [call for call in self.watched if keys.isdisjoint(call.runs)]
         for call in ended:
             self.watched.remove(call)
             self._send(CallEnded(call.key))
-        if ended and not self.watched:
-            self._on_idle()

@@ -77,12 +77,19 @@ async def call_together(
     ids = [run.job.id for run in runs[:_MOST_LOGGED]]
     bind(lambda: {"job_ids": ids, "kind": runs[0].job.kind, "queue": runs[0].job.queue}, runs[0])
     parent_headers.set(handed_on_by_all([run.job.headers for run in runs], handler.batch_by))
-    members = []
+    members, unloaded = [], None
+    if calls.hooks.lazy.pending:
+        try:
+            await calls.load_hooks(runs[0], handler, in_thread=thread is not None)
+        except BaseException as error:
+            unloaded = error
     for run in runs:
         # The span of the first job is the current one in the handler.
         span = calls.begin_span(run) if run is runs[0] else contextvars.copy_context().run(calls.begin_span, run)
         member = _Member(calls, run, span, thread)
-        if await member.enter(signature):
+        if unloaded is not None:
+            await member.end(unloaded)
+        elif await member.enter(signature):
             members.append(member)
     if not members:
         return

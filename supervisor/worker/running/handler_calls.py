@@ -69,6 +69,8 @@ class HandlerCalls:
         self._counts = counts
         self._kill_after_s = kill_after_s
         self._finish = finish
+        self.was_frozen: Callable[[Run], bool] = lambda _: False
+        """Returns whether another job may have made a run miss its deadline."""
         self._hooks = shared.hooks
         self._limits = shared.time_limits
         self._loop = asyncio.get_running_loop()
@@ -118,7 +120,7 @@ class HandlerCalls:
 
         This unblocks a handler that is waiting for the database before the parent has to kill the process.
         """
-        run.stop("timeout")
+        run.stop("frozen" if self.was_frozen(run) else "timeout")
         run.timer = self._loop.call_later(kill_after - min(_CUT_FOR_S, kill_after / 2), run.hang_up)
 
     def call(self, run: Run, handler: Handler[...]) -> None:

@@ -34,7 +34,7 @@ from supervisor.errors import LeaseLost
 from supervisor.model.claims import ClaimedJob
 from supervisor.model.handler import Handler, Job
 from supervisor.model.hooks import hooks
-from supervisor.model.outcome import RECYCLED, REJECTED, Outcome
+from supervisor.model.outcome import FROZEN, RECYCLED, REJECTED, Outcome
 from supervisor.model.retry_on import judged
 from supervisor.model.run_services import RunServices
 from supervisor.model.steps import FOLLOWS_HEADER, INHERITED_HEADER, is_wait
@@ -108,6 +108,8 @@ class Invoker:
             if _ENQUEUE_HOOKS or INHERITED_HEADER in run.job.headers:
                 parent_headers.set(run.job.headers)
             span = self._traces.begin(run)
+            if self.hooks.lazy.pending:
+                await self.load_hooks(run, handler, in_thread=False)
             arguments = handler.signature.bind(run.job.payload, run.context, self.hooks.made)
             if self._django.maybe_broken:
                 await self._django.close_broken()
@@ -132,6 +134,8 @@ class Invoker:
             if _ENQUEUE_HOOKS or INHERITED_HEADER in run.job.headers:
                 parent_headers.set(run.job.headers)
             span = self._traces.begin(run)
+            if self.hooks.lazy.pending:
+                in_thread(self.load_hooks(run, handler, in_thread=True))
             arguments = handler.signature.bind(run.job.payload, run.context, self.hooks.made)
             close_stale_connections()
             if self.hooks.around and run.context is not None:
@@ -188,6 +192,16 @@ class Invoker:
         self.ended(run, judge(run, asyncio.CancelledError()))
 
     # ---- the parts of a call
+
+    async def load_hooks(self, run: Run, handler: Handler[...], *, in_thread: bool) -> None:
+        """Wait for the lazy start hooks that *run* needs. As with a wait for a connection, its timeout is suspended."""
+        if missing := self.hooks.missing(handler.signature.provided.values()):
+            with self._shared.time_limits.waiting_for_connection(run):
+                loading = self.hooks.lazy.provide(missing)
+                if in_thread:
+                    self._awaited(run, loading)
+                else:
+                    await loading
 
     def begin_span(self, run: Run) -> RunSpan:
         """Begin the span of *run*, and make it the current one."""
@@ -256,7 +270,7 @@ def judge(run: Run, error: BaseException) -> Outcome:
     """The outcome of a run whose handler raised *error*. If the run was asked to stop, that reason takes precedence."""
     if run.leaves is not None and is_wait(error):
         return run.leaves
-    if run.ended_in_step and run.stop_reason not in ("recycle", "drain") and not isinstance(error, LeaseLost):
+    if run.ended_in_step and run.stop_reason not in ("recycle", "drain", "frozen") and not isinstance(error, LeaseLost):
         text = Outcome.failed(error).error
         get_logger("worker").warning("job.raised_after_commit", job_id=run.job.id, kind=run.job.kind, error=text)
         return Outcome(JobEvent.DONE)
@@ -271,6 +285,8 @@ def judge(run: Run, error: BaseException) -> Outcome:
         return reclassify(run, _by_class(run, late, TimeoutError()), TimeoutError())
     if run.stop_reason == "cancel" and isinstance(error, asyncio.CancelledError):
         return Outcome.failed(error).at(run.stack)
+    if run.stop_reason == "frozen":
+        return Outcome(JobEvent.SUSPECT, FROZEN, reason="killed")
     if run.stop_reason == "recycle":
         return Outcome(JobEvent.INTERRUPTED, RECYCLED, reason="interrupted")
     if run.stop_reason == "drain":

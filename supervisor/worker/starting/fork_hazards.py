@@ -46,7 +46,8 @@ _PACKAGE: Final = f"{Path(__file__).parents[2]}{os.sep}"  # an editable installa
 _MOST_SHOWN: Final = 20
 _MEMORY_DEVICES: Final = 1  # major numbers: null, zero, random
 _TERMINALS: Final = frozenset({4, 5, *range(128, 144)})
-_LIBRARIES: Final = re.compile(r"/(site|dist)-packages/|/lib/python3\.\d+/")
+# The calls that a C extension makes while it is being imported appear to come from importlib.
+_LIBRARIES: Final = re.compile(r"/(site|dist)-packages/|/lib/python3\.\d+/|^<frozen importlib")
 
 
 class HazardRole(Enum):

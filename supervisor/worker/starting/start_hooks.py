@@ -10,10 +10,11 @@ Elsewhere: their order and values (worker/hooks.py); their timeout (parent/worke
 import asyncio
 import signal
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Any
 
-from supervisor.model.hooks import hooks
+from supervisor.model.hooks import StartHook, hooks
 from supervisor.runtime.log import get_logger
 from supervisor.wire.messages import (
     BootFailed,
@@ -38,17 +39,30 @@ class StartHooks:
         self._limit: asyncio.Timeout | None = None
         self._ended = False
 
-    async def call(self, send: Callable[[Message], object]) -> str | None:
-        """Call the hooks. Return a reason to drain ("start_hook" after a failure, or "signal"), or None."""
+    async def call(
+        self, send: Callable[[Message], object], taken: Iterable[StartHook[Any]] | None = None
+    ) -> str | None:
+        """Call the hooks. Return a reason to drain ("start_hook" after a failure, or "signal"), or None.
+
+        An extra worker passes the hooks whose values its handler has *taken*. The lazy ones then run now, so that they
+        count towards neither the timeout nor the memory of its first job.
+        """
+
+        def announce(hook: StartHook[Any]) -> None:
+            send(Starting(hook.name, hook.timeout, hook.lazy))
+
         found = hooks()
         try:
             async with asyncio.timeout(None) as self._limit:
                 try:
                     await self._running.start(
                         found,
-                        on_begin=lambda hook: send(Starting(hook.name, hook.timeout)),
+                        on_begin=announce,
                         call=self._call_plain if self._heed_sigterm else None,
                     )
+                    if taken is not None:
+                        with suppress(Exception):  # it is logged, and the job calls the hook again
+                            await self._running.load(self._running.missing(taken), announce)
                 finally:
                     self._limit = None
             if found.life:

@@ -122,6 +122,7 @@ CASES = [
          " from generate_series(-1, 1) p", *_GATES),
     case("add_rare_events", rows='[{"event": "crashes", "supervisor": "a", "detail": "", "n": 1}]'),
     case("recent_events"),
+    *each("next_kinds waiting_kinds"),
     case("quarantine_kind", "quarantine_ran", "quarantines", cause="crash", period_s=1, left_s=1, expires_at="epoch"),
     case("celery_put", "celery_get", "celery_size_chord", "celery_end_member", "celery_end_member", "celery_forget",
          key="k", keys="{k}", part="p", final=True, size=1, more=0),

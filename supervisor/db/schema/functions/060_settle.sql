@@ -146,9 +146,10 @@ begin
                    j.attempts - (j.lease is not null)::integer as uncharged,
                    -- The worker died while running a job with max_crashes = 0. After a finished step, the event is
                    -- 'interrupted'. A job that also has one attempt is not repeated because of another job either.
-                   j.max_crashes = 0 and (m.event = 'suspect' or m.event = 'interrupted' and m.reason = 'progress')
+                   j.max_crashes = 0 and (m.event = 'suspect' and m.reason is distinct from 'killed'
+                                          or m.event = 'interrupted' and m.reason = 'progress')
                    or o.once and (m.event = 'released' and m.reason = 'result_lost'
-                                  or m.event = 'interrupted'
+                                  or m.event in ('interrupted', 'suspect')
                                      and (m.reason = 'killed' or starts_with(m.error, {recycled_prefix}))) as last,
                    case when m.event = 'unavailable' then {seam.fails_alone(j.id, j.started_at, m.reason)}
                         -- Its worker was recycled during this run and the previous two, and no step finished meanwhile.

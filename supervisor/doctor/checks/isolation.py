@@ -1,0 +1,44 @@
+"""Checks what the running supervisors report about jobs that need extra workers."""
+
+from collections.abc import Iterable, Iterator
+
+from supervisor.db.queries.status import ParentRow
+from supervisor.doctor.context import Context
+from supervisor.doctor.report import Verdict, note, ok, warning
+from supervisor.model.bottleneck import WAITS_FOR_PROCESS
+
+
+async def isolation(context: Context) -> Iterable[Verdict]:
+    """Finds quarantined kinds, extra workers that cannot start, and jobs that wait for one."""
+    living = [one for one in await context.db.supervisors() if one.alive]
+    found = [verdict for one in living for verdict in _of_supervisor(one)]
+    for kind, cause in sorted({kind: cause for one in living for kind, cause in one.quarantined.items()}.items()):
+        did = "has crashed a worker" if cause == "crash" else "has ignored its timeout, so a worker was killed"
+        found.append(
+            note(f"kind {kind} is in quarantine: one of its jobs {did}", "fix the handler, or declare it as isolated")
+        )
+    return found or [ok("no kind is in quarantine, and no job waits for an extra worker")]
+
+
+def _of_supervisor(one: ParentRow) -> Iterator[Verdict]:
+    who, detail = f"supervisor {one.name} on {one.host}", one.detail
+    if detail.get("isolation_suspended"):
+        yield warning(
+            f"{who} runs isolated jobs in its regular workers, without their memory limits, because extra workers keep "
+            f"failing to start: {detail.get('start_failure')}",
+            "make the start hooks work in any number of processes; for example, do not bind a fixed port",
+        )
+    elif failure := detail.get("start_failure"):
+        yield warning(
+            f"{who} could not start an extra worker, so isolated and quarantined jobs may wait: {failure}",
+            "see extra_workers.unavailable in the log of that supervisor",
+        )
+    if obstacle := detail.get("suspects_wait"):
+        yield note(
+            f"in {who}, suspects wait to run alone after a crash: {obstacle}",
+            "nothing, if they can wait; another supervisor would run them sooner",
+        )
+    waits = detail.get("kinds_wait")
+    for cause, (words, remedy) in WAITS_FOR_PROCESS.items():
+        if isinstance(waits, dict) and (kinds := [kind for kind, name in waits.items() if name == cause.name.lower()]):
+            yield note(f"in {who}, jobs of {', '.join(sorted(kinds))} are limited by {words}", remedy)

@@ -1,0 +1,91 @@
+"""Decides what follows when an extra worker cannot start.
+
+    a start fails --> no start for a pause that doubles; jobs wait --> a start succeeds: all is forgotten
+                        '--the application's code has failed for half a minute, but only in extra workers--> give up
+
+To *give up* is to run isolated jobs in the regular workers, and to try again only rarely. It is meant for a hook that
+cannot work twice, such as one that binds a port. A hook that has worked next to all regular workers is different, and
+is presumed to suffer from an outage, unless a regular worker has started in the meantime.
+
+Always true: each of the two states is logged once, until an extra worker has started again.
+"""
+
+import time
+from typing import Final
+
+from supervisor.runtime.log import get_logger
+from supervisor.runtime.pauses import Pauses
+
+_PAUSE_S: Final = (1.0, 30.0)
+_GIVEN_UP_S: Final = (60.0, 3600.0)
+_PASSING_FAILURES: Final = 5
+
+log = get_logger("fleet")
+
+
+class ExtraFailures:
+    """The failed starts of one supervisor's extra workers, since the last one that succeeded."""
+
+    def __init__(self) -> None:
+        self._pauses, self._long_pauses = Pauses(*_PAUSE_S), Pauses(*_GIVEN_UP_S)
+        self._paused_until = float("-inf")
+        self._count = 0
+        self._gave_up = False
+        self._can_work = False
+        self._reason = ""
+
+    @property
+    def paused(self) -> bool:
+        """Whether no extra worker is started at present."""
+        return time.monotonic() < self._paused_until
+
+    @property
+    def may_pass(self) -> bool:
+        """Whether quarantined kinds should wait for the end of the pause."""
+        return self.paused and (self._can_work or self._count <= _PASSING_FAILURES)
+
+    @property
+    def has_given_up(self) -> bool:
+        """Whether isolated jobs run in the regular workers at present."""
+        return self._gave_up and self.paused
+
+    @property
+    def recent(self) -> str:
+        """Why the last start has failed. Empty if one has succeeded since, or none has been needed for a while."""
+        return self._reason if time.monotonic() < self._paused_until + _GIVEN_UP_S[0] else ""
+
+    def started(self, *, regular_are_ready: bool) -> None:
+        """Note that an extra worker is ready."""
+        self._can_work |= regular_are_ready
+        self._count, self._gave_up, self._reason = 0, False, ""
+        self._pauses.reset()
+        self._long_pauses.reset()
+
+    def regular_started(self) -> None:
+        """Note that the start hooks have worked in a regular worker."""
+        self._can_work &= not self.paused
+
+    def failed(self, reason: str, *, in_application: bool, regular_are_ready: bool) -> None:
+        """Pause, because an extra worker could not start."""
+        if self.paused:
+            return  # several were started at once
+        self._count, self._reason = self._count + 1, reason
+        gives_up = in_application and regular_are_ready and not self._can_work and self._count > _PASSING_FAILURES
+        self._paused_until = time.monotonic() + (self._long_pauses if gives_up else self._pauses).next_s()
+        if self._count == 1:
+            log.warning(
+                "extra_workers.unavailable",
+                reason=f"an extra worker could not start: {reason}",
+                did="trying again shortly; isolated and quarantined jobs wait meanwhile",
+                remedy="if this persists, fix the start hook; it must work in any number of processes"
+                if in_application
+                else "check the start hooks, the server's max_connections, and limits on memory, processes and files",
+            )
+        if gives_up and not self._gave_up:
+            log.error(
+                "isolation.suspended",
+                reason=f"extra workers keep failing to start, although the regular workers have started: {reason}",
+                did="running isolated jobs in the regular workers, without their memory limits, and trying again later",
+                remedy="make start hooks work in any number of processes; for example, do not bind a fixed port",
+            )
+        self._gave_up = gives_up

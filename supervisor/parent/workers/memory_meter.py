@@ -1,0 +1,77 @@
+"""Measures the memory of an isolated run, and the growth of a process that is reused.
+
+    counts           what the process allocates; its subprocesses; writable shared memory; preloaded data that it
+                     changes, because the kernel then copies the pages that it shared with the fork server
+    does not count   mapped files; what a forked subprocess still shares with the process
+
+Only the first item is cheap to read. The others are as of the last `survey`.
+
+Elsewhere: killing a run that exceeds its limit (run_memory.py).
+"""
+
+import time
+from collections.abc import Sequence
+from typing import Final
+
+from supervisor.runtime.platform.process_memory import anonymous_bytes, inherited_bytes, private_bytes, shared_bytes
+
+SURVEY_EVERY_S: Final = 0.25
+
+
+class MemoryMeter:
+    """The memory of the worker with this *pid*."""
+
+    def __init__(self, pid: int) -> None:
+        self._pid = pid
+        self.limit_mb: int | None = None
+        """The `max_memory_mb` of the present run. None between runs."""
+        self._subprocesses: dict[int, int] = {}  # with the anonymous bytes that each shares with others
+        self._inherited: int | None = None
+        self._indirect = 0  # shared memory and copied pages
+        self._surveyed_at = float("-inf")
+        self._at_first_run: int | None = None
+        self._before_run = 0
+        self._is_provisional = False
+
+    def begin_run(self, limit_mb: int | None) -> None:
+        """Count from now on."""
+        self.limit_mb = limit_mb
+        if limit_mb is not None:
+            # A survey for each of many short runs would cost more than the runs.
+            self._is_provisional = time.monotonic() - self._surveyed_at < SURVEY_EVERY_S
+            if not self._is_provisional:
+                self.survey(list(self._subprocesses))
+            self._before_run = self._total()
+            if self._at_first_run is None:
+                self._at_first_run = self._before_run
+
+    def end_run(self) -> None:
+        """Stop counting, and release the reservation."""
+        self.limit_mb = None
+
+    def survey(self, subprocesses: Sequence[int]) -> None:
+        """Read the figures that take longer."""
+        inherited, before = inherited_bytes(self._pid), self._indirect
+        if self._inherited is None:
+            self._inherited = inherited
+        self._indirect = shared_bytes(self._pid) + max(0, self._inherited - inherited)
+        if self._is_provisional:  # the previous run may have caused the difference
+            self._before_run += self._indirect - before
+        self._subprocesses = {pid: -private_bytes(pid) + anonymous_bytes(pid) for pid in subprocesses}
+        self._surveyed_at, self._is_provisional = time.monotonic(), False
+
+    def used_bytes(self) -> int:
+        """By how much the memory has grown during the present run."""
+        return self._total() - self._before_run
+
+    def unused_bytes(self) -> int:
+        """How much more the present run may use. 0 if it has no limit."""
+        return 0 if self.limit_mb is None else max(0, self.limit_mb * 2**20 - self.used_bytes())
+
+    def is_outgrown(self) -> bool:
+        """Whether all runs together have left more behind than one of them may use."""
+        return self.limit_mb is not None and self._total() - (self._at_first_run or 0) > self.limit_mb * 2**20
+
+    def _total(self) -> int:
+        beneath = sum(max(0, anonymous_bytes(pid) - shared) for pid, shared in self._subprocesses.items())
+        return anonymous_bytes(self._pid) + self._indirect + beneath

@@ -1,0 +1,67 @@
+"""Finds out which jobs in the queue wait for an extra worker, without claiming them.
+
+Always true: nothing is read while all kinds have room. The answer is a hint, which may be a moment old.
+
+Elsewhere: what depends on it (extra_workers.py, isolated_runs.py).
+"""
+
+import asyncio
+from collections.abc import Callable, Collection, Mapping
+from typing import Final
+
+from supervisor.db.queries import isolation as isolation_sql
+from supervisor.db.queries.isolation import WaitingKind
+from supervisor.model.claims import Lane, Mark
+from supervisor.parent.common import Common
+from supervisor.runtime.callbacks import Callbacks
+from supervisor.runtime.pauses import wait_at_most
+from supervisor.settings import ALL_QUEUES
+
+_PAUSE_S: Final = (0.1, 0.5)  # between two reads, with and without a hand-over
+_ROWS: Final = 1000  # for each lane
+
+
+class WaitingLine:
+    """The due jobs of isolated and quarantined kinds."""
+
+    def __init__(self, common: Common) -> None:
+        self._common = common
+        self._watched: Collection[str] = ()
+        self._changed = asyncio.Event()
+        self.lanes: Callable[[], Mapping[Lane, Mark]] = dict
+        """Returns the lanes and their marks."""
+        self.kinds: list[WaitingKind] = []
+        """The kinds that have such jobs, in the order of their first ones."""
+        self.on_read: Callbacks[[]] = Callbacks()
+
+    def watch(self, kinds: Collection[str]) -> None:
+        """Keep reading the jobs of *kinds*, or stop if there are none."""
+        if kinds and not self._watched:
+            self._changed.set()
+        self._watched = kinds
+
+    def claimed(self, kind: str, jobs: int) -> None:
+        """Note that some *jobs* of *kind* have left the line."""
+        left = [one._replace(jobs=one.jobs - jobs) if one.kind == kind else one for one in self.kinds]
+        self.kinds = [one for one in left if one.jobs > 0]
+        self._changed.set()
+
+    async def run(self) -> None:
+        """Read the line when needed, until cancelled."""
+        shortest_s, longest_s = _PAUSE_S
+        while True:
+            await (wait_at_most(self._changed, longest_s) if self._watched or self.kinds else self._changed.wait())
+            self._changed.clear()
+            if not self._watched or not await self._common.periodic.run(self._read, "waiting_line"):
+                self.kinds = []
+            self.on_read()
+            await asyncio.sleep(shortest_s)
+
+    async def _read(self) -> None:
+        common = self._common
+        served = {queue.name for queue in common.settings.queues}
+        lanes = {lane: mark for lane, mark in self.lanes().items() if {lane.queue, ALL_QUEUES} & served}
+        kinds = set(self._watched).difference(common.kinds.skipped)
+        self.kinds = await common.links.call(
+            lambda conn: isolation_sql.waiting_kinds(conn, common.schema, lanes=lanes, kinds=kinds, most_rows=_ROWS)
+        )

@@ -1,0 +1,26 @@
+"""Tells the parent how many calls pacing lets a quarantine worker hold, so that no more are claimed for it."""
+
+from collections.abc import Callable
+
+from supervisor.wire.hand_over_messages import Takes
+from supervisor.worker.running.executor import Executor
+
+
+class Intake:
+    """The reports of the worker for *kind*."""
+
+    def __init__(self, executor: Executor, kind: str, send: Callable[[Takes], object]) -> None:
+        self._executor = executor
+        self._kind = kind
+        self._send = send
+        self._sent = 1
+
+    def report(self) -> None:
+        """Send the figure if it has changed."""
+        jobs, pacer = self._executor.jobs, self._executor.pacer
+        calls = min(jobs.concurrency, pacer.connections.limits.get(self._kind, jobs.concurrency))
+        if pacer.is_on and self._kind not in pacer.interpreter.light:
+            calls = min(calls, jobs.calls + pacer.allowance(jobs.concurrency - jobs.calls).starts)
+        if (calls := max(1, calls)) != self._sent:
+            self._sent = calls
+            self._send(Takes(calls))

@@ -1,0 +1,95 @@
+"""A lazy start hook runs once in each process whose jobs need its value, and in no other."""
+
+import pytest
+
+from supervisor import cancel_jobs
+from supervisor.runtime import exit_codes
+from tests.process.apart import DEADLINE_S, wait_status
+from tests.support.jobs import enqueue, job
+from tests.support.pages import examples
+from tests.support.service import ROOT
+from tests.support.waiting import wait_until
+
+ONE_LIFE = ["store", "model", "saved", "model closed", "store closed"]
+
+
+@pytest.fixture
+def start(service, tmp_path):
+    (tmp_path / "notes").touch()
+    return lambda **env: service(
+        handlers="tests.process.lazy_handlers", processes=1, concurrency=20, env={"LAZY": str(tmp_path), **env}
+    )
+
+
+def notes(folder):
+    return (folder / "notes").read_text().splitlines()
+
+
+def test_jobs_that_ask_together_share_one_call_which_outlives_the_first_of_them(db, start, tmp_path):
+    (tmp_path / "wait").touch()
+    one = start()
+    first = enqueue(db, "lazy.thread")
+    wait_until(lambda: "model" in notes(tmp_path), DEADLINE_S)
+    jobs = enqueue(db, "lazy.thread", count=10) + enqueue(db, "lazy.loop", count=2) + enqueue(db, "lazy.batch", count=2)
+    wait_status(db, enqueue(db, "lazy.other"), "done")
+
+    cancel_jobs(db.connect(), first)
+    wait_status(db, first, "cancelled")
+    (tmp_path / "wait").unlink()
+
+    wait_status(db, jobs, "done")
+    assert one.stop() == exit_codes.OK
+    assert notes(tmp_path) == ONE_LIFE
+
+
+def test_only_the_process_that_needs_the_value_loads_it_and_outside_its_memory_limit(db, start, tmp_path):
+    one = start()
+
+    wait_status(
+        db, [one for kind in ("thumbnail", "warm", "other") for one in enqueue(db, f"lazy.{kind}", count=3)], "done"
+    )
+
+    assert one.stop() == exit_codes.OK
+    assert notes(tmp_path) == ONE_LIFE
+    assert one.events("hook.failed") == []
+
+
+@pytest.mark.parametrize(
+    ("kind", "how", "error"),
+    [("lazy.loop", "fail", "no weights"), ("lazy.warm", "fail", "no weights"), ("lazy.thread", "wait", "its timeout")],
+)
+def test_a_failure_fails_the_waiting_job_and_the_next_job_tries_again(db, start, tmp_path, kind, how, error):
+    (tmp_path / how).touch()
+    start(LAZY_TIMEOUT_S="2")
+    wait_status(db, failed := enqueue(db, kind), "dead")
+    assert error in job(db, failed[0])["last_error"]
+
+    (tmp_path / how).unlink()
+
+    wait_status(db, enqueue(db, kind), "done")
+
+
+_RUNTIME = """
+import os, types
+SessionOptions = types.SimpleNamespace
+class InferenceSession:
+    def __init__(self, path, options):
+        with open(os.environ["LAZY"] + "/notes", "a") as file: print(path, options.intra_op_num_threads, file=file)
+    def run(self, outputs, inputs): ...
+"""
+
+
+def test_the_manuals_recipe_loads_its_model_once(db, service, tmp_path):
+    """Both libraries are stand-ins."""
+    [recipe] = examples("hooks.md", __file__)
+    for name, code in {
+        "recipe": recipe.code,
+        "onnxruntime": _RUNTIME,
+        "numpy": "array = lambda rows, dtype: rows",
+    }.items():
+        (tmp_path / f"{name}.py").write_text(code)
+    service(handlers="recipe", processes=2, env={"PYTHONPATH": f"{ROOT}:{tmp_path}", "LAZY": str(tmp_path)})
+
+    wait_status(db, enqueue(db, "review.score", {"features": [0.5]}, count=20), "done")
+
+    assert notes(tmp_path) == ["model.onnx 2"]
