@@ -27,7 +27,7 @@ def starts(steps: Iterable[HandlerStep]) -> list[HandlerStep]:
     return found[-(_MOST_OF_NAMES // max((len(step.name) for step in found), default=1)) :]
 
 
-async def repeats(answers: SharedAnswers, job_id: int, from_step: str | None = None, **how: bool) -> dict[str, Any]:
+async def repeats(answers: SharedAnswers, job_id: int, from_step: str | None = None, **how: Any) -> dict[str, Any]:
     """The first steps that a retry runs again, how many there are, and how many of them get new keys."""
     found = await answers.read(lambda schema: retry_preview.preview(schema, job_id, from_step, **how))
     return {
