@@ -35,7 +35,8 @@ from supervisor.inline.savepoints import refusing_ends
 from supervisor.model.hooks import Hooks, hooks
 from supervisor.model.new_job import NewJob
 from supervisor.model.streams import Chunk
-from supervisor.runtime import debugger, log
+from supervisor.runtime import log
+from supervisor.runtime.causes import is_debugger_quit
 from supervisor.runtime.formatting import length
 
 if TYPE_CHECKING:
@@ -62,7 +63,7 @@ class TransactionEnded(Exception):
 
 def quits_debugger(error: BaseException | None) -> bool:
     """Whether *error* comes from `quit` at a breakpoint."""
-    return isinstance(error, DebuggerQuit) or debugger.is_quit(error)
+    return isinstance(error, DebuggerQuit) or is_debugger_quit(error)
 
 
 class _RealServices(Services):

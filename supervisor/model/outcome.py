@@ -57,8 +57,7 @@ from supervisor.errors import (
 from supervisor.model.backoff import Backoff, BackoffFunction
 from supervisor.model.steps import Waiting
 from supervisor.model.transitions import JobEvent
-from supervisor.runtime import debugger
-from supervisor.runtime.causes import leaves, shown_before, with_causes
+from supervisor.runtime.causes import is_debugger_quit, leaves, shown_before, with_causes
 from supervisor.runtime.secrets import mask
 from supervisor.runtime.suggestions import preview_retry
 from supervisor.runtime.tracebacks import cut_middle, is_application_file, shorten_traceback
@@ -544,7 +543,7 @@ def _written(trace: TracebackType | None) -> str:
 def _headline(exc: BaseException) -> str:
     """Return ``TypeName: message``, cut to a bounded length."""
     try:
-        message = _NO_TERMINAL if debugger.is_quit(exc) else str(exc)
+        message = _NO_TERMINAL if is_debugger_quit(exc) else str(exc)
     except BaseException:
         message = UNPRINTABLE
     message = _without_passwords(message)

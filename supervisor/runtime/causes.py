@@ -6,6 +6,7 @@ recursion, so groups may be nested to any depth.
 
 from __future__ import annotations
 
+import traceback
 from collections import deque
 from collections.abc import Callable, Iterator
 from typing import Final
@@ -78,3 +79,12 @@ def drop_tracebacks(error: BaseException) -> None:
             one.__traceback__ = None
             left += [other for other in (one.__cause__, one.__context__) if other is not None]
             left += one.exceptions if isinstance(one, BaseExceptionGroup) else ()
+
+
+def is_debugger_quit(error: BaseException | None) -> bool:
+    """Whether *error* comes from `quit` or the end of input at a breakpoint. Python 3.14 calls sys.exit for that."""
+    if isinstance(error, SystemExit):
+        return any(
+            one.filename.endswith(("/pdb.py", "\\pdb.py")) for one in traceback.extract_tb(error.__traceback__, -1)
+        )
+    return (type(error).__module__, type(error).__name__) == ("bdb", "BdbQuit")
