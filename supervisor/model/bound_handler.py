@@ -45,6 +45,7 @@ class Owner(Protocol):
     more: Mapping[str, Any]
     signature: Signature
     arguments: Arguments
+    _has_priority: bool
 
     @property
     def settled(self) -> Mapping[str, str | int]: ...
