@@ -103,7 +103,7 @@ class JobCommand(ABC):
         yield from ()
 
     def consequences(self, schema: str, batch: list[int]) -> Operation[Rows]:
-        """Read which steps the command would reverse or repeat, as the fields of `Consequence` (consequences.py)."""
+        """Read which steps the command would reverse, repeat or bring forward, for consequences.py."""
         return job_commands.consequences(schema, self.name, batch)
 
     def disturbs(self, wanted: Selection) -> bool:

@@ -10,6 +10,8 @@ Elsewhere: the effects (features/follow_ups/sql/previews.sql); each step of a si
 
 from __future__ import annotations
 
+import json
+from collections import defaultdict
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from supervisor.control import paging
@@ -105,17 +107,15 @@ class Preview(NamedTuple):
 
 def preview(schema: str, command: JobCommand, ids: list[int], *, more: bool = False) -> Operation[Preview]:
     """Find the consequences of *command* for the jobs *ids*. With *more*, it may reach other jobs too."""
-    found: dict[tuple[str, str | None, str], Consequence] = {}
+    jobs: defaultdict[tuple[str, str | None, str], set[int]] = defaultdict(set)  # batches can share a workflow
 
     def read(batch: list[int]) -> Operation[None]:
-        for one in map(Consequence._make, (yield from command.consequences(schema, batch))):
-            if (known := found.get(key := one[:3])) is not None:
-                found[key] = known._replace(jobs=known.jobs + one.jobs, first=min(known.first, one.first))
-            else:
-                found[key] = one
+        for kind, step, effect, affected in (yield from command.consequences(schema, batch)):
+            jobs[kind, step, effect].update(json.loads(affected))
 
     if not command.affects_steps:
         return Preview([])
     yield from paging.batches(schema, ids, read)
-    in_order = sorted(found.values(), key=lambda one: one.effect.removeprefix(_OF_CHILD) in _NOTES)
+    found = (Consequence(*key, len(affected), min(affected)) for key, affected in jobs.items())
+    in_order = sorted(found, key=lambda one: one.effect.removeprefix(_OF_CHILD) in _NOTES)
     return Preview(in_order, len(ids) if more else None)

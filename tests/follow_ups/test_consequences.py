@@ -71,7 +71,7 @@ def test_the_preview_includes_child_jobs_and_failure_handlers(db, sagas):
     assert effects(db, RetryJobs(), children) == {(None, "handler_pending"): 2}
 
 
-def test_the_preview_includes_the_workflows_that_wait_for_a_job(db, sagas):
+def test_the_preview_includes_the_workflows_that_wait_for_a_job(db, sagas, monkeypatch):
     @handler("plain")
     def plain() -> None: ...
 
@@ -91,6 +91,8 @@ def test_the_preview_includes_the_workflows_that_wait_for_a_job(db, sagas):
         assert effects(db, command, [child]) == {("charge", "parent_compensated"): 1}
     assert effects(db, CancelJobs(), [done]) == {}
     assert effects(db, CancelJobs(), [job_id, queued]) == {("charge", "compensated"): 1}
+    monkeypatch.setattr(paging, "BATCH", 1)
+    assert effects(db, DeleteJobs(), [done, queued]) == {("charge", "parent_compensated"): 1}
 
 
 def test_the_retry_of_a_compensation_job_says_what_it_reverses(db, sagas):

@@ -39,9 +39,9 @@ select w.kind, count(*), min(w.id), max(w.version)
 -- consequences: what a command would do to the steps of workflows. See sql/previews.sql.
 --
 -- Params   command, ids. options: JSON text.
--- Returns  a row per kind, step and effect (control/consequences.py): those three, the number of jobs, the lowest id.
+-- Returns  a row per kind, step and effect (control/consequences.py): those three, and the ids of the jobs as JSON.
 -- Locks    none.
-select k.kind, e.step, e.effect, count(distinct e.id), min(e.id)
+select k.kind, e.step, e.effect, json_agg(distinct e.id)::text
   from {schema}.command_effects(%(command)s::text, %(ids)s::bigint[], %(options)s::text::jsonb) e
  cross join lateral (select j.kind from {schema}.job j where j.id = e.id
                       union all select d.kind from {schema}.dead_letter d where d.id = e.id offset 0) k
