@@ -508,7 +508,8 @@ class Worker:
         """Give each component its regular turn."""
         while True:
             self._vitals.tick()
-            self._freezes.tick()
+            if self._executor.running:
+                self._freezes.tick()
             if (patched := gevent_check.problem()) is not None:
                 self._replace_worker(patched)
             self._limits.tick(len(self._executor.running))

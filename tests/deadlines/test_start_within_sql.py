@@ -10,7 +10,7 @@ from supervisor import NewJob, enqueue, enqueue_batch, enqueue_many, handler
 from supervisor.db.statements import statement
 from tests.support.database import Database
 from tests.support.gates import bring_notes, look
-from tests.support.queue import Holder, stored
+from tests.support.queue import Holder, expire, reap, stored, sweep
 
 HOUR = timedelta(hours=1)
 LEFT = (
@@ -120,3 +120,17 @@ def test_another_due_time_moves_the_last_moment_too(db: Database) -> None:
     db.rows("select supervisor.reschedule_job(%s, p_delay => '1 hour')", [[plain, gated]])
     assert [db.value(LEFT, [one]) for one in (plain, gated)] == [60, 60]
     assert db.value("select min(start_by) > now() + interval '1 hour' from supervisor.job")
+
+
+def test_a_job_that_was_claimed_too_late_keeps_its_deadline_if_its_machine_is_lost(db: Database) -> None:
+    worker, conn = Holder(db), db.connect()
+    ids = [enqueue(conn, "k", start_within=60).id for _ in range(2)]
+    late(db, ids[0])
+    worker.claim(2)
+
+    expire(db, worker.session)
+    reap(conn)
+    sweep(conn)
+
+    found = db.rows("select lease, start_by is not null from supervisor.job order by id")
+    assert found == [(None, True), (None, False)]

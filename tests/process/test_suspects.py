@@ -228,7 +228,11 @@ def test_a_job_is_not_charged_for_a_timeout_that_passed_while_another_had_frozen
     assert "make the handler synchronous" not in blocked["remedy"]
 
 
-def test_short_suspects_do_not_wait_for_the_end_of_a_long_one(db, service, tmp_path):
+@pytest.mark.parametrize("quarantined", [[], ["a.healthy", "a.fragile"]], ids=["ordinary", "quarantined"])
+def test_short_suspects_do_not_wait_for_the_end_of_a_long_one(db, service, tmp_path, quarantined):
+    db.execute(
+        "insert into supervisor.quarantine select unnest(%s::text[]), 'crash', 600, now() + '600 s'", [quarantined]
+    )
     make_suspects(db, long := enqueue(db, "a.healthy", {"file": str(tmp_path / "end")}))
     start(service, extra_workers=1, concurrency=2, renew_every_s=0.5)
     wait_started(db, long)

@@ -256,4 +256,6 @@ def test_a_fork_opens_its_own_connections(db: Database, service: Start, tmp_path
 
 
 def test_exit_functions_of_a_c_extension_are_not_taken_for_the_applications():
-    assert of_application(["<frozen importlib._bootstrap>:241", "/srv/shop.py:8"]) == ["/srv/shop.py:8"]
+    assert of_application(["<frozen importlib._bootstrap>:241", "<internal>:11", "/srv/shop.py:8"]) == [
+        "/srv/shop.py:8"
+    ]

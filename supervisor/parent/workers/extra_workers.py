@@ -161,11 +161,9 @@ class ExtraWorkers:
         left = {}
         for request in self._waiting:
             role, kind = request.asked.role, request.asked.needs.kind
-            if role is Role.SUSPECT and self._suspects.place(request, is_quarantined=kind in self._kept_apart):
-                continue
-            if role is Role.SUSPECT and kind not in self._kept_apart:
+            if role is Role.SUSPECT and not self._place_suspect(request):
                 left[request] = False
-            elif role is not Role.ISOLATED and not self._hosts.place(request):
+            elif role is Role.QUARANTINE and not self._hosts.place(request):
                 left[request] = any(extra.is_starting for extra in self._hosts.of(kind))
         wanted = {one.kind for one in self._line.kinds} | {one.asked.needs.kind for one in left}
         homeless = {kind for kind in self._kept_apart if kind not in self._isolated.kinds and not self._hosts.of(kind)}
@@ -180,6 +178,13 @@ class ExtraWorkers:
             free_slots=self._regular * self._slots.count - busy,
             kept_bytes=self._room.worker_bytes() if homeless else 0,
         )
+
+    def _place_suspect(self, request: Request) -> bool:
+        """A suspect of a quarantined kind may well kill its worker, so it joins another kind only as a last resort."""
+        is_kept_apart = request.asked.needs.kind in self._kept_apart and (
+            self._suspects.place(request, joins_any=False) or self._hosts.place(request)
+        )
+        return is_kept_apart or self._suspects.place(request, joins_any=True)
 
     def _quarantined_with_turns(self) -> tuple[str, ...]:
         """The quarantined kinds, except those that cannot expect an extra worker."""

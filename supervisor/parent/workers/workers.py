@@ -167,7 +167,7 @@ class Workers:
     def waits_report(self) -> dict[str, object]:
         """What the heartbeat says about why jobs wait."""
         failures, waits, obstacle = self.room.failures, self.extras.waits(), self.suspects.obstacle
-        with_room = next(iter(waits.values()), Bottleneck.SUSPECTS if obstacle else Bottleneck.NONE)
+        with_room = Bottleneck.SUSPECTS if obstacle else next(iter(waits.values()), Bottleneck.NONE)
         return {
             "bottlenecks": [(worker.board.bottleneck or with_room).name.lower() for worker in self.fleet.ready()],
             "kinds_wait": {kind: cause.name.lower() for kind, cause in waits.items()},

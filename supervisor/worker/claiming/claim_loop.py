@@ -417,7 +417,10 @@ class ClaimLoop:
     async def _claim_suspect(self, done: list[Run]) -> None:
         plan = ClaimPlan(ClaimForm.SUSPECT, 1, free=int(self.executor.lending.keeps_suspect), limited=1)
         lanes, marks, lookback_s = self._marks.plan_suspects()
-        answer, sent = await self._work(done, plan if lanes else _NO_CLAIM, lanes, marks, lookback_s)
+        # The suspects of a quarantined kind need no room in its workers.
+        exempt = self._marks.without_room.intersection(self.executor.jobs.hand_overs.quarantined)
+        skipped = tuple(kind for kind in self._marks.foreign if kind not in exempt)
+        answer, sent = await self._work(done, plan if lanes else _NO_CLAIM, lanes, marks, lookback_s, skipped)
         for job in answer.jobs:
             self.executor.take_alone(job, sent)
         self._answer_suspect_request(bool(answer.jobs))

@@ -24,7 +24,7 @@ class FreezeWatch:
         self._last = (0.0, 0.0)  # from and until when the worker was last frozen
 
     def tick(self) -> None:
-        """Note that the event loop runs."""
+        """Note that the event loop runs. This need not be called while no job does."""
         before, self._ticked_at = self._ticked_at, time.monotonic()
         if self._ticked_at - before > _FROZEN_S:
             self._last = before, self._ticked_at
@@ -32,6 +32,6 @@ class FreezeWatch:
     def excuses(self, run: Run) -> bool:
         """Whether another job may have made *run* miss its deadline. A protected run cannot be repeated to find out."""
         self.tick()
-        since, until = self._last
-        had_company = len(self._running) > len(run.together or (run,)) or self._ended_at() > max(since, run.started)
-        return run.deadline <= until and had_company and not run.protected
+        since, until = max(self._last[0], run.started), self._last[1]
+        had_company = len(self._running) > len(run.together or (run,)) or self._ended_at() > since
+        return until - since > _FROZEN_S and run.deadline <= until and had_company and not run.protected

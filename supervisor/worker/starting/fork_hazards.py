@@ -46,8 +46,8 @@ _PACKAGE: Final = f"{Path(__file__).parents[2]}{os.sep}"  # an editable installa
 _MOST_SHOWN: Final = 20
 _MEMORY_DEVICES: Final = 1  # major numbers: null, zero, random
 _TERMINALS: Final = frozenset({4, 5, *range(128, 144)})
-# The calls that a C extension makes while it is being imported appear to come from importlib.
-_LIBRARIES: Final = re.compile(r"/(site|dist)-packages/|/lib/python3\.\d+/|^<frozen importlib")
+# The calls of a C extension come from no file, but from <frozen importlib._bootstrap> or from code that it embeds.
+_LIBRARIES: Final = re.compile(r"/(site|dist)-packages/|/lib/python3\.\d+/|^<")
 
 
 class HazardRole(Enum):

@@ -209,8 +209,10 @@ begin
                              or j.priority > {suspects} / 2 and x.ends not in ('failed', 'dead', 'snoozed', 'waiting', 'unavailable'),
                    unknown_since = x.since,
                    headers = {core.headers_after(j, x)},
-                   -- The start deadline applies only to the first start.
-                   start_by = case when x.ends in ('released', 'unknown', 'held') then j.start_by end,
+                   -- The start deadline applies only to the first start. A job that was claimed too late had none,
+                   -- even if its machine was lost before it could say so.
+                   start_by = case when x.ends in ('released', 'unknown', 'held')
+                                     or x.ends in ('crashed', 'suspect') and x.started_at > j.start_by then j.start_by end,
                    run_at = case
                        when x.ends in ('released', 'interrupted') or x.ends = 'suspect' and x.delay_s is null
                        then coalesce(p_front, (
