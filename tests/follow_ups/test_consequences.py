@@ -101,6 +101,13 @@ def test_the_retry_of_a_compensation_job_says_what_it_reverses(db, sagas):
     assert effects(db, RetryJobs(), [job_id]) == {("charge", "compensated"): 1}
 
 
+def test_rescheduling_a_postponed_compensation_job_says_what_it_reverses(db, sagas):
+    ids = [one for (one,) in db.rows("select id from supervisor.job where kind = 'order.compensate'")]
+    assert effects(db, RescheduleJobs(), ids) == {}
+    db.execute("select supervisor.reschedule_job(%s::bigint[], null, '1 day')", [ids])
+    assert effects(db, RescheduleJobs(), ids) == {("charge", "compensated"): 1}, "the other one is held"
+
+
 def test_the_command_line_says_it_before_it_asks_and_needs_no_new_flag(db, sagas, cli):
     asked = cli("jobs", "retry", "--kind", "order")
     assert (asked.code, REPEATED in asked.err, "skipping 1 job that was rejected" in asked.err) == (

@@ -52,6 +52,7 @@ def main() -> int:
                 incident.play()
             except Violation as error:
                 totals["violations"] += 1
+                print(f"program {number}: {error}", file=sys.stderr, flush=True)
                 report = [
                     f"---- --seed {asked.seed} --first {number} --programs 1",
                     *incident.books.history,

@@ -27,6 +27,9 @@ select id, kind, status, reason, claims, (headers ->> 'supervisor-parent-job')::
         union all select id, kind, 'done', null, 0, headers, payload from supervisor.history
        ) j (id, kind, status, reason) order by id"""
 _STEPS = "select name || '#' || number from supervisor.step where job_id = %s and kind <> 'branch' order by place"
+_POSTPONED = """
+select from supervisor.job
+ where headers ? 'supervisor-follows' and coalesce(supervisor.due_at_gate(id), run_at) > now() + interval '1 day'"""
 _UNANSWERED = """
 select s.job_id, s.name || '#' || s.number from supervisor.step s join supervisor.dead_letter d on d.id = s.job_id
  where s.again = 'answer' order by 1, 2 limit 1"""
@@ -165,7 +168,9 @@ class Incident:
             return
         events = self._work()
         if was_settled:
-            books.check_promises(found, events, refunds_work=not self._shop.refunds_fail)
+            books.check_promises(
+                found, events, refunds_work=not (self._shop.refunds_fail or self._conn.execute(_POSTPONED).fetchall())
+            )
             unchanged = before | {one: before[one]._replace(status="dead", reason="step") for one in ids}
             if asked and asked == len(ids) and (events or books.jobs != unchanged):
                 raise Violation("more than a question: of a retry that was said to run nothing")

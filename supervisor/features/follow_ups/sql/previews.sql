@@ -88,6 +88,30 @@ begin
 end
 $fn$;
 
+-- follow_up_effects: what those of the jobs that are failure handlers have yet to compensate, unless they are held. Internal.
+create or replace function {schema}.follow_up_effects(p_ids bigint[]) returns table (id bigint, step text, place integer, effect text)
+language plpgsql stable as $fn$
+declare
+    r record;
+begin
+    for r in
+        select x.id, x.payload, substring(x.headers ->> {follows_header} from '^[0-9]{1,18}$')::bigint as ended
+          from (select j.id, j.payload, j.headers from {schema}.job j where j.id = any (p_ids)
+                 union all select d.id, d.payload, d.headers from {schema}.dead_letter d where d.id = any (p_ids)) x
+         where x.headers ? {follows_header}
+    loop
+        continue when exists (select from {schema}.dead_letter d
+                               where d.id = r.ended and d.headers -> {follow_up_header} @> jsonb_build_object('id', r.id, 'held', true));
+        return query
+        select r.id, c.name, 0, case when c.finished then 'compensated' else 'maybe_compensated' end from {schema}.pending_compensations(r.id) c
+         union all
+        select r.id, null, 0, 'handler' from jsonb_each(r.payload) a
+         where (a.value -> 'steps' <> '[]' or a.value -> 'unfinished' <> '[]')
+           and not exists (select from {schema}.follow_up f where f.kind = a.value ->> 'kind' and f.job ? 'compensates');
+    end loop;
+end
+$fn$;
+
 -- retry_effects: the effects of retry_workflows, also on the child jobs that the workflows requeue or replace. Internal.
 create or replace function {schema}.retry_effects(p_ids bigint[], p_step text, p_from_start boolean, p_new_keys boolean, p_dependent text)
 returns table (id bigint, step text, place integer, effect text)
@@ -167,19 +191,7 @@ begin
      union all
     select e.* from {schema}.reversed_steps({schema}.failing_with(v_diverged, v_retried, v_ended), false) e where e.step is null;
 
-    for r in  -- failure handlers
-        select d.id, substring(d.headers ->> {follows_header} from '^[0-9]{1,18}$')::bigint as ended
-          from {schema}.dead_letter d where d.id = any (v_requeued) and d.headers ? {follows_header}
-    loop
-        continue when exists (select from {schema}.dead_letter d
-                               where d.id = r.ended and d.headers -> {follow_up_header} @> jsonb_build_object('id', r.id, 'held', true));
-        return query
-        select r.id, c.name, 0, case when c.finished then 'compensated' else 'maybe_compensated' end from {schema}.pending_compensations(r.id) c
-         union all
-        select r.id, null, 0, 'handler' from {schema}.dead_letter d, jsonb_each(d.payload) a
-         where d.id = r.id and (a.value -> 'steps' <> '[]' or a.value -> 'unfinished' <> '[]')
-           and not exists (select from {schema}.follow_up f where f.kind = a.value ->> 'kind' and f.job ? 'compensates');
-    end loop;
+    return query select * from {schema}.follow_up_effects(v_requeued);
 end
 $fn$;
 
@@ -196,6 +208,8 @@ language plpgsql stable security definer set search_path = pg_catalog, pg_temp {
 declare
     v_ended bigint[];
     v_lost  bigint[];
+    v_at    constant timestamptz := greatest((p_options ->> 'at')::timestamptz,
+                                             clock_timestamp() + make_interval(secs => coalesce((p_options ->> 'delay_s')::float8, 0)));
 begin
     case p_command
     when 'retry' then
@@ -206,9 +220,12 @@ begin
         return query
         select j.id, w.name::text, w.place, case when w.kind = 'sleep' then 'woken' else 'attempted_early' end
           from {schema}.job j cross join lateral ({durable.first_pause(j.id)}) w
-         where j.id = any (p_ids) and j.lease is null and j.gated
-           and w.until > greatest((p_options ->> 'at')::timestamptz,
-                                  clock_timestamp() + make_interval(secs => coalesce((p_options ->> 'delay_s')::float8, 0)));
+         where j.id = any (p_ids) and j.lease is null and j.gated and w.until > v_at
+         union all
+        select * from {schema}.follow_up_effects(array(
+            select j.id from {schema}.job j
+             where j.id = any (p_ids) and j.lease is null
+               and case when j.headers ? {follows_header} then coalesce({schema}.due_at_gate(j.id), j.run_at) > v_at end));
         return;
     when 'compensate' then
         v_lost := array(select d.id from {schema}.dead_letter d where d.id = any (array(select unnest({schema}.held_families(p_ids)))));
