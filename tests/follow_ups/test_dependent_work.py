@@ -110,6 +110,14 @@ def test_a_retry_before_the_compensation_has_run_asks_too(db, own_handler):
     assert saga.retry(saga.id) == ["charge", "open"]
 
 
+def test_a_compensation_does_not_wait_for_a_child_that_was_retried(db):
+    saga = Subscription(db, is_fixed=True)
+    cancel_jobs(saga.conn, saga.id)
+    undo = db.value("select id from supervisor.job where kind = 'subscription.compensate'")
+    db.execute("select supervisor.wait_behind(%s, %s::bigint[])", [undo, [saga.child]])  # as if it had been running
+    assert saga.retry(saga.child) == ["charge", "undo charge", "undo open"]
+
+
 def test_a_question_of_release_0_6_is_not_asked_again(db):
     saga, error = Subscription(db), "If that work is intact, retry the job once more to keep the recorded results"
     db.execute("update supervisor.dead_letter set reason = 'step', last_error = %s where id = %s", [error, saga.id])

@@ -131,7 +131,8 @@ $fn$;
 -- for the jobs that are ready changes nothing.
 --
 -- Returns  ready: the jobs to requeue. asked: those that stay dead until an operator has chosen.
--- Links    A child job that is retried belongs to its gather again, and so is cancelled with it.
+-- Links    A child job that is retried belongs to its gather again, and so is cancelled with it. Failure handlers that
+--          waited for it to stop already have a timer, and must not wait for its new run.
 -- Locks    the dead_letter rows of the jobs, in id order.
 create or replace function {schema}.prepare_retries(
     p_ids bigint[], p_step text, p_from_start boolean, p_new_keys boolean, p_dependent text, out ready bigint[], out asked bigint[]
@@ -163,6 +164,9 @@ begin
         end if;
     end loop;
     ready := array(select unnest(ready) except select unnest(asked || v_replaced));
+    delete from {schema}.job_after l
+     where l.parent = any (ready) and l.failed = 'run'
+       and exists (select from {schema}.job j where j.id = l.child and j.headers ? {follows_header} offset 0);
     update {schema}.job_after l set withdrawn = null
      where l.parent = any (ready) and l.withdrawn
        and exists (select from {schema}.step s where s.job_id = l.child and {durable.is_open_gather(s)} and l.parent = any (s.jobs) offset 0);

@@ -9,6 +9,9 @@
 --                  A hold never rejects an enqueue, and never blocks a follow-up's own child jobs.
 
 -- unstopped: the descendants of p_id that were cancelled with it, and are still queued or running. Internal.
+--
+-- One that an operator has retried is not stopping, and its link is no longer withdrawn. Neither are the links that
+-- cancel_unwanted has yet to reach.
 create or replace function {schema}.unstopped(p_id bigint) returns bigint[]
 language plpgsql stable {pinned_joins} as $fn$
 begin
@@ -24,6 +27,7 @@ begin
                                  select false, d.headers, d.finished_at from {schema}.dead_letter d
                                   where d.id = l.parent and (d.status = 'cancelled' or d.reason = 'deadline') offset 0) m
              where m.headers ->> {parent_header} = o.id::text
+               and (m.cancel_at is not null or l.withdrawn or o.lives or current_setting('pg_supervisor.cancelling', true) = 'on')
                and (m.cancel_at is not null or not exists (  -- a child that another job also gathers keeps running
                     select from {schema}.job_after x cross join lateral (select from {schema}.job j where j.id = x.child offset 0) waits
                      where x.parent = l.parent and x.child <> o.id and x.failed = 'gather' and x.withdrawn is null offset 0)))
