@@ -80,14 +80,10 @@ class InferenceSession:
 
 
 def test_the_manuals_recipe_loads_its_model_once(db, service, tmp_path):
-    """Both libraries are stand-ins."""
+    """The library is a stand-in."""
     [recipe] = examples("hooks.md", __file__)
-    for name, code in {
-        "recipe": recipe.code,
-        "onnxruntime": _RUNTIME,
-        "numpy": "array = lambda rows, dtype: rows",
-    }.items():
-        (tmp_path / f"{name}.py").write_text(code)
+    (tmp_path / "recipe.py").write_text(recipe.code)
+    (tmp_path / "onnxruntime.py").write_text(_RUNTIME)
     service(handlers="recipe", processes=2, env={"PYTHONPATH": f"{ROOT}:{tmp_path}", "LAZY": str(tmp_path)})
 
     wait_status(db, enqueue(db, "review.score", {"features": [0.5]}, count=20), "done")

@@ -43,6 +43,10 @@ _BLOCKED_BY_EITHER: Final = {
     "remedy": 'find the handler with `supervisor jobs stack ID`, and declare it with isolated="reuse". If it is async, '
     "you can also move the blocking call to a thread",
 }
+_BLOCKED_WITHOUT_JOB: Final = {
+    "reason": "the worker does not respond, although it runs no job: it is stopped, gets no CPU, or runs a slow hook",
+    "remedy": "if this persists, check the machine's load, and the stop hooks and tasks that handlers have left behind",
+}
 _BLOCKED_BY_TASK: Final = {
     "reason": "the worker does not respond: a Celery task holds the GIL in a long call, or the process gets no CPU",
     "remedy": "nothing, if the task finishes. If it can hang, give it a time_limit",
@@ -81,6 +85,8 @@ def _overdue(worker: WorkerProcess, glance: Glance) -> list[ScoreboardEntry]:
 def _why_blocked(worker: WorkerProcess, kinds: Collection[object]) -> dict[str, str]:
     if _runs_only_celery(worker, kinds):
         return _BLOCKED_BY_TASK
+    if not kinds:
+        return _BLOCKED_WITHOUT_JOB
     if worker.async_kinds.issuperset(kinds):
         return _BLOCKED_BY_HANDLER
     return _BLOCKED_BY_THREAD if worker.async_kinds.isdisjoint(kinds) else _BLOCKED_BY_EITHER
