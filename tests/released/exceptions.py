@@ -7,9 +7,6 @@ The tests in CORRECTED, ADDED, WORDING and INTERNAL are run. If all tests of an 
 """
 
 CORRECTED = {
-    "56 celery/test_check.py::test_a_warning_ends_when_the_variable_that_it_names_is_set[worker_prefetch_multiplier": (
-        "a harmless worker_prefetch_multiplier failed the check"
-    ),
     **dict.fromkeys(
         (
             "5 follow_ups/test_compensation.py::test_a_step_that_was_renamed_is_not_skipped",

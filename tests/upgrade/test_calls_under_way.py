@@ -70,6 +70,8 @@ def old(blank_db, release):
     blank_db.execute(
         "truncate supervisor.job, supervisor.gated, supervisor.gate_note, supervisor.job_after, supervisor.step"
     )
+    if blank_db.value("select to_regclass('supervisor.kind_parking')"):  # a paused kind adds timers of its own
+        blank_db.execute("truncate supervisor.kind_parking")
     return blank_db
 
 
