@@ -31,6 +31,7 @@ HELP: Final = "random workloads that compute and wait, against pacing turned off
 _DEFAULT: Final = "default"
 _OFF: Final = "off"
 _MOST_RATIO: Final = 1.1
+_TOGETHER_S: Final = 0.5  # threads and tasks that are started together reach their handlers in any order
 
 
 class Kind(NamedTuple):
@@ -160,11 +161,15 @@ def _measure(ground: Ground, trees: dict[str, Path], drawn: Drawn, processes: in
         notes = [list(map(float, line.split())) for line in Path(env["BENCH_NOTES"]).read_text().splitlines()]
     if len(notes) != len(drawn.jobs):
         raise RuntimeError(f"{name} has run {len(notes)} jobs instead of {len(drawn.jobs)}")
-    priorities = [drawn.jobs[int(n)][0].priority for n, _, _ in sorted(notes, key=lambda note: note[1])]
-    # Each of the other workers may be about to start a job that it has claimed.
-    return Result(max(ended for _, _, ended in notes) - began, most_overtaken(priorities) < processes)
+    starts = [(pid, drawn.jobs[int(n)][0].priority, started) for n, pid, started, _ in notes]
+    return Result(max(ended for *_, ended in notes) - began, _kept_rank(starts))
 
 
-def most_overtaken(priorities: list[int]) -> int:
-    """The most jobs that one job has overtaken although they were more urgent. The list is in the order of starts."""
-    return max(sum(later < one for later in priorities[priorities.index(one) :]) for one in set(priorities))
+def _kept_rank(starts: list[tuple[float, int, float]]) -> bool:
+    """Whether no worker has started a job clearly later than a less urgent one."""
+    first = {(pid, priority): at for pid, priority, at in sorted(starts, reverse=True)}
+    return not any(
+        pid == other_pid and priority < other and at > other_at + _TOGETHER_S
+        for pid, priority, at in starts
+        for (other_pid, other), other_at in first.items()
+    )

@@ -1,6 +1,6 @@
 """The handlers of `bench drawn`. Any release can run them, so they import nothing of the benches.
 
-A job computes and waits in turns. Then it appends its number, its start and its end to the file in BENCH_NOTES.
+A job computes and waits in turns. Then it appends its number, process, start and end to the file in BENCH_NOTES.
 """
 
 import asyncio
@@ -18,7 +18,7 @@ def _compute(seconds: float) -> None:
 
 def _note(n: int, started: float) -> None:
     with open(os.environ["BENCH_NOTES"], "a") as file:
-        file.write(f"{n} {started} {time.monotonic()}\n")
+        file.write(f"{n} {os.getpid()} {started} {time.monotonic()}\n")
 
 
 def _declare(number: int) -> None:

@@ -29,7 +29,7 @@ def test_links_to_the_pages_and_sections_of_the_last_release_still_work() -> Non
     for path in git("ls-tree", "--name-only", PUBLISHED, "README.md", "docs/").split():
         if path.endswith(".md"):
             page, text = f"../{path}".removeprefix("../docs/"), git("show", f"{PUBLISHED}:{path}")
-            addresses += [page, *(f"{page}#{one}" for one in targets(text) - {anchors(text)[0]})]
+            addresses += [page, *(f"{page}#{one}" for one in targets(text) - set(anchors(text)[:1]))]
     assert "durable.md#waiting" in addresses
     assert sorted(one for one in addresses if not exists(current(one))) == []
 

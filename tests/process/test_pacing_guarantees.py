@@ -2,7 +2,7 @@
 
 import pytest
 
-from bench.drawn import draw, most_overtaken
+from bench.drawn import draw
 from tests.support.jobs import enqueue, enqueue_all, wait_done
 from tests.support.waiting import wait_until
 
@@ -39,7 +39,8 @@ def test_in_a_drawn_workload_no_job_starts_before_a_more_urgent_one(db, start, s
     enqueue_all(db, [{"kind": kind.name, "payload": one, "priority": kind.priority} for kind, one in drawn.jobs])
     one = start(concurrency=drawn.slots, log_level="debug")
     wait_done(db, len(drawn.jobs), 100)
-    assert most_overtaken([priority for *_, priority in starts(db, one, len(drawn.jobs))]) == 0
+    priorities = [priority for *_, priority in starts(db, one, len(drawn.jobs))]
+    assert priorities == sorted(priorities)
     assert db.rows("select distinct attempts from supervisor.history") == [(1,)]
 
 
@@ -76,7 +77,7 @@ def test_heavy_jobs_with_many_short_waits_fill_the_slots(db, start, open_dir, ki
     start(concurrency=5)
     enqueue_all(db, [job(kind, 0.06, 1.5, waits=100)] * 15)
     wait_done(db, 15, 100)
-    runs = sorted(tuple(map(float, line.split()[1:])) for line in (open_dir / "notes").read_text().splitlines())
+    runs = sorted(tuple(map(float, line.split()[2:])) for line in (open_dir / "notes").read_text().splitlines())
     assert max(sum(began <= at < ended for began, ended in runs) for at, _ in runs[10:]) == 5
 
 

@@ -154,6 +154,7 @@ CASES = [
     *(case("job_steps", id=job, grows=UNTIL_ANALYZED) for job in ("$waiting", "$done", "$old")),
     *(case("job_gate", id=job, grows=UNTIL_ANALYZED) for job in ("$gated", "$child", "$dead")),
     *each("jobs_before claim_one", id="$plain"),
+    case("claim_one", id="$unknown"),
     *each("dead_kinds retry_job gathered", ids="{$dead}"),
     case("retried", ids="{$dead}", snoozes_count=False),
     case("suspect_at_risk"),
