@@ -46,6 +46,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    os.environ["PYDANTIC_AI_NO_VERSION_CHECK"] = "1"  # or Pydantic AI looks for a newer release on the internet
     proc.adopt_orphans()
     once.directory()
     # From Python 3.13 on, this destructor can fail after its asyncio server has closed, during some unrelated test.
