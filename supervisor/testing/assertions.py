@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import sys
 from collections import Counter
 from collections.abc import Coroutine, Mapping, Sequence
 from contextlib import suppress
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation, Row
 
 _MOST_SHOWN: Final = 10
+_ANY: Final = "<unittest.mock.ANY>"
 
 
 @dataclass(frozen=True, slots=True)
@@ -168,10 +170,16 @@ class _Wanted:
 
 def _as_stored(payload: dict[str, Any]) -> list[dict[str, Any]]:
     """Return the JSON forms of *payload*. A handler stores bytes in base64, but models and tasks store them as text."""
-    forms = [to_jsonable_python(payload, bytes_mode="base64")]
+    forms = [to_jsonable_python(payload, bytes_mode="base64", fallback=_wildcard)]
     with suppress(ValueError):
-        forms.insert(0, to_jsonable_python(payload))
+        forms.insert(0, to_jsonable_python(payload, fallback=_wildcard))
     return forms
+
+
+def _wildcard(value: object) -> Any:
+    """Return the JSON form of `mock.ANY`. Any other unknown type raises Pydantic's usual error."""
+    mock = sys.modules.get("unittest.mock")
+    return _ANY if mock is not None and value is mock.ANY else to_jsonable_python(value)
 
 
 def _job(
@@ -186,6 +194,8 @@ def _job(
 
 def _holds(value: Any, part: Any) -> bool:
     """Whether *value* contains *part*. Lists must have equal lengths, and each element must contain its counterpart."""
+    if part == _ANY:
+        return True
     if isinstance(part, dict):
         return isinstance(value, dict) and all(key in value and _holds(value[key], part[key]) for key in part)
     if isinstance(part, list):

@@ -3,6 +3,7 @@
 import uuid
 from datetime import UTC, datetime
 from typing import Any
+from unittest import mock
 
 import psycopg
 import pytest
@@ -32,6 +33,15 @@ def test_it_finds_what_the_transaction_sees(conn: psycopg.Connection[Any], shop:
     for payload in ({"opts": {"cc": [1]}}, {"user_id": "7"}, {"user_id": 9}, {"nothing": None}):
         assert_enqueued(conn, "mail", payload, count=0)
     assert_enqueued(shop.connect(), "mail", count=0)  # another transaction
+
+
+def test_mock_any_matches_any_value_that_is_present(conn: psycopg.Connection[Any]) -> None:
+    enqueue(conn, "mail", {"token": {"id": 1}, "cc": [None, 2]})
+    assert_enqueued(conn, "mail", {"token": mock.ANY, "cc": [mock.ANY, 2]}, count=1)
+    for payload in ({"cc": [mock.ANY, 3]}, {"cc": [mock.ANY]}, {"absent": mock.ANY}):
+        assert_enqueued(conn, "mail", payload, count=0)
+    with pytest.raises(Exception, match="unknown type"):
+        assert_enqueued(conn, "mail", {"token": object()}, count=0)
 
 
 def test_keys_and_what_a_job_waits_for_are_shown(conn: psycopg.Connection[Any]) -> None:
