@@ -14,6 +14,8 @@ _OTHERS: Final = "other findings of this sort"
 _OTHER_PARAMETERS: Final = re.compile(r"\((missing|extra_forbidden|unexpected_)")
 # What distinguishes jobs in a step's or signal's name: the rest of a quoted name after a colon, and words with digits.
 _OF_ONE_JOB: Final = re.compile(r"(?<=\S:)[^\s']+(?=')|[\w.@-]*\d[\w.@-]*")
+_ABOUT_AGENT: Final = re.compile(r"^the agent calls |: this call of the agent |If you changed the agent")
+_KEEP_AGENT: Final = "branch on job.version so that older jobs follow the old code, with the old agent and its tools"
 _OF_REPLAYS: Final = ("step", "order", "error", "unknown", "skipped")
 _SET_DRAIN_TIMEOUT: Final = (
     "set it above the duration of your longest task, and your platform's grace period above that"
@@ -162,6 +164,8 @@ class Group:
         """What to do about the finding."""
         if self.rule == "payload" and self.detail != _OTHERS and not _OTHER_PARAMETERS.search(self.detail):
             return _WRONG_VALUE
+        if self.rule in ("step", "order") and _ABOUT_AGENT.search(self.detail):
+            return _KEEP_AGENT
         return _SET_DRAIN_TIMEOUT if self.is_drain_timeout else RULES[self.rule].remedy
 
     def document(self) -> dict[str, Any]:

@@ -122,7 +122,8 @@ class Replay(Performance):
         new = [call for call in conductor.pending.loose if call.is_action and call.step is None]
         for call in new if self._instead is None else ():
             if (stored := next((one for one in self._left_out() if _comes_after(one, call)), None)) is not None:
-                self._instead = Misfit("order", f"the code calls {call.name!r}, but {stored.name!r} was recorded")
+                caller = "the agent" if call.of_agent else "the code"
+                self._instead = Misfit("order", f"{caller} calls {call.name!r}, but {stored.name!r} was recorded")
                 if call.in_series and stored.origin is None:  # the first step of an agent's run is newer than 0.2.0
                     self._instead = Misfit("agent", "")
                 return

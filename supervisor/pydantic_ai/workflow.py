@@ -43,6 +43,10 @@ T = TypeVar("T")
 _NAME: Final = "run_agent"
 _LONGEST_RETRY_AFTER_S: Final = 86_400.0
 _LONGEST_CALL_ID: Final = 200
+_UNANSWERED: Final = (
+    "the answer to the agent's request for approval left out some tool calls. One answer must approve or deny all of "
+    "them, because only the first signal with a name counts. The calls that it approved have run"
+)
 _NOT_RECORDED: Final = (
     "no call was recorded, because no agent with JobDurability ran. Create the agent with a name and "
     "`capabilities=[JobDurability()]`"
@@ -107,6 +111,7 @@ class WorkflowRecorder(Recorder["_Run"]):
 
     bridge: Bridge
     has_begun: bool = False
+    has_asked: bool = False
     innermost: AgentRun | None = None
     models: dict[str, Model] = field(default_factory=dict)
 
@@ -120,7 +125,9 @@ class WorkflowRecorder(Recorder["_Run"]):
             if seconds := min(filter(None, waits), default=None):
                 self.steps.verdicts += ((error, Retry(seconds, f"{type(error).__name__}: {error}")),)
             elif isinstance(error, UserError):
-                self.steps.verdicts += ((error, InvalidStep(self.job.kind, _NAME, str(error))),)
+                is_partial = self.has_asked and str(error).startswith("A deferred tool call was present")
+                reason = _UNANSWERED if is_partial else str(error)
+                self.steps.verdicts += ((error, InvalidStep(self.job.kind, _NAME, reason)),)
             raise
 
     async def begin(self, agent: str, inputs: Mapping[str, Any], *, for_parent: bool) -> _Run:
@@ -203,6 +210,7 @@ class _Run(AgentRun):
             return {"token": token, "answer": await ask(token)}
 
         _, asked = await self.of.bridge.step(f"{self.agent}.ask", ask_once)
+        self.of.has_asked = True
         if asked["answer"] is not None:
             return asked["answer"]
         return await self.of.bridge.call(partial(self.of.steps.wait_for, asked["token"], timeout))

@@ -105,8 +105,11 @@ def test_after_a_deploy_it_finishes_or_stops_before_any_new_call_as_check_said(d
     db.wait_for(WAITING, 1, deadline_s=90)
     old.stop()
     env = environment(tmp_path, SUPERVISOR_DATABASE_URL=db.conninfo, DEPLOY=change, **provider.env)
-    checked = subprocess.run([sys.executable, "-m", "supervisor", "check", "--handlers", HANDLERS], env=env)
-    assert checked.returncode == (0 if is_safe else 4)
+    command = [sys.executable, "-m", "supervisor", "check", "--handlers", HANDLERS]
+    checked = subprocess.run(command, env=env, stdout=subprocess.PIPE, text=True)
+    assert checked.returncode == (0 if is_safe else 4), checked.stdout
+    assert "formerly" not in checked.stdout
+    assert is_safe or "job.version" in checked.stdout
     signal(conn, *provider.approval)
     deploy(change)
     db.wait_for("select status from supervisor.jobs", "done" if is_safe else "dead", deadline_s=90)

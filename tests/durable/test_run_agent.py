@@ -236,7 +236,9 @@ def test_an_unsafe_deploy_stops_the_agent_before_any_new_call_until_the_rollback
     job, kind = waiting(conn, desk)
     before = desk.calls.copy()
     asking(desk.agent(**change), kind, version=version)
-    assert ([ran.status for ran in drain(conn)], desk.calls, len(desk.asked)) == (["dead"], before, 1)
+    [ran] = drain(conn)
+    assert (ran.status, desk.calls, len(desk.asked)) == ("dead", before, 1)
+    assert "formerly" not in ran.error
 
     asking(desk.agent(), kind)
     retry_jobs(conn, job)
@@ -326,6 +328,16 @@ def test_a_malformed_approval_can_be_asked_for_again(conn):
     assert events(drain(conn)) == ["waiting"]
     desk.approve(conn)
     assert (events(drain(conn)), desk.calls["refund 7"]) == (["done"], 1)
+
+
+def test_an_approval_that_leaves_out_a_call_is_named_as_the_cause(conn):
+    desk = Desk([["close 7", "close 8"]])
+    asking(desk.agent()).enqueue(conn)
+    drain(conn)
+    signal(conn, desk.asked[0][0], {"approvals": {"c0": True}})
+    [ran] = drain(conn)
+    assert (ran.status, desk.calls["close 7"], desk.calls["close 8"]) == ("dead", 1, 0)
+    assert "must approve or deny all" in ran.error
 
 
 def test_an_approval_that_times_out_denies_the_call(conn):

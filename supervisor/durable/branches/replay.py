@@ -49,6 +49,12 @@ class CatchUp:
             return True
         if (acted := await self._explain(wanted)) is not None:
             return acted
+        if (call := next(iter(of.pending.loose), None)) is not None and call.of_agent:
+            raise Unsure(
+                wanted.step,
+                f"{self._missed()}. If you changed the agent, its tools or the workflow, use `job.version` to keep the "
+                "old code for older jobs. Otherwise the workflow or a hook of the agent is not deterministic",
+            )
         raise Unsure(
             wanted.step,
             f"{self._missed()}. If you changed the code, raise its `version` and put new steps, items and branches "

@@ -134,7 +134,7 @@ class Bridge:
 
         async def work() -> tuple[StepName, Any]:
             call = steps.new_call(name, "step", (), function, item)
-            call.max_bytes, call.only_asks = MAX_SERIES_STEP_BYTES, only_asks
+            call.max_bytes, call.only_asks, call.of_agent = MAX_SERIES_STEP_BYTES, only_asks, True
             call.announced = handler.when_dead is not None
             value = await StepFunction(steps, call, ANYTHING, function, (), None, 1, None).carry_out()
             steps.untyped, self._began_at = None, self._began_at or call.stored.place

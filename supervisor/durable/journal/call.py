@@ -129,6 +129,8 @@ class Call:
     """Whether an operator has stated that the side effect did not happen."""
     bound: str | None = None
     """In a workflow, the digest of the arguments that `functools.partial` has bound to its function."""
+    of_agent = False
+    """Whether `run_agent` makes the call, so that the user cannot give it options."""
     only_asks = False
     """Whether the function has no side effect when it fails."""
     is_exact = False
