@@ -25,7 +25,8 @@ from supervisor.db.queries import worker as worker_sql
 from supervisor.model.claims import Ack, Lane, Mark
 
 HELP: Final = "finishing one job and claiming the next, against a plain prepared statement"
-_JOBS: Final = "insert into supervisor.job (kind) select 'bench.noop' from generate_series(1, %s)"
+_JOBS: Final = """insert into supervisor.job (kind, payload)
+select 'bench.noop', jsonb_build_object('n', n, 'note', '') from generate_series(1, %s) n"""
 _FLOOR: Final = Prepared(
     "floor",
     b"""with done as (delete from plain where id = $1)
@@ -81,7 +82,10 @@ def _measure(ground: Ground, name: str, jobs: int) -> Cost:
             conn.execute(_JOBS, [jobs])
             before = _reading(backend, service.cpu_s()["workers"])
             until_empty(conn, service, jobs, 300)
-            return _since(before, _reading(backend, service.cpu_s()["workers"]))
+            cost = _since(before, _reading(backend, service.cpu_s()["workers"]))
+        if (done := row(conn, "select count(*) from supervisor.history")[0]) != jobs:
+            raise RuntimeError(f"{done} jobs have succeeded instead of {jobs}")
+        return cost
 
 
 async def _loop(url: str, jobs: int, *, is_floor: bool) -> Cost:
