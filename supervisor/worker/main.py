@@ -372,9 +372,8 @@ class Worker:
                 # The parent is notified for all queues, so claim by id only from a queue that this worker serves.
                 named = message.job if message.queue is not None and self._marks.serves(message.queue) else None
                 if named is None or self._executor.jobs.calls:
-                    self._answer_if_busy()
-                else:
-                    self._counts.woken()
+                    self._executor.pacer.woken()
+                self._answer_if_busy()
                 self._claim_loop.wake(named)
             case Lanes():
                 self._marks.publish(
@@ -425,8 +424,10 @@ class Worker:
 
     def _answer_if_busy(self) -> None:
         """Let the parent wake another worker at once if this one cannot take every job now."""
-        self._executor.pacer.woken()
-        if (plan := self._claim_loop.plan()) is None:
+        jobs = self._executor.jobs
+        if jobs.concurrency and not (jobs.calls or jobs.pauses):
+            self._counts.woken()
+        elif (plan := self._claim_loop.plan()) is None:
             self._reports.full()
         elif plan.held is not None:
             self._reports.paced()

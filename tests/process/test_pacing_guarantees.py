@@ -3,7 +3,7 @@
 import pytest
 
 from bench.drawn import draw
-from tests.support.jobs import enqueue, enqueue_all, wait_done
+from tests.support.jobs import enqueue, enqueue_all, keep_sweeps_out, wait_done
 from tests.support.waiting import wait_until
 
 HANDLERS = "bench.tools.drawn_jobs,tests.support.pacing_handlers"
@@ -50,9 +50,10 @@ def test_bulk_jobs_do_not_take_the_slots_that_held_urgent_jobs_leave_free(db, st
 
 
 def test_a_single_slot_runs_jobs_in_order(db, start):
-    one = start(concurrency=1, log_level="debug")
     order = [job("thread-0", 0)] * 20 + [job("thread-1", 0.07), job("thread-2", 0, 0.6), job("async-0", 0.07)]
     ids = enqueue_all(db, order * 4)
+    keep_sweeps_out(db)
+    one = start(concurrency=1, log_level="debug")
     assert [job_id for job_id, *_ in starts(db, one, len(ids))] == ids
 
 

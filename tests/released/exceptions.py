@@ -79,8 +79,6 @@ NOT_RUN = {
 """Folders, files and tests that are not run: the reason, and a text in their source that confirms it."""
 
 EDITS = {
-    # It builds a row of an internal table, which has gained a column.
-    "56 support/gates.py": ("null, null)::supervisor.gated", "null, null, null)::supervisor.gated"),
     # The package is a link here. Without this edit, each command that starts another would import everything again.
     "56 support/warm/forks.py": ("__path__[0]).resolve().parent", "__path__[0]).parent.resolve()"),
     # It compares an upgraded database with a new one, including the record of which release ran each migration.
@@ -109,7 +107,8 @@ EDITS = {
         "[worker] = first.worker_pids()",
         '[worker] = [one["pid"] for one in first.events("extra_worker.started")] or first.worker_pids()',
     ),
-    # Pacing may start the crashing job before its neighbours. A suspect waits only if there are no extra workers.
+    # With pacing, the crashing job may start before its neighbours have noted their starts.
+    # A suspect waits only if there are no extra workers.
     "5 process/test_suspects.py": (
         '    [bad] = enqueue(db, "t.segv_read_sync", max_crashes=2, priority=1)\n',
         "",
