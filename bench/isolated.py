@@ -100,7 +100,7 @@ def _rq(command: tuple[str, ...], processes: int) -> Iterator[_Enqueue]:
         def started(role: str) -> subprocess.Popen[str]:
             words = [*command, role, str(port)]
             process = stack.enter_context(subprocess.Popen(words, cwd=ROOT, stdin=subprocess.PIPE, text=True))
-            stack.callback(process.terminate)
+            stack.callback(process.kill)  # a worker of RQ does not always exit after SIGTERM
             return process
 
         for _ in range(processes):
