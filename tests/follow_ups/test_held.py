@@ -22,7 +22,7 @@ from supervisor import (
 )
 from supervisor.adapters.psycopg import PsycopgAdapter
 from supervisor.control import consequences
-from supervisor.control.job_commands import CompensateJobs
+from supervisor.control.job_commands import CancelJobs, CompensateJobs, DeleteJobs
 from supervisor.errors import JobsFailed, MessageRefused, WorkflowWarning
 from supervisor.model.handler import _registry
 from supervisor.runtime import encryption
@@ -410,6 +410,21 @@ def test_compensating_a_workflow_includes_its_held_descendants(stage, shop):
     assert (sorted(stage.go().effects[2:]), shop.held()) == (["refund 1", "refund 9"], 0)
 
 
+@pytest.mark.parametrize("command", [retry_jobs, delete_jobs])
+def test_a_workflow_still_waits_for_code_when_its_diverged_child_is_no_longer_dead(stage, shop, command):
+    middle, parent = Shop(stage, "middle", compensate=None), Shop(stage, "parent")
+    middle.deploy(lambda job, order: job.gather("all", [shop.workflow.new_job(1)]))
+    children = [middle.workflow.new_job(1), shop.workflow.new_job(2)]
+    parent.deploy(lambda job, order: (job.step("charge", shop.charge, 9), job.gather("all", children)))
+    parent.start()
+    shop.deploy(lambda job, order: with_new_step(shop, job, order))
+    stage.signal("approval:1").go()
+    shop.deploy(shop.original)
+    assert command(stage.conn, kind="order", status="dead") == (1, 0)
+    stage.signal("approval:2").error("jobs")
+    assert ("refund 9" in stage.effects, shop.held()) == (False, 1)
+
+
 def row_count() -> None:
     return 1
 
@@ -484,3 +499,39 @@ def test_a_compensated_workflow_refuses_messages(stage, shop):
     compensate_jobs(stage.conn, stage.id)
     with pytest.raises(MessageRefused):
         send(stage.conn, stage.id, "wish")
+
+
+def named(stage, command, job_id):
+    found = PsycopgAdapter(stage.conn).run(consequences.preview("supervisor", command, [job_id])).found
+    return [(one.kind, one.step, one.effect) for one in found]
+
+
+def test_deleting_the_compensation_that_a_child_waits_for_names_the_refund_of_its_parent(stage, shop):
+    parent = Shop(stage, "parent")
+    parent.deploy(
+        lambda job, order: (job.step("charge", shop.charge, 9), job.gather("all", [shop.workflow.new_job(1)]))
+    )
+    parent.start()
+    cancel_jobs(stage.conn, kind="order")
+    [(compensation,)] = stage.conn.execute("select id from supervisor.job where kind = 'order.compensate'")
+    cancel_jobs(stage.conn, compensation)
+    assert retry_jobs(stage.conn, kind="order", status="cancelled").retried == 1
+    assert stage.go().effects == ["charge 9", "charge 1"]
+    assert named(stage, DeleteJobs(), compensation) == [("parent", "charge", "parent_compensated")]
+    delete_jobs(stage.conn, compensation)
+    assert stage.go().effects[2:] == ["refund 9"]
+
+
+@pytest.mark.parametrize("after_failed", ["hold", "cancel", "run"])
+@pytest.mark.parametrize(("command", "give"), [(CancelJobs, cancel_jobs), (DeleteJobs, delete_jobs)])
+def test_a_preview_follows_the_prerequisites_of_child_jobs(stage, shop, command, give, after_failed):
+    first = shop.workflow.at(in_=DAY).enqueue(stage.conn, order=1).id
+    second = shop.workflow.at(after=[first], after_failed=after_failed).enqueue(stage.conn, order=2).id
+    child = shop.workflow.at(after=[second], after_failed="cancel").new_job(3)
+    parent = Shop(stage, "parent")
+    parent.deploy(lambda job, order: (job.step("charge", shop.charge, 9), job.gather("all", [child])))
+    parent.start()
+    refunds = after_failed == "cancel" or (after_failed == "hold" and command is DeleteJobs)
+    assert named(stage, command(), first) == [("parent", "charge", "parent_compensated")] * refunds
+    give(stage.conn, first)
+    assert ("refund 9" in stage.go().effects) == refunds

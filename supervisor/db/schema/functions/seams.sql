@@ -295,6 +295,9 @@ begin
                                           and f.job ? 'job' and not {schema}.keeps_follow_ups(f.kind))
                            and not {schema}.must_hold(b.id)
                            and not exists (select from {schema}.dead_letter d where d.id = b.id and {follow_ups.is_asking(d)});
+        if v_dead is not null then
+            perform {schema}.note_diverged_children(v_dead);
+        end if;
     end if;
     if v_followed then
         perform {schema}.follow_up_jobs(v_buried);

@@ -26,9 +26,22 @@ begin
                select case when d.reason = 'deadline' and d.entry ->> 'event' = 'expired'
                                 and (d.entry ->> 'claims')::bigint - num_nonnulls(d.entry ->> 'began')
                                     = (d.previous ->> 'claims')::bigint then d.previous end) e (last_run)
-         where d.reason in ('step', 'payload', 'result', 'unknown_kind', 'no_key')
+         where d.reason in ('step', 'payload', 'result', 'unknown_kind', 'no_key') or d.entry ? 'diverged_child'
             or d.reason in ('attempts', 'no_retry', 'deadline') and d.entry ? 'diverged'
             or e.last_run ? 'diverged' or e.last_run ->> 'event' = 'unknown');
+end
+$fn$;
+
+-- note_diverged_children: record which of these dead workflows have failed because a child job had diverged. That stays
+-- true when the child job is retried or deleted. Internal; called by bury_jobs.
+--
+-- Rights   those of its owner: a worker may not update dead_letter.
+create or replace function {schema}.note_diverged_children(p_ids bigint[]) returns void
+language plpgsql security definer set search_path = pg_catalog, pg_temp {pinned_joins} as $fn$
+begin
+    update {schema}.dead_letter d set errors = jsonb_set(d.errors, array['-1', 'diverged_child'], 'true')
+     where d.id = any (array(select i.id from unnest(p_ids) as i (id)
+                              where {seam.has_diverged_child(i.id)} and {schema}.has_diverged(i.id)));
 end
 $fn$;
 

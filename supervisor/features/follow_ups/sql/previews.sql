@@ -50,6 +50,23 @@ begin
 end
 $fn$;
 
+-- ending_with: these cancelled jobs, and those that are cancelled in turn, as child jobs or for a prerequisite. Internal.
+create or replace function {schema}.ending_with(p_ids bigint[]) returns bigint[]
+language plpgsql stable as $fn$
+declare
+    v_all bigint[] := '{}';
+begin
+    while p_ids <> '{}' loop
+        p_ids := p_ids || {schema}.cancelled_with(p_ids, v_all || p_ids);
+        v_all := v_all || p_ids;
+        p_ids := array(select l.child from {schema}.job_after l
+                        where l.parent = any (p_ids) and l.failed = 'cancel' and exists (select from {schema}.job j where j.id = l.child offset 0)
+                       except select unnest(v_all));
+    end loop;
+    return v_all;
+end
+$fn$;
+
 -- failing_with: the jobs that fail, unless they handle it, because the child jobs p_lost do not succeed. Internal.
 --
 -- Params   p_retried: dead workflows that count as queued. p_ended: workflows that end anyway.
@@ -240,8 +257,13 @@ begin
     when 'delete' then  -- a queued job is cancelled first, and an open gather needs its finished jobs too
         v_ended := array(select j.id from {schema}.job j where j.id = any (p_ids) and j.lease is null);
         v_lost := array(select unnest(p_ids) except select j.id from {schema}.job j where j.id = any (p_ids));
+        v_ended := array(  -- release_waiting cancels the jobs that need them, such as a retry behind its compensation
+            select l.child from {schema}.job_after l
+             where l.parent = any (v_ended || array(select d.id from {schema}.dead_letter d where d.id = any (v_lost)))
+               and l.failed in ('hold', 'cancel') and exists (select from {schema}.job j where j.id = l.child offset 0)
+             union select unnest(v_ended));
     end case;
-    v_ended := v_ended || {schema}.cancelled_with(v_ended, v_ended);
+    v_ended := {schema}.ending_with(v_ended);
     return query
     select * from {schema}.cancel_effects(v_ended)
      union all
