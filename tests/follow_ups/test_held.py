@@ -535,3 +535,26 @@ def test_a_preview_follows_the_prerequisites_of_child_jobs(stage, shop, command,
     assert named(stage, command(), first) == [("parent", "charge", "parent_compensated")] * refunds
     give(stage.conn, first)
     assert ("refund 9" in stage.go().effects) == refunds
+
+
+def test_a_compensation_does_not_wait_for_a_replaced_child_that_was_retried(stage, shop):
+    parent, payments = Shop(stage, "parent"), iter((8, 9))
+
+    def charge() -> int:
+        return next(payments)
+
+    def with_children(job, order):
+        job.gather("first", [shop.workflow.new_job(7)])
+        job.gather("all", [shop.workflow.new_job(job.step("charge", charge) * 10)])
+
+    parent.deploy(with_children)
+    parent.start()
+    stage.signal("approval:7").go()
+    cancel_jobs(stage.conn, stage.id)
+    stage.go()
+    retry_jobs(stage.conn, stage.id, dependent="repeat")
+    stage.go()
+    assert retry_jobs(stage.conn, kind="order", status="cancelled").retried == 1
+    before = len(stage.go().effects)
+    cancel_jobs(stage.conn, stage.id)
+    assert sorted(stage.go().effects[before:]) == ["refund 9", "refund 90"]

@@ -132,7 +132,8 @@ $fn$;
 --
 -- Returns  ready: the jobs to requeue. asked: those that stay dead until an operator has chosen.
 -- Links    A child job that is retried belongs to its gather again, and so is cancelled with it. Failure handlers that
---          waited for it to stop already have a timer, and must not wait for its new run.
+--          waited for it to stop already have a timer, and must not wait for its new run. If its gather is gone, it
+--          loses its link, or it would count as still stopping.
 -- Locks    the dead_letter rows of the jobs, in id order.
 create or replace function {schema}.prepare_retries(
     p_ids bigint[], p_step text, p_from_start boolean, p_new_keys boolean, p_dependent text, out ready bigint[], out asked bigint[]
@@ -170,6 +171,7 @@ begin
     update {schema}.job_after l set withdrawn = null
      where l.parent = any (ready) and l.withdrawn
        and exists (select from {schema}.step s where s.job_id = l.child and {durable.is_open_gather(s)} and l.parent = any (s.jobs) offset 0);
+    delete from {schema}.job_after l where l.parent = any (ready) and l.withdrawn;
 end
 $fn$;
 
