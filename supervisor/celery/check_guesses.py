@@ -56,6 +56,8 @@ def of_other_applications(app: Any, *, is_guessed: bool) -> Iterator[tuple[str, 
         if unserved:
             cause = f"This supervisor runs the application {app.main!r}, which lacks {_listed(unserved)}."
             remedy = "Choose the application with `SUPERVISOR_CELERY`, and run a supervisor for each one that you need."
+            if not is_guessed:
+                remedy = "If you need that too, run another supervisor whose `SUPERVISOR_CELERY` names its application."
             yield _GUESS if is_guessed else NOTE, f"the application {other.main!r}: {cause} {remedy}"
 
 

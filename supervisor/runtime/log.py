@@ -15,7 +15,7 @@ Three functions add fields to later lines:
 A line's own fields override bound ones. `copy_to` forwards the lines of jobs, so that they can be stored.
 
 Always true: no line contains a password that `secrets.mask` recognises. Each line is one record. Logging never raises
-and never blocks, not even in a signal handler.
+and, after `configure`, never blocks, not even in a signal handler.
 
 Elsewhere: the writer thread (log_writer.py); limits on repeated events (log_throttle.py); hiding passwords
 (secrets.py); counters (metrics); the fields of a job (worker/run.py).
@@ -32,6 +32,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Mapping, MutableMapping
+from contextlib import suppress
 from contextvars import Context, ContextVar
 from functools import lru_cache, partial
 from itertools import compress
@@ -55,6 +56,7 @@ __all__ = [
     "bind",
     "bind_process",
     "configure",
+    "configure_before_fork",
     "copy_to",
     "dropped_lines",
     "enabled",
@@ -73,6 +75,7 @@ MAX_LINE: Final = 64_000
 LogLevel = Literal["debug", "info", "warning", "error"]
 FieldSource = Callable[[], Mapping[str, Any]]
 Keep = Callable[[Any, Mapping[str, Any]], None]
+_Renderer = Callable[[Any, str, MutableMapping[str, Any]], str | bytes]
 
 _SCALARS: Final = frozenset({str, int, float, bool, type(None)})
 _PROCESSORS: Final = [structlog.contextvars.merge_contextvars]
@@ -169,15 +172,9 @@ def configure(
     global _lines, _renderer, _least
     out = stream or sys.stderr
     out.flush()
-    terminal = out.isatty()
     if _lines is not None:
         _lines.close()
-    if format == "json" or (format == "auto" and not terminal):
-        _renderer = _as_json
-    elif format == "short" or (format == "auto" and level != "debug"):
-        _renderer = ShortLine(colors=terminal and not os.environ.get("NO_COLOR"))
-    else:
-        _renderer = ConsoleLine(colors=terminal)
+    _renderer = _renderer_for(format, level, terminal=out.isatty())
     try:
         descriptor = out.fileno()
     except io.UnsupportedOperation:  # a test runner has put a buffer in the place of stderr
@@ -188,6 +185,21 @@ def configure(
         adopt_logging()
     # A worker process ends by os._exit, which skips atexit but not this finalizer.
     multiprocessing.util.Finalize(None, flush, exitpriority=100)
+
+
+def configure_before_fork(format: str, level: str) -> None:
+    """Until `configure`, write the supervisor's own lines directly to stderr: a fork server must have no thread."""
+    global _renderer, _least, _is_direct
+    _renderer = _renderer_for(format, level, terminal=os.isatty(2))
+    _least, _is_direct = getattr(logging, level.upper()), True
+
+
+def _renderer_for(format: str, level: str, *, terminal: bool) -> _Renderer:
+    if format == "json" or (format == "auto" and not terminal):
+        return _as_json
+    if format == "short" or (format == "auto" and level != "debug"):
+        return ShortLine(colors=terminal and not os.environ.get("NO_COLOR"))
+    return ConsoleLine(colors=terminal)
 
 
 def adopt_logging() -> None:
@@ -224,7 +236,8 @@ def _as_json(_logger: Any, _method: str, fields: MutableMapping[str, Any]) -> st
 _encode = json.JSONEncoder(default=_plain, ensure_ascii=False, allow_nan=False).encode
 _lines: LogWriter | None = None
 _least = logging.INFO
-_renderer: Callable[[Any, str, MutableMapping[str, Any]], str | bytes] = _as_json
+_is_direct = False
+_renderer: _Renderer = _as_json
 atexit.register(flush)
 
 
@@ -235,15 +248,20 @@ class _Logger:
         self._sink = LineLogger(_write, name)
 
     def __getattr__(self, method: str) -> Any:
-        if _lines is None:
+        if _lines is None and not _is_direct:
             return getattr(structlog.get_logger(self._sink.name), method)
         kind: Any = structlog.make_filtering_bound_logger(_least)
         return getattr(kind(self._sink, _PROCESSORS, {}), method)
 
 
 def _write(fields: dict[str, Any]) -> None:
-    if _lines is not None and logging.getLevelNamesMapping().get(fields["level"].upper(), _least) >= _least:
+    if logging.getLevelNamesMapping().get(fields["level"].upper(), _least) < _least:
+        return
+    if _lines is not None:
         _lines.put(_render(fields))
+    elif _is_direct and (line := _render(fields)):
+        with suppress(OSError):  # the log has no reader
+            os.write(2, f"{line}\n".encode(errors="backslashreplace"))
 
 
 def _dropped_notice(lines: int) -> str:

@@ -21,6 +21,7 @@ class RunOptions(NamedTuple):
     log_level: str = "info"
     concurrency: int = 1
     queues: Sequence[str] = ("*",)
+    log_format: str = "auto"
 
 
 class Integration(Protocol):

@@ -60,6 +60,21 @@ def test_modules_that_fail_are_skipped_and_the_next_one_is_imported(db, manage):
     assert (code, [one.partition(":")[0] for one in found]) == (0, ["proj.tasks.a", "proj.tasks.b"])
 
 
+def test_a_skipped_module_is_logged_as_json_without_passwords(manage):
+    files = {"tasks/a": "raise OSError('cannot reach postgresql://app:hunter2@db/app')"}
+    words = ("supervisor", "run", "--processes", "1", "--until-idle", "1s")
+    done = manage(files, *words, settings="SUPERVISOR_HEALTH_PORT = 0\n")
+    assert (done.returncode, "hunter2" in done.stdout + done.stderr) == (0, False)
+    [line] = [json.loads(one) for one in done.stderr.splitlines() if "tasks.skipped" in one]
+    assert (line["level"], line["module"]) == ("warning", "proj.tasks.a")
+
+
+def test_an_application_that_is_named_need_not_be_chosen_again(manage):
+    second = "import celery\napp = celery.Celery('second', broker='supervisor://', include=['proj.more'])"
+    done = manage({"tasks/a": second}, "supervisor", "check", "--json", settings="SUPERVISOR_CELERY = 'proj'\n")
+    assert ("run another supervisor" in done.stdout, "Choose the application" in done.stdout) == (True, False)
+
+
 def test_a_module_that_celery_imports_must_work(manage):
     done = manage({"tasks/__init__": "raise KeyError('broken')"}, "supervisor", "check")
     assert (done.returncode, "broken" in done.stderr) == (78, True)

@@ -76,6 +76,7 @@ class Workers:
                 settings.log_level,
                 settings.processes * (settings.celery_threads or 1),
                 [queue.name for queue in settings.queues],
+                settings.log_format,
             ),
         )
         self.fleet = Fleet(

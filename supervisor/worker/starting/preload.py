@@ -40,7 +40,7 @@ from supervisor.db import statements
 from supervisor.errors import HandlersFailed
 from supervisor.model.handler import registry
 from supervisor.patches import exit_functions, programs, seeds
-from supervisor.runtime import exit_codes, this_worker
+from supervisor.runtime import exit_codes, log, this_worker
 from supervisor.runtime.application_log import leave_root_logger
 from supervisor.runtime.platform.this_process import resident_bytes
 from supervisor.wire.scoreboard import Scoreboard, WorkerState
@@ -140,6 +140,7 @@ def _load_engine_if_needed() -> None:
 def _import_and_check() -> None:
     """Import the handlers before any fork, and check whether workers may share the result."""
     global replaced
+    log.configure_before_fork(this_worker.run_options.log_format, this_worker.run_options.log_level)
     before, began, size = BeforeImport.take(), time.monotonic(), resident_bytes()
     sharing = Sharing(before)
     with seeds.noting_unseeded(), exit_functions.noting_registered():
