@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import dataclass, fields
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final, cast, overload
+from typing import TYPE_CHECKING, Any, Final, Protocol, cast, overload, runtime_checkable
 
 from supervisor import adapters
 from supervisor.client.enqueueing import enqueue_many
@@ -38,6 +38,13 @@ if TYPE_CHECKING:
     from supervisor.model.new_job import NewJob
 
 _MOST_RUNS: Final = 10_000
+
+
+@runtime_checkable
+class _Task(Protocol):
+    """A Django task."""
+
+    def new_job(self, *args: Any, **kwargs: Any) -> NewJob: ...
 
 
 @overload
@@ -110,8 +117,8 @@ def survives(
     """
     if isinstance(job, BoundHandler):
         job = job.from_payload(arguments)
-    elif (of_task := getattr(job, "new_job", None)) is not None:
-        job = cast("NewJob", of_task(**arguments))
+    elif isinstance(job, _Task):
+        job = job.new_job(**arguments)
     elif arguments:
         raise TypeError(
             f"survives() got {', '.join(arguments)}, but the job already has its arguments: pass the handler"

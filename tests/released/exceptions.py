@@ -79,6 +79,11 @@ NOT_RUN = {
 """Folders, files and tests that are not run: the reason, and a text in their source that confirms it."""
 
 EDITS = {
+    # Their Django project shares a process with the Celery applications of other tests, which are not its own.
+    "56 support/libraries.py": (
+        "django.setup()",
+        "django.setup(); import supervisor.django.discovery as found; found.declare_celery_tasks = lambda: None",
+    ),
     # The package is a link here. Without this edit, each command that starts another would import everything again.
     "56 support/warm/forks.py": ("__path__[0]).resolve().parent", "__path__[0]).parent.resolve()"),
     # It compares an upgraded database with a new one, including the record of which release ran each migration.
