@@ -13,8 +13,10 @@
 # that the old image stays available for a rollback. Then run:
 #
 #   docker compose build &&
-#   docker compose run --rm --no-deps supervisor check --no-import-network --if-migrated --fail-on problem &&
+#   docker compose run --rm --no-deps supervisor check --if-migrated --fail-on problem &&
 #   docker compose up --wait
+#
+# Add --no-import-network to the check unless your code needs the network at import (docs/check.md).
 #
 # .env.example lists the settings. Put your handlers in handlers/, which is built into the image. With PROJECT=../shop,
 # the image gets the handlers/ of that project, and its requirements.txt is installed.
