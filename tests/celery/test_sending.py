@@ -71,7 +71,8 @@ def test_priorities_and_queues_hold_behind_a_rate_limit(db):
         for _ in range(count):
             db.execute("delete from supervisor.rate; select supervisor.pass_rate(array['celery:mail'])")
             [(job, *lane)] = db.rows(
-                "select id, queue, priority from supervisor.job join supervisor.gated on job_id = id where gate is null"
+                "select id, queue, job.priority from supervisor.job join supervisor.gated on job_id = id"
+                " where gate is null"
             )
             db.execute("select supervisor.cancel_job(array[%s::bigint])", [job])
             yield tuple(lane)

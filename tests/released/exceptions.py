@@ -84,6 +84,8 @@ EDITS = {
         "django.setup()",
         "django.setup(); import supervisor.django.discovery as found; found.declare_celery_tasks = lambda: None",
     ),
+    # It joins two internal tables, which now both have that column.
+    "56 celery/test_sending.py": ("priority from supervisor.job join", "job.priority from supervisor.job join"),
     # The package is a link here. Without this edit, each command that starts another would import everything again.
     "56 support/warm/forks.py": ("__path__[0]).resolve().parent", "__path__[0]).parent.resolve()"),
     # It compares an upgraded database with a new one, including the record of which release ran each migration.

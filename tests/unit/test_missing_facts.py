@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from supervisor.runtime.platform import cgroup, has_proc, machine, processes, this_process
+from supervisor.runtime.platform import cgroup, has_proc, machine, process_memory, processes, this_process
 
 pytestmark = pytest.mark.skipif(not has_proc(), reason="needs /proc")
 OF_GROUP = {
@@ -55,8 +55,10 @@ def test_every_reader_accepts_missing_files_lines_and_fields(monkeypatch):
         assert this_process.thread_name(pid) is not None
         for read in (cgroup.memory, cgroup.oom_kills, machine.boot_id, this_process.mapped_files):
             read()
-        for read in (processes.command_line, processes.resident_bytes, processes.private_bytes):
+        for read in (processes.command_line, processes.resident_bytes):
             read(pid)
+        for sort in ("anonymous", "private", "inherited", "shared"):
+            assert getattr(process_memory, f"{sort}_bytes")(pid) >= 0
         this_process.handles(signal.SIGINT)
         machine.file_system(Path.cwd())
         cgroup.memory_limit_mb(cgroup.ROOT)

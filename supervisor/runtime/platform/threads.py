@@ -1,7 +1,6 @@
 """Facts about other threads of this process, which are named by their native ids."""
 
 import os
-import resource
 import sys
 import time
 from collections.abc import Iterable
@@ -39,7 +38,11 @@ def others_processor_s(others: Iterable[int]) -> float:
 
 def own_sleeps() -> int:
     """How often the calling thread has waited for something other than a processor. 0 if that is unknown."""
-    return resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw if sys.platform == "linux" and has_clocks() else 0
+    if sys.platform != "linux" or not has_clocks():
+        return 0
+    import resource  # Windows lacks it
+
+    return resource.getrusage(resource.RUSAGE_THREAD).ru_nvcsw
 
 
 def is_runnable(thread: int) -> bool:
