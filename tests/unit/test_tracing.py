@@ -44,7 +44,7 @@ async def test_a_run_that_is_not_traced_costs_what_it_did(board: Scoreboard) -> 
         began = time.perf_counter()
         for first in range(0, 400, 8):
             slots.take([claimed(first + n, "x.short") for n in range(8)])
-            while slots.running or slots.waiting:
+            while slots.running or slots.jobs.backlog:
                 await asyncio.sleep(0)
         per_job.append((time.perf_counter() - began) / len(sink.runs))
         assert len(sink.runs) == 400
