@@ -92,6 +92,12 @@ async def test_probes_take_turns_and_leave_nothing_in_the_sessions(db, server):
         assert not left_behind(url)
 
 
+async def test_own_connections_between_two_transactions_are_not_free(db, server):
+    with PgBouncer(server, pool=6) as pooler:
+        async with free_connections(pooler.conninfo(db.name), 10, own=4) as free:
+            assert free in (1, 2)
+
+
 def test_a_job_keeps_its_lease_while_the_pooler_is_full(db, server, service, open_dir):
     with PgBouncer(server, pool=3) as pooler:
         url = pooler.conninfo(db.name)

@@ -97,7 +97,7 @@ class PoolSizer:
         pools: Sequence[Resizable],
         most: Callable[[], int],
         read_limits: Callable[[], Awaitable[Sequence[ConnectionLimit]]],
-        probe: Callable[[int], AbstractAsyncContextManager[int | None]],
+        probe: Callable[[int, int], AbstractAsyncContextManager[int | None]],
         stated_most: int | None,
     ) -> None:
         self._pools = pools
@@ -186,7 +186,8 @@ class PoolSizer:
         # Workers probe in turn, so each may take the shares of all.
         missing = sum(max(_STEP, self._most() - pool.limits.size) for pool in wanting)
         step = min(_PROBED_STEP, missing, math.ceil(share * max(1, limit.workers)))
-        async with self._probe(min(reserve + step, limit.allowed - limit.used - 1)) as free:
+        own = sum(pool.stats()[0] for pool in wanting)
+        async with self._probe(min(reserve + step, limit.allowed - limit.used - 1), own) as free:
             if free is None:
                 return _STEP_S * jitter.uniform(1, 2 * max(1, limit.workers))
             self._probed_at = time.monotonic()

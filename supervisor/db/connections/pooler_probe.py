@@ -34,9 +34,10 @@ _NO_CONNECTION: Final = (TimeoutError, psycopg.OperationalError, psycopg.errors.
 
 
 @asynccontextmanager
-async def free_connections(conninfo: str, most: int) -> AsyncIterator[int | None]:
+async def free_connections(conninfo: str, most: int, own: int = 0) -> AsyncIterator[int | None]:
     """Yield how many connections are free, up to *most*, or None if another probe is running.
 
+    The caller's *own* connections are not free, even if they are between two transactions at that moment.
     Other probes are kept out until the block ends, so that the caller can take connections first.
     """
     first: list[ServiceConnection] = []
@@ -49,13 +50,13 @@ async def free_connections(conninfo: str, most: int) -> AsyncIterator[int | None
                 await first[0].execute(_BEGIN)
                 is_alone = await _number(first[0], _LOCK)
             patience_s = time.monotonic() - began + _WAIT_S
-            free = 1 + await _further(conninfo, first[0], most - 1, patience_s) if is_alone else None
+            free = 1 + await _further(conninfo, first[0], most - 1, own, patience_s) if is_alone else None
         yield free
     finally:
         await _end(first)
 
 
-async def _further(conninfo: str, first: ServiceConnection, most: int, patience_s: float) -> int:
+async def _further(conninfo: str, first: ServiceConnection, most: int, own: int, patience_s: float) -> int:
     """Return how many transactions can be added to that of *first*."""
     clients: list[ServiceConnection] = []
     begun = 0
@@ -64,7 +65,7 @@ async def _further(conninfo: str, first: ServiceConnection, most: int, patience_
         with suppress(TimeoutError):
             async with asyncio.timeout(_LONGEST_S):
                 await asyncio.gather(*(_connect(conninfo, clients) for _ in range(most)), return_exceptions=True)
-        before = await _number(first, _TRANSACTIONS)
+        before = max(1 + own, await _number(first, _TRANSACTIONS))
         with suppress(*_NO_CONNECTION):
             async with asyncio.timeout(_LONGEST_S):
                 for conn in clients:
