@@ -25,7 +25,7 @@ def demo(database_url: DatabaseUrl = None, as_json: Json = False) -> None:
     from supervisor.db.configured_database import database
     from supervisor.db.queries.demo import without_disk_waits
     from supervisor.demo.main import run_lab
-    from supervisor.runtime import exit_codes
+    from supervisor.runtime import exit_codes, log
 
     settings = load(database_url=database_url)
     screen = output.console(stderr=as_json)
@@ -37,5 +37,6 @@ def demo(database_url: DatabaseUrl = None, as_json: Json = False) -> None:
         output.print_json(report.document())
     if not report.ok:
         raise typer.Exit(exit_codes.FAILED)
+    log.flush(1.0)  # lines are written in the background, and would follow the advice
     program = sys.argv[0] if Path(sys.argv[0]).stem in ("supervisor", "pg-supervisor") else "supervisor"
     screen.print(_NEXT.format(supervisor=shlex.quote(program)), markup=False, highlight=False, soft_wrap=True)
