@@ -25,6 +25,14 @@ def current(address: str) -> str:
 
 
 def pointer(page: str) -> str:
-    """Return the text of the file that stands in for the removed *page*."""
+    """Return the text of the file that stands in for the removed *page*.
+
+    A page that was split has no single successor, and leads to the index. Its file keeps the anchor of each section.
+    """
     address = current(page)
-    return f"<!-- `make docs` writes this file. -->\nThis page has moved to [{address}]({address}).\n"
+    if address.startswith("index.md"):
+        sections = [f'* <a id="{anchor}"></a>[{new}]({new})' for anchor, new in MOVED[page].items() if anchor]
+        lines = [f"This page was split into [several pages]({address}). Its sections have moved to:", "", *sections]
+    else:
+        lines = [f"This page has moved to [{address}]({address})."]
+    return "\n".join(["<!-- `make docs` writes this file. -->", *lines, ""])

@@ -19,8 +19,8 @@ from supervisor.cli.help_page import EXAMPLES
 
 _INTRODUCTION: Final = """\
 This page lists every command with its arguments and options. `supervisor COMMAND --help` prints the same text. For
-common tasks, see [Troubleshooting](debugging.md). The operations reference explains the
-[exit codes](operations-reference.md#exit-codes)."""
+common tasks, see [Troubleshooting](debugging.md). The rules for commands include the
+[exit codes](command-reference.md#exit-codes)."""
 _EVERYWHERE: Final = ("--database", "--env-file")
 
 

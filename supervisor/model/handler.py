@@ -227,7 +227,7 @@ def handler(
             breaker: while the dependency is unavailable, the jobs wait without using up attempts. A name can contain
             placeholders, as in `"smtp:{tenant}"`. See docs/retries.md#outages-of-external-services.
         rehearse: Allow the handler to connect to other systems during a dry run (`--rehearse`). The function must then
-            check `job.rehearsal` and avoid side effects itself. See docs/operations-reference.md#dry-runs.
+            check `job.rehearsal` and avoid side effects itself. See docs/command-reference.md#dry-runs.
         when_dead: A failure handler for cleanup or compensation. It is enqueued with an `Ended` whenever a job of this
             kind becomes dead or is cancelled, for any reason. A retry of the failed job, and the next job with the same
             ordering key or unique key, wait for it to finish. The option takes effect when a supervisor first starts

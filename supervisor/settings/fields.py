@@ -157,7 +157,7 @@ class Fields(BaseSettings):
     )
     pool_max: int | None = _setting(
         "Maximum size of each pool with `SUPERVISOR_POOL_SIZE=auto`. If you set it, workers assume that a "
-        "[connection pooler](operations-reference.md#connection-pools) has room for pools of this size, and do not "
+        "[connection pooler](supervisor-reference.md#connection-pools) has room for pools of this size, and do not "
         "probe the pooler.",
         None,
         says="the concurrency",
@@ -219,14 +219,14 @@ class Fields(BaseSettings):
     prefetch: int | None = _setting(
         "Number of jobs that each worker can claim in advance, in addition to the jobs that it is running. With a "
         "number above 0, computing jobs take longer to "
-        "[spread over the workers](operations-reference.md#jobs-that-compute).",
+        "[spread over the workers](supervisor-reference.md#jobs-that-compute).",
         None,
         says=f"{PREFETCH}; for short jobs, as many as can start within 50 ms, up to {PREFETCH_SHORT}",
         ge=0,
         le=1000,
     )
     pacing: bool = _setting(
-        "[Leave jobs in the queue](operations-reference.md#jobs-that-compute) while a worker's interpreter or "
+        "[Leave jobs in the queue](supervisor-reference.md#jobs-that-compute) while a worker's interpreter or "
         "connections are used up. If this is off, a worker starts a job whenever it has a free slot.",
         True,
     )

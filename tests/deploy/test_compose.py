@@ -270,7 +270,7 @@ async def test_events_go_to_the_broker_and_come_back_as_jobs(stack: Stack, prome
 
 
 def test_an_image_derived_as_the_containers_page_says_has_its_handlers(stack: Stack, tmp_path: Path) -> None:
-    [recipe] = examples("operations-reference.md", __file__)
+    [recipe] = examples("container-reference.md", __file__)
     (tmp_path / "Dockerfile").write_text(recipe.code)
     (tmp_path / "requirements.txt").write_text("iniconfig==2.0.0\n")  # our own tests pin another version
     (tmp_path / "handlers").mkdir()

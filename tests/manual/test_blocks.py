@@ -88,20 +88,21 @@ threading.Thread(target=work, daemon=True).start()
 TOKEN = "the-token-of-the-test-of-the-manual"
 BEARER = {"Authorization": f"Bearer {TOKEN}"}
 WITH_A_CLIENT = "from fastapi.testclient import TestClient\nwith TestClient(app) as client: "
-FOR_THE_JOB_REFERENCE = """
+A_DOCUMENT = """
 from dataclasses import make_dataclass
-from unittest.mock import AsyncMock
 from supervisor import Batch, handler
 
 Document = make_dataclass("Document", [("id", int), ("text", str)])
+"""
+A_MODEL = """
+from unittest.mock import AsyncMock
+
 client = AsyncMock()
 client.summarize.return_value.usage.total_tokens = 1200
-
-@handler("sum", result_for=3600)
-async def add(a: int, b: int) -> int:
-    return a + b
 """
 STAGES = {
+    "command-reference.md": Stage(jobs=job_41),
+    "cron-reference.md": Stage("from supervisor import handler"),
     "cron.md": Stage(sql="select supervisor.add_schedule('report.daily', 'report.daily', '0 3 * * *')"),
     "dashboard.md": Stage(
         settings={"SUPERVISOR_DASHBOARD_TOKEN": TOKEN},
@@ -115,14 +116,12 @@ STAGES = {
     ),
     "enqueue.md": Stage(SEND_WELCOME, "create table customer (id int)"),
     "fastapi.md": Stage(afterwards=WITH_A_CLIENT + "pass"),
+    "handler-reference.md": Stage(A_DOCUMENT, "create table document (id int, text text)"),
     "handlers.md": Stage(
         A_POOL_AND_A_WORKER + "from unittest.mock import Mock\npayments = Mock()", "create table report (id int)"
     ),
-    "job-reference.md": Stage(
-        FOR_THE_JOB_REFERENCE, "create table report (id int); create table document (id int, text text)"
-    ),
-    "operations-reference.md": Stage(jobs=job_41),
     "outbox.md": Stage(sql="create table orders (id int, total int)"),
+    "queue-reference.md": Stage(A_MODEL),
     "retries.md": Stage("from unittest.mock import AsyncMock, Mock\nbilling, videos = AsyncMock(), Mock()"),
     "roles.md": Stage(jobs=job_41, roles=("shop_web", "shop_jobs", *(f"supervisor_{purpose}" for purpose in PURPOSES))),
 }

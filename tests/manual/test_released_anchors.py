@@ -10,6 +10,7 @@ from manual.pages import DOCS, ROOT, anchors, targets
 from tests.upgrade.releases import COMMITS, PUBLISHED
 
 SHIPPED = ("supervisor", "handlers", "deploy", "Dockerfile", "compose.yaml", ".env.example", ":!*.md")
+PRINTED = r"\bdocs/([a-z-]+\.md(?:#[\w-]+)?)"
 
 
 def git(*words: str) -> str:
@@ -21,6 +22,16 @@ def exists(address: str) -> bool:
     if page in POINTERS or not (DOCS / page).exists():
         return False
     return not anchor or anchor in targets((DOCS / page).read_text(encoding="utf-8"))
+
+
+def opens(address: str) -> bool:
+    """Whether the file has the text at this address, or a link to that text."""
+    page, _, anchor = address.partition("#")
+    if page not in POINTERS:
+        return exists(address)
+    new = current(address)
+    link = f'<a id="{anchor}"></a>[{new}]({new})' if anchor else f"]({new})"
+    return exists(new) and link in (DOCS / page).read_text(encoding="utf-8")
 
 
 def test_links_to_the_pages_and_sections_of_the_last_release_still_work() -> None:
@@ -38,11 +49,17 @@ def test_links_to_the_pages_and_sections_of_the_last_release_still_work() -> Non
 def test_the_links_that_a_release_prints_still_work(release: str) -> None:
     """Users open a printed path in a clone or in `supervisor files`, where nothing redirects them."""
     text = git("grep", "-hIF", ".md", COMMITS[release], "--", *SHIPPED)
-    paths = set(re.findall(r"\bdocs/([a-z-]+\.md(?:#[\w-]+)?)", text))
+    paths = set(re.findall(PRINTED, text))
     assert "operations.md#supervisorabsent" in paths
-    assert sorted(one for one in paths if not exists(current(one) if one in POINTERS else one)) == []
+    assert sorted(one for one in paths if not opens(one)) == []
     links = re.findall(r"\(([a-z-]+\.md(?:#[\w-]+)?)\)", text)  # these become links of the generated pages
     assert sorted(one for one in links if not exists(current(one))) == []
+
+
+def test_the_links_that_this_code_prints_need_no_redirect() -> None:
+    paths = set(re.findall(PRINTED, git("grep", "-hIF", ".md", "--", *SHIPPED)))
+    assert "command-reference.md#dry-runs" in paths
+    assert sorted(one for one in paths if not exists(one)) == []
 
 
 def test_each_move_leads_from_a_place_that_is_gone_to_one_that_exists() -> None:
