@@ -8,6 +8,7 @@ import inspect
 from collections.abc import Iterator
 from enum import Enum, EnumType
 from pathlib import Path
+from statistics import mode
 from typing import Any, Final, Literal, get_args, get_origin
 
 import typer.main
@@ -22,6 +23,14 @@ This page lists every command with its arguments and options. `supervisor COMMAN
 common tasks, see [Troubleshooting](debugging.md). The rules for commands include the
 [exit codes](command-reference.md#exit-codes)."""
 _EVERYWHERE: Final = ("--database", "--env-file")
+_SHARED: Final = {
+    "Common options": ("--database-url", "--schema", "--json", "--dry-run", "--yes", "--plan", "--by"),
+    "Job filters": (
+        "--queue", "--kind", "--key", "--tag", "--waits-for", "--need", "--parent", "--failure", "--compensation",
+        "--older-than", "--within", "--payload-contains", "--error-contains",
+    ),
+}  # fmt: skip
+"""The options that the page describes once, by heading. A command that describes one differently keeps its own row."""
 
 
 def commands() -> dict[str, Any]:
@@ -88,6 +97,16 @@ def _row(parameter: Any) -> tuple[str, str]:
     return names, " ".join(filter(None, said))
 
 
+def _options(command: Any, shared: dict[str, list[tuple[str, str]]]) -> list[str]:
+    """The table of the command's own options, and a line that names its options from each table in *shared*."""
+    own = {_row(one): one.opts[0] for one in command.params if not one.hidden and one.opts[0] not in _EVERYWHERE}
+    lines = []
+    for heading, rows in shared.items():
+        if names := [f"`{own.pop(row)}`" for row in rows if row in own]:
+            lines.append(f"[{heading}](#{anchor(heading)}): {', '.join(names)}.")
+    return [markdown.table(("argument or option", "meaning"), own), *lines]
+
+
 def document() -> str:
     """The text of docs/cli.md."""
     (_, root), *others = commands().items()
@@ -105,13 +124,23 @@ def document() -> str:
         "Use these options without a command:",
         markdown.table(("option", "meaning"), [_row(one) for one in root.params if one.opts[0] not in _EVERYWHERE]),
     ]
+    options = [one for _, command in others for one in command.params]
+    shared = {
+        heading: [mode(_row(one) for one in options if one.opts[0] == name) for name in names]
+        for heading, names in _SHARED.items()
+    }
+    for heading, table in shared.items():
+        parts += [
+            f"## {heading}",
+            "Each command lists those that it accepts.",
+            markdown.table(("option", "meaning"), table),
+        ]
     for words, command in others:
-        own = [one for one in command.params if not one.hidden and one.opts[0] not in _EVERYWHERE]
         parts += [
             f"{'#' * len(words.split())} `{words}`",
             markdown.code("text", _usage(words, command)),
             *markdown.paragraphs(_help(command), "text"),
-            markdown.table(("argument or option", "meaning"), map(_row, own)),
+            *_options(command, shared),
         ]
         if examples := EXAMPLES.get(words.partition(" ")[2]):
             parts.append(markdown.code("text", "\n".join(f"{words} {one}".rstrip() for one in examples)))

@@ -58,6 +58,12 @@ def test_the_page_has_each_option_that_the_help_prints(
         assert printed - set(re.findall(r"`(--[a-z-]+)", text)) == set(), words
 
 
+def test_an_option_of_many_commands_is_described_once() -> None:
+    rows = re.findall(r"(?m)^\| `--.*", page("cli.md"))
+    assert {row for row in rows if rows.count(row) > 3} == set()
+    assert sum(row.startswith("| `--older-than ") for row in rows) == 1
+
+
 def test_the_page_of_sql_agrees_with_a_migrated_database(db: Database) -> None:
     for name in (name for names in sql.FUNCTIONS.values() for name in names):
         parameters = [one.split()[:2] for one in sql.declaration(name)[1]]
