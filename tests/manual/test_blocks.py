@@ -102,7 +102,6 @@ client.summarize.return_value.usage.total_tokens = 1200
 """
 STAGES = {
     "command-reference.md": Stage(jobs=job_41),
-    "cron-reference.md": Stage("from supervisor import handler"),
     "cron.md": Stage(sql="select supervisor.add_schedule('report.daily', 'report.daily', '0 3 * * *')"),
     "dashboard.md": Stage(
         settings={"SUPERVISOR_DASHBOARD_TOKEN": TOKEN},
