@@ -13,6 +13,8 @@ from tests.support.service import ROOT
 
 _CLAIMS = "select sum(claims)::int from supervisor.jobs where id = any(%s)"
 _WAITS = "select detail -> 'kinds_wait' from supervisor.parent"
+_BLOCKED_CLAIMS = """select count(*)::int from pg_stat_activity
+    where datname = current_database() and wait_event = 'advisory' and application_name ~ 'worker'"""
 _CONTAINER = """
 from supervisor.runtime.platform import cgroup
 cgroup.memory = lambda places=None: cgroup.Memory(1024 * 2**20, 260 * 2**20)
@@ -73,6 +75,22 @@ def test_only_one_job_is_claimed_while_processes_start(db, service, tmp_path, ki
     wait_status(db, jobs, "done")
 
 
+def test_a_burst_that_arrives_during_a_claim_is_not_claimed_beyond_the_room(db, service, tmp_path):
+    start(service)
+    wait_status(db, enqueue(db, "a.healthy", {"file": "/"}), "done")
+    holder = db.connect()
+    holder.execute("select pg_advisory_lock(supervisor.claims_key())")
+    enqueue(db, "a.healthy", {"file": "/"}, count=2)
+    db.wait_for(_BLOCKED_CLAIMS, 1, DEADLINE_S)
+
+    jobs = enqueue(db, "a.warm", {"how": "wait", "file": str(tmp_path / "end")}, count=6)
+    holder.close()
+
+    wait_started(db, jobs, 1)
+    assert db.value(_CLAIMS, [jobs]) == 1
+    (tmp_path / "end").touch()
+
+
 def test_jobs_wait_out_a_failing_start_hook(db, service, cli, tmp_path):
     outage = tmp_path / "outage"
     one = start(service, env={"START_ERROR": str(outage)})
@@ -82,6 +100,7 @@ def test_jobs_wait_out_a_failing_start_hook(db, service, cli, tmp_path):
 
     jobs = enqueue(db, "a.alone") + enqueue(db, "a.fragile")
     one.wait_event("hook.failed", DEADLINE_S, count=3)
+    db.wait_for("select detail ->> 'start_failure' <> '' from supervisor.parent", True, DEADLINE_S)
     assert "the model store is down" in cli("doctor", "--json").out
     assert pids(db, jobs) == []
     outage.unlink()

@@ -11,6 +11,7 @@ from supervisor.db.queries.isolation import LaneKinds
 from supervisor.parent.workers.isolated_policy import Activity, Budget, Decision, PoolProcess, RunNeed
 from supervisor.parent.workers.offers import divide
 from supervisor.wire.hand_over_messages import Offer
+from supervisor.worker.isolation import offered_room
 from supervisor.worker.isolation.offered_room import OfferedRoom
 
 PDF = RunNeed("pdf", run_bytes=300, process_bytes=50)
@@ -100,6 +101,10 @@ def offered(**room):
         ("", "aaq.q", (4, 4)),
         ("aaaa", "..........", (10, 2)),
         ("aa", "aa", (2, 2)),
+        ("", "", (1, 1)),
+        ("", "...", (4, 4)),
+        ("...", "", (4, 4)),
+        ("", "a.a", (3, 3)),
     ],
 )
 def test_a_claim_ends_before_the_first_job_without_room(limited, free, limits):
@@ -117,10 +122,29 @@ def test_a_hand_over_uses_room_until_an_offer_accounts_for_it():
     assert room.full_kinds([]) == {"q"}
 
 
-def test_an_isolated_kind_without_jobs_costs_claims_nothing():
-    room = offered(a=1)
-    assert room.may_exceed(10)
+def test_a_claim_fits_whatever_jobs_arrive_after_the_read():
+    for seed in range(2000):
+        rng = random.Random(seed)
+        calls = {kind: rng.randrange(4) for kind in "aq"}
+        room = offered(**calls)
+        skipped = room.full_kinds([])
+        jobs = [kind for kind in rng.choices("aq..", k=20) if kind not in skipped]
 
-    room.limits([LaneKinds(["other"])], 10)
+        limit = room.limits([LaneKinds(jobs[: rng.randrange(11)])], 10)[0] if room.may_exceed(10) else 10
 
-    assert not room.may_exceed(10)
+        assert limit > 0, seed
+        assert all(jobs[:limit].count(kind) <= most for kind, most in calls.items()), seed
+
+
+def test_an_isolated_kind_without_jobs_costs_a_busy_worker_few_reads(monkeypatch):
+    clock = SimpleNamespace(now=0.0, monotonic=lambda: clock.now)
+    monkeypatch.setattr(offered_room, "time", clock)
+    room, reads = offered(a=1), 0
+
+    for millisecond in range(3000):
+        clock.now = millisecond / 1000
+        if room.may_exceed(10):
+            reads += 1
+            assert room.limits([LaneKinds(["other"] * 10)], 10) == (10, 10)
+
+    assert reads == 60

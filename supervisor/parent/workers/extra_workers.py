@@ -191,10 +191,10 @@ class ExtraWorkers:
         quarantined, failures = tuple(self.quarantine.causes), self._room.failures
         if failures.has_given_up:
             return tuple(kind for kind in quarantined if self._hosts.of(kind))
-        if not quarantined or self.count(Role.QUARANTINE) or self.count(Role.SUSPECT):
+        if not quarantined or failures.may_pass or self.count(Role.QUARANTINE) or self.count(Role.SUSPECT):
             return quarantined
         reason = self.shortage(is_first=True)
-        if reason is None or failures.may_pass or (reason == LACKS_MEMORY and self._memory_will_be_freed()):
+        if reason is None or (reason == LACKS_MEMORY and self._memory_will_be_freed()):
             return quarantined
         self._repeats.tell(
             log.warning,

@@ -3,8 +3,11 @@
     a kind without room       claims skip it
     a kind with some room     a claim ends before the first job that would not fit
 
-A claim cannot know what it will find, so the kinds of the next jobs are read first. That takes a round trip, which is
-made only at the worker's start and while such jobs are about. Otherwise, the first claim of a burst may take too many.
+A claim cannot know what it will find, so the kinds of the next jobs are read first. Jobs that arrive later may
+be of any kind, so the claim takes only as many of them as would fit in any case.
+
+The read takes a round trip. While no such jobs are about, it precedes only the first twenty claims of each second. So a
+busy worker may take too many from a sudden burst, as may one whose next jobs change before it claims them.
 
 Elsewhere: the offers (parent/workers/offers.py); the claim (claiming/claim_loop.py).
 """
@@ -21,6 +24,7 @@ from supervisor.wire.hand_over_messages import Offer
 from supervisor.worker.run import Run
 
 _EXPECTED_FOR_S: Final = 10.0
+_READS_PER_S: Final = 20
 _ALL: Final = 1 + 1e-9  # shares are rounded
 
 
@@ -35,7 +39,9 @@ class OfferedRoom:
         self._unseen: deque[str] = deque()  # the kinds of the hand-overs that the offer does not account for
         self._sent = 0
         self._used: dict[str, float] = {}
-        self._expected_until = math.inf
+        self._full: frozenset[str] = frozenset()
+        self._expected_until = 0.0
+        self._read_at = deque([-math.inf] * _READS_PER_S, _READS_PER_S)
 
     def learn(self, offer: Offer) -> None:
         """Replace the previous offer."""
@@ -68,33 +74,40 @@ class OfferedRoom:
         for run in backlog if time.monotonic() < self._expected_until else ():
             if (share := self._shares.get(run.job.kind)) is not None:
                 used[share[0]] += share[1]
-        return frozenset(kind for kind, (room, share) in self._shares.items() if used[room] + share > _ALL)
+        self._full = frozenset(kind for kind, (room, share) in self._shares.items() if used[room] + share > _ALL)
+        return self._full
 
     def may_exceed(self, limit: int) -> bool:
         """Whether a claim of *limit* jobs is likely enough to take too many that the kinds have to be read first."""
-        return time.monotonic() < self._expected_until and any(
-            self._used.get(room, 0) + share <= _ALL < self._used.get(room, 0) + limit * share
-            for room, share in self._shares.values()
-        )
+        now = time.monotonic()
+        return (now < self._expected_until or now - self._read_at[0] >= 1) and self._fitting((), limit) < limit
 
     def limits(self, lanes: Sequence[LaneKinds], limit: int) -> tuple[int, int]:
         """How many of *limit* jobs to claim from these *lanes*: in all, and from queues with a limit."""
         free = [kind for lane in lanes if not lane.is_limited for kind in lane.kinds]
         limited = [lane.kinds for lane in lanes if lane.is_limited]
         every = [kind for lane in lanes for kind in lane.kinds]
-        if self._expected_until == math.inf and self._shares.keys().isdisjoint(every):
-            self._expected_until = 0.0
-        if not self._shares.keys().isdisjoint(free):
+        self._read_at.append(time.monotonic())
+        if not self._shares.keys().isdisjoint(every):
+            self.expect_jobs()
+        if self._shares.keys().isdisjoint(free):
+            limit = min(limit, len(every) + self._fitting((), limit))
+        else:
             limit = self._fitting(every, self._fitting(free, limit))
         # Any of the limited queues may turn out to be at its limit.
         orders = (*limited, [kind for kinds in limited for kind in kinds])
-        return limit, min(self._fitting(kinds, limit) for kinds in orders)
+        fitting = (self._fitting(kinds, limit) for kinds in orders if not self._shares.keys().isdisjoint(kinds))
+        return limit, min(fitting, default=limit)
 
     def _fitting(self, kinds: Sequence[str], limit: int) -> int:
+        """How many of *limit* jobs fit, if the first are of these *kinds*, and the others of any that is claimed."""
         used = defaultdict(float, self._used)
         for position, kind in enumerate(kinds[:limit]):
             if (share := self._shares.get(kind)) is not None:
                 used[share[0]] += share[1]
                 if used[share[0]] > _ALL:
                     return max(1, position)
+        for kind, (room, each) in self._shares.items():
+            if kind not in self._full:
+                limit = min(limit, max(1, len(kinds) + int(max(0.0, _ALL - used[room]) / each)))
         return limit
