@@ -31,6 +31,13 @@ class LazyHooks:
         """The hooks that have no value yet, each with the context that the hooks before it have left."""
         self.on_timeout: Callable[[str], object] = lambda _: None
         """Called with the reason if a hook has timed out. Its thread may still be running."""
+        self.retries = True
+        """Whether a hook that has failed is called again. Otherwise later jobs get the same error."""
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether a hook will never have a value in this process."""
+        return any(call.done() and hook in self.pending for hook, call in self._calls.items())
 
     async def provide(self, hooks: Iterable[StartHook[Any]]) -> None:
         """Wait until all of *hooks* have values. Raises what one of them raises."""
@@ -56,7 +63,7 @@ class LazyHooks:
             log.error("hook.failed", hook=hook.name, at="start", reason=repr(error), exc_info=error)
             return error if isinstance(error, Exception) else RuntimeError(f"{hook.name} raised {error!r}")
         finally:
-            if not limit.expired():
+            if self.retries and not limit.expired():
                 del self._calls[hook]
         del self.pending[hook]
         return None

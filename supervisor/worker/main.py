@@ -263,6 +263,7 @@ class Worker:
             taken.publish = self._vitals.show_progress
         if config.role is Role.ISOLATED:
             self._leftovers = RunLeftovers(Path(config.metrics_dir))
+            self._hooks.lazy.retries = False  # a call during a run would count towards its max_memory_mb
 
     def _ready(self) -> Ready:
         rss = self._limits.birth_rss = resident_bytes()
@@ -392,6 +393,8 @@ class Worker:
             case TakeOver():
                 if self._config.role is Role.SUSPECT and self._limits.apply:
                     self._send(Retiring((), None))  # the parent does not know the limits of Celery
+                elif self._hooks.lazy.has_failed:
+                    self._send(Retiring((), None))
                 if self._leftovers is not None:
                     self._leftovers.begin_run()
                 self._claim_loop.take_over(message)

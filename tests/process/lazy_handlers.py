@@ -61,6 +61,7 @@ def together(texts: Batch[Text], weights: bytes = model.provided) -> None:
 
 @handler("lazy.warm", isolated="reuse", max_processes=1, max_memory_mb=30, max_attempts=1)
 def warm(weights: bytes = model.provided) -> None:
+    time.sleep(0.3)  # lets the parent check its memory
     assert weights[:1] == b"w"
 
 

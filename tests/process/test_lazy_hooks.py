@@ -60,7 +60,7 @@ def test_only_the_process_that_needs_the_value_loads_it_and_outside_its_memory_l
 )
 def test_a_failure_fails_the_waiting_job_and_the_next_job_tries_again(db, start, tmp_path, kind, how, error):
     (tmp_path / how).touch()
-    start(LAZY_TIMEOUT_S="2")
+    start(LAZY_TIMEOUT_S="5" if how == "wait" else "60")
     wait_status(db, failed := enqueue(db, kind), "dead")
     assert error in job(db, failed[0])["last_error"]
 

@@ -61,7 +61,7 @@ class StartHooks:
                         call=self._call_plain if self._heed_sigterm else None,
                     )
                     if taken is not None:
-                        with suppress(Exception):  # it is logged, and the job calls the hook again
+                        with suppress(Exception):  # it is logged, and the job asks for the value again
                             await self._running.load(self._running.missing(taken), announce)
                 finally:
                     self._limit = None
