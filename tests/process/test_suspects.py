@@ -234,7 +234,7 @@ def test_short_suspects_do_not_wait_for_the_end_of_a_long_one(db, service, tmp_p
         "insert into supervisor.quarantine select unnest(%s::text[]), 'crash', 600, now() + '600 s'", [quarantined]
     )
     make_suspects(db, long := enqueue(db, "a.healthy", {"file": str(tmp_path / "end")}))
-    start(service, extra_workers=1, concurrency=2, renew_every_s=0.5)
+    start(service, extra_workers=1, concurrency=2, renew_every_s=0.5, poll_every_s=0.5)
     wait_started(db, long)
 
     make_suspects(db, short := enqueue(db, "a.fragile", count=3, delay=3600))
