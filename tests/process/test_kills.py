@@ -4,6 +4,9 @@
 
 Each job notes `start` and `done` by a connection of its own, with the pid it ran in. So what ran where when
 a worker died is known without asking the service.
+
+Each round kills a regular worker, and an extra worker if one is busy. A kill may quarantine a kind, which then leaves
+the regular workers. So each round brings two new kinds.
 """
 
 import contextlib
@@ -16,6 +19,7 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Collection
+from functools import partial
 
 import pytest
 
@@ -42,6 +46,7 @@ class Feeder:
         self._over = threading.Event()
         self._thread = threading.Thread(target=self._run, name="feeder", daemon=True)
         self.count = 0
+        self.round = 0
 
     def start(self) -> None:
         self._thread.start()
@@ -61,14 +66,14 @@ class Feeder:
                 self.count += len(jobs)
 
     def _job(self) -> dict[str, object]:
-        kind = self._rng.choice(["t.sleep", "t.sleep_sync"])
+        kind = self._rng.choice([f"k.loop{self.round}", f"k.thread{self.round}"])
         return {"kind": kind, "payload": {"seconds": self._rng.uniform(0.0, LONGEST_S)}, "max_crashes": 1000}
 
 
-def stop_busy_process(db: Database, rng: random.Random, killed: Collection[int]) -> int | None:
-    """Stop a random process in the middle of a job, be it a regular or an extra worker. None if that has failed."""
+def stop_busy_process(db: Database, rng: random.Random, among: Collection[int]) -> int | None:
+    """Stop a random one of these processes in the middle of a job. None if that has failed."""
     busy = "select pid from effects group by pid having sum(case note when 'start' then 1 else -1 end) > 0"
-    if not (found := [pid for (pid,) in db.rows(busy) if pid not in killed]):
+    if not (found := [pid for (pid,) in db.rows(busy) if pid in among]):
         return None
     with contextlib.suppress(ProcessLookupError):  # the worker of a suspect exits after its job
         os.kill(pid := rng.choice(found), signal.SIGSTOP)
@@ -86,22 +91,35 @@ def test_random_kills_lose_nothing_and_charge_only_the_culprit(
     """Kills of 4 workers. With concurrency 1, crashes over all jobs are the kills that hit a running job."""
     rng = random.Random()
     one = service(
-        processes=4, concurrency=concurrency, prefetch=10, restart_budget=10_000, retry_base_s=0.01, retry_cap_s=0.05
+        handlers="tests.process.kill_handlers",
+        processes=4,
+        concurrency=concurrency,
+        prefetch=10,
+        restart_budget=10_000,
+        retry_base_s=0.01,
+        retry_cap_s=0.05,
     )
     feeder = Feeder(db, rng)
     feeder.start()
     killed: dict[int, tuple[int | None, float]] = {}  # pid -> slot (None for an extra worker), when
-    for _ in range(ROUNDS):
-        time.sleep(rng.uniform(0.0, 0.25))  # the moment of the kill is random
-        pid = wait_until(lambda: stop_busy_process(db, rng, killed), 60, "a process runs a job")
-        slot = next((int(event["slot"]) for event in one.events("worker.ready", pid=pid)), None)
-        readies = len(one.events("worker.ready", slot=slot))
+
+    def kill(pid: int, slot: int | None) -> None:
         killed[pid] = (slot, time.time())
         os.kill(pid, signal.SIGKILL)
         one.wait_event("worker.recovered", 20, pid=pid)
-        if slot is not None:
-            one.wait_event("worker.ready", 20, slot=slot, count=readies + 1)
-    # The kills may have quarantined both kinds. Then jobs run in extra workers, and the last successor gets none.
+
+    for _ in range(ROUNDS):
+        time.sleep(rng.uniform(0.0, 0.25))  # the moment of the kill is random
+        slots = {pid: slot for slot, pid in one.workers().items()}
+        pid = wait_until(partial(stop_busy_process, db, rng, slots), 60, "a regular worker runs a job")
+        readies = len(one.events("worker.ready", slot=slots[pid]))
+        kill(pid, slots[pid])
+        one.wait_event("worker.ready", 20, slot=slots[pid], count=readies + 1)
+        extras = {int(event["pid"]) for event in one.events("extra_worker.started")}
+        if extra := stop_busy_process(db, rng, extras - killed.keys()):
+            kill(extra, None)
+        feeder.round += 1
+    db.wait_for("select count(distinct pid)::int from effects where pid = any(%s)", 4, 60, [one.wait_workers(4)])
     went_on = "select count(*) >= %s from effects where at > to_timestamp(%s)"
     db.wait_for(went_on, True, 60, [QUEUE_DEPTH, time.time()])
     feeder.stop()
@@ -133,7 +151,7 @@ def test_random_kills_lose_nothing_and_charge_only_the_culprit(
     ):
         unfinished.setdefault(pid, set()).add(job_id)
     hits = [pid for pid in killed if recovered[pid].keys() & {"crashed", "suspect"}]
-    assert len(hits) >= 0.8 * ROUNDS, "too few kills have hit a running job"
+    assert len(hits) >= 0.8 * len(killed), "too few kills have hit a running job"
     for pid, event in recovered.items():
         culprit = event["charged_job"]
         if culprit is not None:
@@ -156,18 +174,17 @@ def test_random_kills_lose_nothing_and_charge_only_the_culprit(
             continue
         row = successors[slot]
         successor = row[row.index(pid) + 1]
-        if successor in first:  # a successor may be killed before it ran anything
-            gaps.append(first[successor] - at)
+        assert successor in first, f"the replacement of worker {pid} has run no job"
+        gaps.append(first[successor] - at)
     late = [gap for gap in gaps if gap > 1.0]
     report(
-        f"concurrency {concurrency}: {ROUNDS} kills, {len(hits)} hits, {feeder.count} jobs, "
+        f"concurrency {concurrency}: {len(killed)} kills, {len(hits)} hits, {feeder.count} jobs, "
         f"{sum(crashes.values())} crashes charged, "
         f"{sum(len(ran) for ran in unfinished.values())} runs cut; first job of the replacement after: "
-        f"median {statistics.median(gaps or [0]):.3f} s, max {max(gaps, default=0):.3f} s, "
+        f"median {statistics.median(gaps):.3f} s, max {max(gaps):.3f} s, "
         f"{len(late)} of {len(gaps)} above 1 s"
     )
-    if FULL and concurrency == 1:  # with more slots, both kinds are soon quarantined, and replacements run no jobs
-        assert len(gaps) >= 0.7 * ROUNDS
-    if FULL and gaps:
+    assert len(gaps) == ROUNDS
+    if FULL:
         assert max(gaps) < CLAIMS_AGAIN_WITHIN_S
         assert statistics.median(gaps) < HALF_WITHIN_S
