@@ -27,9 +27,19 @@ _BUSY_SLOTS = 5
 _SHORTEST_S = 0.01
 _CALM_S = 240.0  # how long healthy jobs may take after the last one was enqueued
 
+# A handler records its start with a delay, in which its kind may be quarantined. The time of its claim is exact.
+_NOTE_CLAIMS = """
+alter table effects add claimed_at timestamptz;
+create function note_claim() returns trigger language plpgsql security definer as $$
+begin
+    new.claimed_at := coalesce((select started_at from supervisor.job where id = new.job_id), new.at);
+    return new;
+end $$;
+create trigger note_claim before insert on effects for each row execute function note_claim()
+"""
 # A run that was followed by another one, with the bad jobs that ran in its process meanwhile. Pids are reused.
 _REPEATED = """
-select array(select array[b.kind, extract(epoch from b.at)::text] from effects b
+select array(select array[b.kind, extract(epoch from b.claimed_at)::text] from effects b
               where b.pid = e.pid and b.kind like 'bad.%%' and b.at between e.at - interval '10 s' and e.next_at)
   from (select *, lead(at) over (partition by job_id order by at) as next_at from effects) e
  where e.kind like 'healthy.%%' and e.next_at is not null
@@ -43,7 +53,7 @@ class Counts:
     finished: int
     repeated_starts: int
     by_kinds_kept_apart: int
-    """Repeated starts in whose process a job of a quarantined or isolated kind had started."""
+    """Repeated starts in whose process a job had started whose kind was isolated, or quarantined before its claim."""
     bad_starts: int
     most_connections: int
 
@@ -68,6 +78,7 @@ def run(
         plan.append((rng.uniform(0, seconds), rng.choice(["healthy.waits", "healthy.works"]), {"seconds": length}))
     under = ["sh", "-c", 'echo $$ > "$0/cgroup.procs" && exec "$@"', str(memory_group)] if memory_group else []
     handlers = "tests.chaos.neighbour_handlers"
+    db.execute(_NOTE_CLAIMS)
     with Service(db, root=root, under=under, handlers=handlers, processes=processes, max_rss_mb=200) as service:
         service.wait_ready(120)
         began, connections = time.monotonic(), 0

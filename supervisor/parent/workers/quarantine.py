@@ -97,6 +97,7 @@ class Quarantine:
         if is_new:
             register_labels("kind", [kind])  # no worker may have declared it yet
             metrics().quarantined.labels(bounded_label("kind", kind)).inc()
+            self.on_change()  # first, so that the workers have been told by the time of the log line
             log.warning(
                 "kind.quarantined",
                 kind=kind,
@@ -105,7 +106,6 @@ class Quarantine:
                 did="running its jobs apart from other kinds, until they have behaved for this long",
                 remedy="fix the handler, or declare it with isolated=True",
             )
-            self.on_change()
 
     def narrow_down(self, kinds: frozenset[str], now: float) -> str | None:
         """Note a crash in which *kinds* died next to others. Return the only kind that died in the crashes before too.
