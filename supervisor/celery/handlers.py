@@ -43,6 +43,11 @@ def declare(path: str) -> None:
         _declare_tasks()
 
 
+def has_application() -> bool:
+    """Whether `declare` has chosen an application."""
+    return _app is not None
+
+
 def _declare_tasks() -> None:
     for name in sorted(_app.tasks.keys() - _declared):
         _declared.add(name)

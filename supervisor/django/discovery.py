@@ -39,6 +39,11 @@ _NO_APPLICATION: Final = (
     "The settings send Celery's tasks here, but the project imports no application that reads them. Set "
     "`SUPERVISOR_CELERY` to what you pass to `celery -A`."
 )
+_HIDDEN_APPLICATION: Final = (
+    "The application {!r} sends its tasks here, but they are not run, because it is not Celery's current application. "
+    "Set `SUPERVISOR_CELERY` to what you pass to `celery -A`. If the application only sends tasks, create it with "
+    "`set_as_current=False`."
+)
 
 log = get_logger("handlers")
 
@@ -118,13 +123,25 @@ def declare_tasks() -> None:
 
 
 def declare_celery_tasks() -> None:
-    """Make handlers of Celery's tasks, if the project has imported an application that sends them here."""
-    has_celery = getattr(sys.modules.get("celery"), "VERSION", ()) >= (5,)  # an older one cannot have moved
-    if has_celery and import_module("supervisor.celery.internals").moved_application() is not None:
+    """Make handlers of Celery's tasks, if the current application or Django's settings send them here.
+
+    Any other application that sends its tasks here may only be a client of another service.
+    """
+    celery: Any = sys.modules.get("celery")
+    has_celery = getattr(celery, "VERSION", ()) >= (5,)  # an older one cannot have moved
+    app = import_module("supervisor.celery.internals").moved_application() if has_celery else None
+    if app is None:
+        if _has_moved_celery():
+            _report_guess(_NO_APPLICATION)
+    elif app == celery.current_app or _has_moved_celery():
         import_handlers(["celery:"])
-    elif _has_moved_celery():
-        log.warning("celery.setting", check="guess", reason=_NO_APPLICATION)
-        advisers.append(lambda _: [("guess", _NO_APPLICATION)])
+    elif app.set_as_current and not import_module("supervisor.celery.handlers").has_application():
+        _report_guess(_HIDDEN_APPLICATION.format(app.main))
+
+
+def _report_guess(reason: str) -> None:
+    log.warning("celery.setting", check="guess", reason=reason)
+    advisers.append(lambda _: [("guess", reason)])
 
 
 @lru_cache(maxsize=1000)  # each job of a kind that is no task would search again

@@ -17,6 +17,7 @@ app = Celery("proj")
 app.config_from_object("django.conf:settings", namespace="CELERY")
 app.autodiscover_tasks()
 """
+NOT_MOVED = "CELERY_BROKER_TRANSPORT, CELERY_BROKER_URL = None, 'memory://'\n"
 SCHEDULES = """
 from celery import schedules
 class Own(schedules.BaseSchedule): pass
@@ -83,6 +84,30 @@ def test_a_module_that_celery_imports_must_work(manage):
 def test_a_later_application_does_not_hide_the_one_that_has_moved(manage):
     code, [found] = checked(manage, {"tasks/__init__": "import celery\napp = celery.Celery('old', broker='memory://')"})
     assert (code, found.startswith("the application 'old': It sends its tasks to its old broker")) == (3, True)
+
+
+def test_an_application_that_only_sends_tasks_is_not_run(manage):
+    """The project's own task, which is still on its broker, has the name of a handler."""
+    tasks = """if True:
+        import celery, supervisor
+        client = celery.Celery("client", broker="supervisor://", set_as_current=False)
+        @celery.shared_task(name="mail")
+        def old(): pass
+        @supervisor.handler("mail")
+        def new(): pass
+    """
+    assert checked(manage, {"tasks/__init__": tasks}, NOT_MOVED) == (0, [])
+
+
+def test_a_hidden_application_that_the_settings_do_not_move_fails_until_it_is_named(manage):
+    files = {
+        "celery": "import celery\napp = celery.Celery('proj', broker='supervisor://')",
+        "tasks/a": "import celery\napp = celery.Celery('old', broker='memory://')",
+    }
+    code, [found] = checked(manage, files, NOT_MOVED)
+    assert (code, "SUPERVISOR_CELERY" in found) == (4, True)
+    code, found = checked(manage, files, NOT_MOVED + "SUPERVISOR_CELERY = 'proj.celery:app'")
+    assert (code, [one for one in found if "SUPERVISOR_CELERY" in one]) == (3, [])
 
 
 @pytest.mark.parametrize(

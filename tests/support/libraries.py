@@ -5,7 +5,6 @@ Each test's `shop` has a table `business` for the caller's own row; a job must e
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from importlib import import_module
 from typing import Any
 
 import asyncpg
@@ -20,8 +19,6 @@ from tests.support.database import Database
 with pytest.MonkeyPatch.context() as environment:  # services that tests start have settings of their own
     environment.setenv("DJANGO_SETTINGS_MODULE", "tests.support.project.settings")
     django.setup()
-# This project has no Celery. It would take the applications that other tests have created in this process for its own.
-import_module("supervisor.django.discovery").declare_celery_tasks = lambda: None
 
 DJANGO_NAMES = {"NAME": "dbname", "HOST": "host", "PORT": "port", "USER": "user", "PASSWORD": "password"}
 
