@@ -14,8 +14,9 @@ from tests.support.jobs import enqueue, job
 from tests.support.waiting import wait_until
 
 
-def test_even_the_first_hang_or_crash_touches_no_other_job(db, service, tmp_path):
-    one = start(service, extra_workers=0)
+@pytest.mark.parametrize("extra_workers", [None, 0])
+def test_even_the_first_hang_or_crash_touches_no_other_job(db, service, tmp_path, extra_workers):
+    one = start(service, extra_workers=extra_workers)
     end = {"file": str(tmp_path / "end")}
     others = enqueue(db, "a.healthy", end) + enqueue(db, "a.alone", {"how": "wait", **end}, count=2)
     wait_started(db, others)

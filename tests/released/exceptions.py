@@ -61,16 +61,15 @@ NOT_RUN = {
     "56 faults/test_pooled_sessions.py::test_only_modules_that": ("it checks the source", "FOR_A_SESSION.search"),
     "56 upgrade/test_compatibility.py::test_the_manual_has": ("it tests the release's manual", "docs/"),
     "56 upgrade/test_compatibility.py::test_the_changelog_asks": ("it tests the release's changelog", "CHANGELOG.md"),
-    "56 upgrade/test_rolling.py": ("`make upgrades` runs it from more releases", "releases"),
-    "56 upgrade/test_under_load.py": ("`make upgrades` runs it from more releases", "releases"),
-    "56 debezium/": ("it needs a download of Debezium", "debezium"),
+    "56 upgrade/test_rolling.py": ("it tests the upgrades to that release", "releases"),
+    "56 upgrade/test_under_load.py": ("it tests the upgrades to that release", "releases"),
     "56 unit/test_circles.py": ("it checks the source", "grimp"),
     "56 unit/test_names.py": ("it checks the source", 'rglob("*.py")'),
     "56 unit/test_contributor_guides.py": ("it checks the release's guides", "CONTRIBUTING.md"),
     "56 unit/test_released_selection.py": ("it checks the test suite", "tests.released"),
     "56 upgrade/test_released_share.py": ("it checks the test suite", "tests.released"),
     "5 unit/test_quick.py": ("it checks the test suite", "quick.txt"),
-    "56 unit/test_typing.py": ("it lists all public names, and the internal modules of their types", "reveal_type"),
+    "56 unit/test_typing.py::test_what_pyright": ("it checks the test suite", "pyright"),
     "56 django/test_releases.py": ("it runs all tests of a folder, also those of internals", "pytest"),
     "56 e2e/test_install.py::test_the_wheel_has_every": ("it checks the files that git tracks", '"git", "ls-files"'),
     "56 e2e/test_install.py::test_no_text_sends_users": ("it checks the files that git tracks", '"git", "grep"'),
@@ -79,11 +78,6 @@ NOT_RUN = {
 """Folders, files and tests that are not run: the reason, and a text in their source that confirms it."""
 
 EDITS = {
-    # Their Django project shares a process with the Celery applications of other tests, which are not its own.
-    "56 support/libraries.py": (
-        "django.setup()",
-        "django.setup(); import supervisor.django.discovery as found; found.declare_celery_tasks = lambda: None",
-    ),
     # It joins two internal tables, which now both have that column.
     "56 celery/test_sending.py": ("priority from supervisor.job join", "job.priority from supervisor.job join"),
     # The package is a link here. Without this edit, each command that starts another would import everything again.
@@ -94,58 +88,55 @@ EDITS = {
         '"select version, name, roles, case when version = max(version) over () then (functions, functions_by) end "'
         '"from supervisor.migration order by version"',
     ),
-    # Its supervisor has t.noop without that schedule. A removed schedule must not fire once more.
+    # It relies on a wrong result: a supervisor that has t.noop without the schedule fired the removed schedule.
     "5 doctor/test_cron.py": (
         '"t.noop", cron="* * * * * *"), kinds=("t.noop",)',
         '"t.other", cron="* * * * * *"), kinds=("t.other",)',
     ),
-    # A supervisor's schedules now expire when it exits, so the next tick may not be due yet.
+    # It waits for an internal row to expire, which now happens at the exit. So the next tick may not be due yet.
     "5 cron/test_service.py": (
         'assert stored(db, "k", "next_at") < now(db)',
         """db.wait_for("select next_at < now() from supervisor.schedule where name = 'k'", True)""",
     ),
-    # After the first kill, the jobs run in extra workers, which these tests do not know.
-    "5 dashboard/test_chat.py": ("SUPERVISOR_DATABASE_URL=", 'SUPERVISOR_EXTRA_WORKERS="0", SUPERVISOR_DATABASE_URL='),
-    **dict.fromkeys(
-        ("5 durable/test_streams_service.py", "5 observe/test_recycles.py", "5 process/test_kills.py"),
-        ("restart_budget=10_000", "restart_budget=10_000, extra_workers=0"),
+    # These three look for jobs only in regular workers. After a kill, jobs also run in extra workers.
+    "5 durable/test_streams_service.py": (
+        "running.workers().get(",
+        '({one["slot"]: one["pid"] for one in running.events("extra_worker.started")} | running.workers()).get(',
     ),
-    "5 e2e/test_handlers.py": (
-        "[worker] = first.worker_pids()",
-        '[worker] = [one["pid"] for one in first.events("extra_worker.started")] or first.worker_pids()',
+    "5 observe/test_recycles.py": (
+        '"worker.started")) - WORKERS',
+        '"worker.started") + one.events("worker.exited", role="quarantine", caused="recycle")) - WORKERS',
     ),
-    # With pacing, the crashing job may start before its neighbours have noted their starts.
-    # A suspect waits only if there are no extra workers.
-    "5 process/test_suspects.py": (
-        '    [bad] = enqueue(db, "t.segv_read_sync", max_crashes=2, priority=1)\n',
-        "",
-        "concurrency=6, retry_base_s=0.02)",
-        """concurrency=6, retry_base_s=0.02)
-    db.wait_for("select count(*) from effects where note = 'start'", 5)
-    [bad] = enqueue(db, "t.segv_read_sync", max_crashes=2, priority=1)""",
-        "12.0})\n    one = service(",
-        "12.0})\n    one = service(extra_workers=0, ",
+    "5 process/test_kills.py": (
+        'last = "select count(*) > 0 from effects where pid = %s"',
+        """regular = [event["pid"] for event in one.events("worker.ready")]
+    took_over = f"from effects where (pid = %s or pid <> all(array{regular})) and at > to_timestamp(%s)"
+    last = "select count(*) > 0 " + took_over""",
+        "[one.workers()[slot]])",
+        "[one.workers()[slot], time.time()])",
+        "if successor in first:",
+        'if began := db.value("select extract(epoch from min(at))::float8 " + took_over, [successor, at]):',
+        "first[successor] - at",
+        "began - at",
     ),
     # Its baseline lacks the series that come from the next reading of the tables, and there are more of those now.
     "5 observe/test_labels.py": (
-        "restart_budget=1000",
-        "restart_budget=1000, watch_every_s=0.5",
         "before = one.get(",
-        """wait_slowly(lambda: one.metric("supervisor_failed_jobs", status="dead") > 0, 60, "failures are shown")
+        """wait_slowly(lambda: one.metric("supervisor_failed_jobs", status="dead") > 0, 90, "failures are shown")
     before = one.get(""",
     ),
     # Two cases quote a page that has moved. rewordings.json would need its whole path, which no file may name.
-    # The first edit keeps a killed job out of an extra worker.
     "5 process/test_traces.py": (
-        "traced(drain_timeout_s=1)",
-        "traced(drain_timeout_s=1, extra_workers=0)",
         'traces.md"),\n        (f"{TRACED}:missing"',
         'logs.md#traces"),\n        (f"{TRACED}:missing"',
         'traces.md"),\n        ("no_such_module',
         'logs.md#traces"),\n        ("no_such_module',
     ),
 }
-"""What is replaced in a file, so that its tests can run: pairs of the old text and the new one."""
+"""What is replaced in a file, so that its tests can run: pairs of the old text and the new one.
+
+An edit may not add, change or remove a setting.
+"""
 
 QUOTED_OUTPUT = {
     "without the death: 1": "without the crash: 1",

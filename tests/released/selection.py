@@ -1,11 +1,13 @@
 """Which test functions of a release are run, and why each of the others is not. This runs no test."""
 
 import gc
+import re
 import subprocess
 import tarfile
 from dataclasses import dataclass
 from io import BytesIO
 
+from supervisor.settings import Settings
 from tests.released import rewordings
 from tests.released.exceptions import EDITS, INTERNAL, NOT_RUN, expected_failures, of_release
 from tests.released.names import ROOT
@@ -18,6 +20,9 @@ SWITCHED = {"0.4.0": ("celery", "prepare ")}
 """The release behaves differently from the next one (supervisor/compatibility.py) in files that have these words."""
 LEAST_SHARE = 0.9
 """The share of the test functions without internal code that must run."""
+_NAMES = "|".join(name.replace("_", "[_-]") for name in Settings.model_fields)
+_SETTING = re.compile(rf"""(?:SUPERVISOR_\w+|--(?:{_NAMES})\b|\b(?:{_NAMES})(?:=|["'][]:]))\W*[\w.]*""")
+"""A setting with its value: as a variable, a flag, a keyword or a key."""
 
 
 @dataclass(frozen=True)
@@ -43,7 +48,7 @@ class Selection:
         return {test for test in same if test.partition("::")[0] not in switched}
 
     def wrong_entries(self) -> list[str]:
-        """The entries of exceptions.py that the release's source does not confirm."""
+        """The entries of exceptions.py that the release's source does not confirm, and edits of settings."""
         wrong = [
             f"{entry} matches no test that is run"
             for entry in expected_failures(self.release)
@@ -57,6 +62,9 @@ class Selection:
         for path, pairs in of_release(self.release, EDITS).items():
             source = self.sources.get(path, "")
             wrong += [f"{path} does not contain {old!r} exactly once" for old in pairs[::2] if source.count(old) != 1]
+            for old, new in zip(pairs[::2], pairs[1::2], strict=True):
+                if _SETTING.findall(source) != _SETTING.findall(source.replace(old, new)):
+                    wrong.append(f"the edit of {old!r} in {path} changes a setting")
         return wrong
 
 

@@ -91,6 +91,24 @@ def test_entries_that_the_source_does_not_confirm_are_reported():
     assert any(line.startswith("tests/db/test_schema_script.py does not contain") for line in wrong)
 
 
+@pytest.mark.parametrize(
+    ("old", "new", "is_refused"),
+    [
+        ("service(", "service(extra_workers=0, ", True),
+        ("service(", "service(**{'pacing': 'off'}, ", True),
+        ("service(", "service(env={'SUPERVISOR_PACING': 'off'}, ", True),
+        ("service(", "service(arguments=['--lease-s', '9'], ", True),
+        ("4", "1", True),
+        ("processes=4", "", True),
+        ("processes=4).workers()", "processes=4).processes()", False),
+    ],
+)
+def test_an_edit_may_not_change_a_setting(monkeypatch, old, new, is_refused):
+    monkeypatch.setattr("tests.released.selection.EDITS", {"5 test_a.py": (old, new)})
+    selection = Selection("0.5.0", {"tests/test_a.py": "service(processes=4).workers()"}, [], {}, {}, {})
+    assert any("changes a setting" in line for line in selection.wrong_entries()) == is_refused
+
+
 def results_of(directory, case, *, uses_db=False, **outcomes):
     results = Results("0.5.0", directory)
     for mode, history in outcomes.items():
