@@ -4,6 +4,7 @@ Time passes before a server listens on its port, and again when it restarts. In 
 its ephemeral range to any outgoing connection. So these ports lie outside of that range.
 """
 
+import atexit
 import random
 import socket
 from pathlib import Path
@@ -36,4 +37,5 @@ def _reserve(port: int) -> bool:
         reservation.close()
         return False
     _reservations.append(reservation)
+    atexit.register(reservation.close)
     return True

@@ -189,7 +189,7 @@ def _catch(session: Session) -> None:
 IN_STEP = {
     "read": lambda job, session: session.query(kinds.Effect).count(),
     "add": lambda job, session: session.add(kinds.Effect(**kinds.effect(job))),
-    "flush": lambda job, session: (session.add(kinds.Effect(**kinds.effect(job))), session.flush()),
+    "flush": lambda job, session: (session.add(kinds.Effect(**kinds.effect(job) | {"job_id": 0})), session.flush()),
     "change": lambda job, session: setattr(next(iter(session.new)), "note", "changed"),
     "catch": lambda job, session: _catch(session),
     "other cursor": lambda job, session: psycopg.ClientCursor(

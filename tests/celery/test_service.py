@@ -90,6 +90,7 @@ def test_the_caller_of_a_removed_task_learns_that_it_is_dead(db, service):
     db.rows("update supervisor.handler_version set expires_at = now() returning 1")
     result = shop.app.send_task("removed", link_error=shop.record.si("errback"))
     service(unknown_kind_limit_s=0.01, **options)
+    wait_until(result.ready, PATIENCE_S)  # a long wait in `get` would warn about the unknown task
     with pytest.raises(NotRegistered, match="removed"):
         result.get(timeout=PATIENCE_S)
     wait_until(lambda: noted(db, "errback"), PATIENCE_S)

@@ -369,19 +369,12 @@ def echo(sock: socket.socket) -> None:
     asyncio.run(main())
 
 
-def test_a_worker_stopped_by_a_signal_costs_its_parent_nothing(run: Run) -> None:
+def test_a_worker_stopped_by_a_signal_costs_its_parent_nothing(run: Run, request: pytest.FixtureRequest) -> None:
     async def main() -> None:
         parent_socket, child_socket = open_pair()
-        pid = os.fork()
-        if pid == 0:
-            code = 1
-            try:
-                parent_socket.close()
-                asyncio._set_running_loop(None)  # the forked copy of this test's loop
-                echo(child_socket)
-                code = 0
-            finally:
-                os._exit(code)
+        child = multiprocessing.get_context("forkserver").Process(target=echo, args=(child_socket,))
+        child.start()
+        request.addfinalizer(child.kill)
         child_socket.close()
         heard: list[Message] = []
         ended = asyncio.Event()
@@ -389,21 +382,22 @@ def test_a_worker_stopped_by_a_signal_costs_its_parent_nothing(run: Run) -> None
         channel.send(Wake())
         await wait_until_async(lambda: heard, what="the worker answers")
 
-        os.kill(pid, signal.SIGSTOP)
+        os.kill(child.pid, signal.SIGSTOP)
         memory = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
         for number in range(200_000):
             assert channel.send(Wake("q", (SetBack("q", 0, number),)))
         assert resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - memory < 5_000  # KiB
         assert channel.backlog
         answered = len(heard)
-        os.kill(pid, signal.SIGCONT)
+        os.kill(child.pid, signal.SIGCONT)
         await wait_until_async(lambda: len(heard) > answered and not channel.backlog, deadline_s=5)
         channel.send(Stop())
         await asyncio.wait_for(ended.wait(), 10)
         assert isinstance(heard[-1], Drained)
         assert heard[-1].finished < 600
         channel.close()
-        assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0
+        child.join()
+        assert child.exitcode == 0
 
     run(main())
 

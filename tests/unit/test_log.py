@@ -7,8 +7,10 @@ import os
 import queue
 import select
 import signal
+import sys
 import threading
 from collections.abc import Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any, TextIO
 from urllib.parse import quote
@@ -290,10 +292,11 @@ def test_a_forked_child_writes_its_own_lines_once(pipe: Pipe) -> None:
     logger = log.get_logger("x")
     logger.info("parent.before")
     log.flush()
-    pid = os.fork()
-    if pid == 0:
-        logger.info("child.inside")
-        os._exit(0 if log.flush(5) else 1)
+    # The fork must happen next to the writer's thread, and Python warns about that.
+    with pytest.warns(DeprecationWarning, match="multi-threaded") if sys.version_info >= (3, 12) else nullcontext():
+        if (pid := os.fork()) == 0:
+            logger.info("child.inside")
+            os._exit(0 if log.flush(5) else 1)
     assert os.waitstatus_to_exitcode(os.waitpid(pid, 0)[1]) == 0
     logger.info("parent.after")
     assert [record["event"] for record in pipe.records()] == ["parent.before", "child.inside", "parent.after"]

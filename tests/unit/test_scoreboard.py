@@ -16,6 +16,7 @@ import pytest
 from supervisor.model.transitions import JobEvent
 from supervisor.wire.scoreboard import Phase, Scoreboard, ScoreboardFull, WorkerState
 from supervisor.wire.scoreboard_layout import ENTRY, EVENT_INDEX, EVENTS, FAULT, HEADER
+from tests.support.forking import in_new_interpreter
 from tests.support.sizes import FULL
 from tests.support.waiting import wait_until
 from tests.unit.test_executor import claimed
@@ -235,6 +236,7 @@ def work(board: Scoreboard, first: int, step: int) -> None:
         n += step
 
 
+@in_new_interpreter
 def test_a_worker_killed_in_the_middle_of_writing_leaves_whole_entries() -> None:
     """Deaths at random points of a worker that does nothing but write."""
     generator = random.Random(1)

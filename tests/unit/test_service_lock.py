@@ -5,6 +5,7 @@ from pathlib import Path
 
 from supervisor.attached.service_lock import ServiceLock
 from supervisor.settings import Settings
+from tests.support.forking import in_new_interpreter
 from tests.support.waiting import wait_until
 
 
@@ -43,6 +44,7 @@ def test_other_settings_are_another_service(tmp_path: Path) -> None:
         lock.leave()
 
 
+@in_new_interpreter
 def test_a_forked_child_does_not_hold_the_lock(tmp_path: Path) -> None:
     """As the processes of a pool that outlive a killed application."""
     settings = Settings(run_dir=tmp_path)
