@@ -1,11 +1,13 @@
 """Finds out what keeps a worker from running more jobs, for the dashboard and for the warning `pool.exhausted`."""
 
+import time
 from collections import deque
 from typing import Final
 
 from supervisor.db.connections.handler_pools import HandlerPools
 from supervisor.model.bottleneck import Bottleneck
 from supervisor.runtime.log import LogThrottle, get_logger
+from supervisor.worker.pacing.connections import LONG_WAIT_S
 from supervisor.worker.pacing.pacer import Pacer
 from supervisor.worker.running.worker_jobs import WorkerJobs
 
@@ -29,16 +31,25 @@ class BottleneckWatch:
         """Check the worker, and return what has limited it most often in the last five seconds."""
         self._seen.append(found := self._current())
         is_pool = found in (Bottleneck.CONNECTIONS, Bottleneck.SERVER_CONNECTIONS)
-        if is_pool and self._pacer.connections.limits and self._seen.count(found) >= _WARN_AFTER_TICKS:
+        if is_pool and self._seen.count(found) >= _WARN_AFTER_TICKS:
+            self._warn_of_long_waits()
+        return max(Bottleneck, key=self._seen.count)
+
+    def _warn_of_long_waits(self) -> None:
+        kinds = set(self._pacer.connections.limits)
+        did = "left further jobs of these kinds in the queue, and their slots to other kinds"
+        if not self._pacer.is_on:
+            before, did = time.monotonic() - LONG_WAIT_S, "let them wait in their slots, because pacing is off"
+            kinds = {run.job.kind for run, since in self._pools.waiters() if run is not None and since <= before}
+        if kinds:
             self._repeats.tell(
                 log.warning,
                 "pool.exhausted",
-                kinds=sorted(self._pacer.connections.limits),
+                kinds=sorted(kinds),
                 reason="jobs are waiting for a connection, because handlers are using all of this worker's pool",
-                did="left further jobs of these kinds in the queue, and their slots to other kinds",
+                did=did,
                 remedy=self._pools.remedy,
             )
-        return max(Bottleneck, key=self._seen.count)
 
     def _current(self) -> Bottleneck:
         if self._pools.waiters():

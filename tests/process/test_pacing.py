@@ -1,5 +1,6 @@
 """A job goes where it can make progress: to an idle interpreter, and not into a line for connections."""
 
+import asyncio
 import math
 from collections import Counter
 from pathlib import Path
@@ -106,6 +107,26 @@ async def test_a_busy_worker_leaves_computing_jobs_but_takes_waiting_and_urgent_
         await wait_until_async(lambda: db.statuses() == {"done": 26}, 30)
 
 
+async def test_a_burst_of_a_kind_that_was_light_does_not_fill_the_slots_if_it_computes(db, tmp_path, monkeypatch):
+    monkeypatch.setattr(rule, "RECENT_S", math.inf)
+    enqueue(db, "p.spin", {"until": "/"}, count=5)
+    async with inside.worker(db.conninfo, concurrency=40, prefetch=None) as one:
+        pacer = one.executor.pacer
+        await wait_until_async(lambda: db.statuses() == {"done": 5}, 30)
+        assert "p.spin" in pacer.interpreter.light
+        await asyncio.sleep(2 * rule.HEAVY_S)  # the pause that separates two bursts
+        try:
+            pacer.woken()
+            enqueue(db, "p.spin", {"until": str(tmp_path / "go")}, count=40)
+            one.marks.set_back(Lane("default", 0), mark_at(0))
+            one.claim_loop.wake()
+            await wait_until_async(lambda: pacer.held_kinds() is not None or len(one.executor.running) == 40, 60)
+            assert len(one.executor.running) < 40
+        finally:
+            (tmp_path / "go").touch()
+        await wait_until_async(lambda: db.statuses() == {"done": 45}, 60)
+
+
 @pytest.mark.parametrize("limit", [{"max_running": 1}, {"max_per_worker": 1}, {"rate_limit": 200}])
 async def test_a_busy_worker_serves_a_limited_queue_without_waiting_for_ticks(db, tmp_path, monkeypatch, limit):
     monkeypatch.setattr(rule, "RECENT_S", math.inf)
@@ -135,6 +156,13 @@ def test_jobs_that_would_wait_for_a_connection_leave_their_slots_to_other_kinds(
     assert running(db, "p.transaction") <= 4
     (open_dir / "go").touch()
     db.wait_for("select count(*) from supervisor.history where attempts = 1", 35, 30)
+
+
+def test_without_pacing_an_exhausted_pool_is_reported_too(db, service, open_dir):
+    one = service(handlers=HANDLERS, processes=1, pacing="off")
+    enqueue(db, "p.transaction", {"until": str(open_dir / "go")}, count=5)
+    assert one.wait_event("pool.exhausted", 60)["kinds"] == ["p.transaction"]
+    (open_dir / "go").touch()
 
 
 def test_with_an_automatic_pool_every_slot_gets_a_connection(db, service, open_dir):

@@ -8,7 +8,7 @@ import pytest
 
 from supervisor.model.claims import Guard, Lane, Mark, WorkAnswer
 from supervisor.worker.claiming.claim_order import LaneMarks
-from supervisor.worker.claiming.claim_plan import Allowance, ClaimForm, HeldKinds, WorkerRoom, plan_claim
+from supervisor.worker.claiming.claim_plan import Allowance, HeldKinds, WorkerRoom, plan_claim
 from supervisor.worker.claiming.queue_turns import QueueTurns
 
 
@@ -24,13 +24,13 @@ def test_no_claim_exceeds_what_the_worker_may_take():
         if plan is None:
             assert guard or not all((jobs, free, left, paced or expiring)), room
             continue
-        forms.add(plan.form)
+        forms.add((plan.by_id, plan.held is not None))
         assert 0 < plan.limit <= min(jobs, left, expiring or paced), room
         assert plan.admitted <= free, room
-        assert (plan.form is ClaimForm.PAST_HELD) == (held is not None), room
-        assert free or plan.form is ClaimForm.IN_ORDER, room
+        assert plan.held == held, room
+        assert free or not (plan.by_id or plan.held), room
         assert guard is None or (room.has_lease and (plan.limit <= startable or plan.guard == guard)), room
-    assert forms == set(ClaimForm) - {ClaimForm.SUSPECT}
+    assert forms == {(False, False), (True, False), (False, True)}
 
 
 def answer(queue, **more):

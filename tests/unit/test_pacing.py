@@ -141,6 +141,15 @@ def test_a_kind_changes_its_class_after_several_unusual_runs_but_not_after_one(b
     assert (seen[0], seen[-1]) == (was_light, not was_light)
 
 
+def test_a_light_kind_is_measured_anew_only_if_a_run_clearly_exceeds_its_mean(busy):
+    busy.doubt_light("mail", 0.02)
+    assert "mail" in busy.light
+    busy.doubt_light("mail", 0.03)
+    assert "mail" not in busy.light | busy.heavy
+    busy.learn("mail", 0.03, 0.05, has_ended=True)
+    assert "mail" in busy.light
+
+
 @pytest.mark.parametrize(
     ("slots", "timeout_s", "limit_s"),
     [(1, math.inf, 0.05), (10, 60, 0.05), (25, 60, 0.02), (10, 0.4, 0.02), (999, 1, 0.01)],

@@ -36,7 +36,7 @@ from supervisor.settings import Settings
 from supervisor.wire.hand_over_messages import TakeOver
 from supervisor.wire.scoreboard import Scoreboard
 from supervisor.worker.claiming.claim_order import LaneMarks
-from supervisor.worker.claiming.claim_plan import ClaimForm, ClaimPlan, plan_claim
+from supervisor.worker.claiming.claim_plan import ClaimPlan, plan_claim
 from supervisor.worker.claiming.session import Session
 from supervisor.worker.claiming.session_recovery import SessionRecovery
 from supervisor.worker.claiming.skipping import Skipping
@@ -48,7 +48,7 @@ from supervisor.worker.run import Run, RunKey
 from supervisor.worker.running.executor import Executor
 
 _PAUSE_S: Final = (0.05, 2.0)  # the shortest and the longest pause after a failure
-_NO_CLAIM: Final = ClaimPlan(ClaimForm.IN_ORDER, 0, 0, 0)
+_NO_CLAIM: Final = ClaimPlan(0, 0, 0)
 
 log = get_logger("worker")
 
@@ -351,7 +351,7 @@ class ClaimLoop:
             is_all = self._requests == self._served and not (done or self._check_session or self._limited)
             if (plan := self.plan(only_named=is_all and not self._marks.without_room)) is None:
                 self._on_full()
-            elif plan.form is ClaimForm.BY_ID and await self._claim_one(named, plan):
+            elif plan.by_id and await self._claim_one(named, plan):
                 return True
             self.room_made()
         # An acknowledgement may unblock jobs, unless it is that of a job that was claimed by id and so has no keys.
@@ -415,7 +415,7 @@ class ClaimLoop:
         return True
 
     async def _claim_suspect(self, done: list[Run]) -> None:
-        plan = ClaimPlan(ClaimForm.SUSPECT, 1, free=int(self.executor.lending.keeps_suspect), limited=1)
+        plan = ClaimPlan(1, free=int(self.executor.lending.keeps_suspect), limited=1)
         lanes, marks, lookback_s = self._marks.plan_suspects()
         # The suspects of a quarantined kind need no room in its workers.
         exempt = self._marks.without_room.intersection(self.executor.jobs.hand_overs.quarantined)

@@ -7,7 +7,6 @@ Elsewhere: sending the claim (claim_loop.py); how large a backlog is useful (cla
 """
 
 from dataclasses import dataclass
-from enum import Enum, auto
 from typing import NamedTuple
 
 from supervisor.model.claims import Guard
@@ -49,26 +48,17 @@ class WorkerRoom:
     has_lease: bool = True
 
 
-class ClaimForm(Enum):
-    """Which jobs a claim reads."""
-
-    BY_ID = auto()
-    IN_ORDER = auto()
-    PAST_HELD = auto()
-    SUSPECT = auto()
-
-
 @dataclass(slots=True)
 class ClaimPlan:
     """A claim of up to *limit* jobs. Pacing has *admitted* the first ones. `WorkerRoom` explains the other fields."""
 
-    form: ClaimForm
     limit: int
     free: int
     limited: int
     admitted: int = 0
     guard: Guard | None = None
     held: HeldKinds | None = None
+    by_id: bool = False
 
 
 def plan_claim(room: WorkerRoom, *, only_named: bool = False, expiring: int = 0) -> ClaimPlan | None:
@@ -84,11 +74,6 @@ def plan_claim(room: WorkerRoom, *, only_named: bool = False, expiring: int = 0)
         guard = guard if limit > guard.startable else None
     if limit <= 0 or (room.pacing.held is not None and not room.free):
         return None
-    if room.pacing.held is not None:
-        form = ClaimForm.PAST_HELD
-    elif only_named and room.free:
-        form, limit = ClaimForm.BY_ID, 1
-    else:
-        form = ClaimForm.IN_ORDER
+    by_id = only_named and room.free > 0 and room.pacing.held is None
     admitted = min(expiring or room.pacing.starts, room.free)
-    return ClaimPlan(form, limit, room.free, room.limited, admitted, guard, room.pacing.held)
+    return ClaimPlan(1 if by_id else limit, room.free, room.limited, admitted, guard, room.pacing.held, by_id)

@@ -87,6 +87,8 @@ class Pacer:
             return Allowance(sys.maxsize, starts, held)
         if (jobs := _CLAIM_GROWTH * self._ended) < free:  # until jobs end, claims grow by half, and prefetch nothing
             jobs = min(free, max(jobs, starts, 1 + self._claimed // 2))
+            if self._claimed > 1 and not self._ended:
+                self.watch()
         return Allowance(jobs, starts, held)
 
     def held_kinds(self) -> HeldKinds | None:
@@ -181,8 +183,8 @@ class Pacer:
         if not self.is_on:
             return
         computing = [run for run in used if run.used_s >= rule.PERIOD_S and run.job.kind not in self._exempt]
-        for run in computing:
-            self._learn(run, has_ended=False)
+        if computing:
+            self._learn_from_running(computing)
         self._switching.adapt(len(computing))
         interpreter.presume_light(self.meter.worked_s)
         waits_s = self._connection_waits(now)
@@ -193,6 +195,18 @@ class Pacer:
         # Until a wait for a connection has lasted long enough to set a limit, more jobs would only join it.
         undecided = any(run.job.kind in waits_s and run.job.kind not in self.connections.limits for run in paced)
         interpreter.observed(now, is_busy=undecided or self.meter.is_busy_with(paced, used))
+
+    def _learn_from_running(self, computing: list[Run]) -> None:
+        """If a kind stops being light, its running jobs hold others back as if it had never been."""
+        interpreter, were_light = self.interpreter, set(self.interpreter.light)
+        for run in computing:
+            if not self._ended:  # no job of this burst has confirmed what earlier ones showed
+                interpreter.doubt_light(run.job.kind, run.used_s)
+            self._learn(run, has_ended=False)
+        if changed := were_light - interpreter.light:
+            for key, run in self._jobs.running.items():
+                if (job := run.job).kind in changed and not run.ended:
+                    interpreter.started(key, rule.RecentJob(job.kind, job.priority, run.started, self.meter.worked_s))
 
     def _measure(self, now: float) -> dict[Run, float]:
         light, heavy = self.interpreter.light, self.interpreter.heavy

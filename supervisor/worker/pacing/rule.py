@@ -109,6 +109,12 @@ class PacingRule:
         elif has_ended and kind not in self.light:
             self._set_light(kind)
 
+    def doubt_light(self, kind: str, used_s: float) -> None:
+        """Treat a light kind as unknown if one of its runs has already used measurably more than the kind's mean."""
+        if kind in self.light and used_s > self.costs.get(kind, used_s) + PERIOD_S:
+            self.light.remove(kind)
+            del self.costs[kind]
+
     def presume_light(self, worked_s: float) -> None:
         """Treat an unknown kind as light once each recent job could have used HEAVY_S, and its own job has not."""
         before_s = worked_s - HEAVY_S * (len(self.recent) + 1)
