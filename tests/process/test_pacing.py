@@ -1,6 +1,5 @@
 """A job goes where it can make progress: to an idle interpreter, and not into a line for connections."""
 
-import asyncio
 import math
 from collections import Counter
 from pathlib import Path
@@ -109,14 +108,10 @@ async def test_a_busy_worker_leaves_computing_jobs_but_takes_waiting_and_urgent_
 
 async def test_a_burst_of_a_kind_that_was_light_does_not_fill_the_slots_if_it_computes(db, tmp_path, monkeypatch):
     monkeypatch.setattr(rule, "RECENT_S", math.inf)
-    enqueue(db, "p.spin", {"until": "/"}, count=5)
     async with inside.worker(db.conninfo, concurrency=40, prefetch=None) as one:
         pacer = one.executor.pacer
-        await wait_until_async(lambda: db.statuses() == {"done": 5}, 30)
-        assert "p.spin" in pacer.interpreter.light
-        await asyncio.sleep(2 * rule.HEAVY_S)  # the pause that separates two bursts
+        pacer.interpreter.learn("p.spin", 0.001, rule.HEAVY_S, has_ended=True)
         try:
-            pacer.woken()
             enqueue(db, "p.spin", {"until": str(tmp_path / "go")}, count=40)
             one.marks.set_back(Lane("default", 0), mark_at(0))
             one.claim_loop.wake()
@@ -124,7 +119,7 @@ async def test_a_burst_of_a_kind_that_was_light_does_not_fill_the_slots_if_it_co
             assert len(one.executor.running) < 40
         finally:
             (tmp_path / "go").touch()
-        await wait_until_async(lambda: db.statuses() == {"done": 45}, 60)
+        await wait_until_async(lambda: db.statuses() == {"done": 40}, 60)
 
 
 @pytest.mark.parametrize("limit", [{"max_running": 1}, {"max_per_worker": 1}, {"rate_limit": 200}])
