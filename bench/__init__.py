@@ -4,17 +4,16 @@
     python -m bench drain --against pg-boss       run one; --json prints all figures, --chart FILE draws them
     python -m bench all                           run the suite and write docs/benchmarks.md (make bench-all)
 
-ordinary   computing, HTTP, transactions    lanes     many queues, priorities
+ordinary   computing, HTTP, transactions    drawn     random workloads, against pacing off
 drain      a backlog of no-op jobs          blocked   jobs in front that may not run
-latency    commit to handler start          scale     1-64 workers
+latency    commit to handler start          single    one claim, against a plain statement
 arrivals   jobs that come steadily          idle      a service with nothing to do
 enqueue    singly, in bulk, many writers    memory    beyond shared pages, over many jobs
 options    transactions, keys, steps, logs  pinned    under an old snapshot
 features   keys and tasks, beside others    backlog   at the head of a long queue
 celery     its tasks, here and on Redis     aged      after a year in production
-workflows  orders, fan-outs, conversations  upkeep    bursts of signals, old rows
-steps      of durable jobs                  startup   to the first enqueue and the first job
-costs      calls and round trips per job
+workflows  orders, fan-outs, conversations  isolated  jobs in processes of their own
+steps      of durable jobs                  costs     calls and round trips per job
 crash, shutdown, outbox, sustained          suite.py  all of them; suite.toml, benchmarks.md.in: its texts
 
 versus.py  this tree against a commit       peers/    bare loops and other queues

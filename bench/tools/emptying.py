@@ -49,37 +49,17 @@ def emptied(case: Case, jobs: int) -> float:
         return middle(watch, floor, jobs)
 
 
-def add(url: str, jobs: int, *, queues: int = 1, priorities: int = 1, scattered: int = 1) -> None:
-    """Queue no-op jobs, spread evenly over queues and priorities.
-
-    Consecutive jobs of a queue lie *scattered* rows apart in the table, as they would with that many queues.
-    """
+def add(url: str, jobs: int) -> None:
+    """Queue no-op jobs."""
     with psycopg.connect(url, autocommit=True) as conn:
         conn.execute("set synchronous_commit = off")
         for first in range(1, jobs + 1, _STEP):
             conn.execute(
-                "insert into supervisor.job (kind, payload, queue, priority, run_at)"
-                " select %s, jsonb_build_object('n', n, 'note', %s::text),"
-                " case when %s = 1 then 'default' else 'queue_' || n %% %s end, (n / %s) %% %s,"
+                "insert into supervisor.job (kind, payload, run_at)"
                 # Stay above the lane's mark from the last round, or a sweep would move each job up to it.
-                " case when %s = 1 then clock_timestamp()"
-                " else now() + interval '1 us' * (n %% %s * (%s / %s + 1) + n / %s) end"
+                " select %s, jsonb_build_object('n', n, 'note', %s::text), clock_timestamp()"
                 " from generate_series(%s::int, %s::int) n",
-                [
-                    noop.kind,
-                    NOTE,
-                    queues,
-                    queues,
-                    queues,
-                    priorities,
-                    scattered,
-                    scattered,
-                    jobs,
-                    scattered,
-                    scattered,
-                    first,
-                    min(jobs, first + _STEP - 1),
-                ],
+                [noop.kind, NOTE, first, min(jobs, first + _STEP - 1)],
             )
 
 

@@ -39,7 +39,6 @@ SMALL: dict[str, tuple[str, set[str] | None]] = {
     "latency": ("--jobs 20 --rounds 1 --processes 1", {"latency-bare"}),
     "arrivals": ("--rates 50 --seconds 0.4 --rounds 1 --processes 1 --delay-ms 1", set()),
     "workflows": ("--orders 10 --rounds 1 --processes 1", set()),
-    "startup": ("--rounds 1", set()),
     "enqueue": (
         "--singles 20 --bulk 500 --rounds 1 --writers 1 --seconds 1",
         {"enqueue-writers", "enqueue-copy"},
@@ -50,13 +49,7 @@ SMALL: dict[str, tuple[str, set[str] | None]] = {
         "--scale 0.0001 --days 3 --jobs 10 --rounds 1",
         {"aged-work", "aged-look", "aged-search", "aged-locks", "aged-gather"},
     ),
-    "lanes": ("--queues 1,5 --priorities 3 --jobs 1000 --rounds 1 --processes 1", {"lanes"}),
-    "scale": ("--workers 1,2 --jobs 1000 --rounds 1", {"scale"}),
     "blocked": ("--blocked 300 --claims 20 --rounds 1", None),
-    "upkeep": (
-        "--jobs 200 --rows 1000 --waiters 100 --tables result --processes 1",
-        {"upkeep-gates", "upkeep-retention"},
-    ),
     "idle": ("--seconds 2 --settle 1 --waiting 20 --processes 1", {"idle-queries", "idle-cpu", "idle-connections"}),
     "sustained": (
         "--minutes 0.05 --partitions 2 --processes 1",
@@ -77,11 +70,10 @@ COMMIT_DELAY_US = {"enqueue": 3_000, "sustained": 10_000}
 # Sizes that no option sets.
 SMALL_CONSTANTS = {
     "bench.isolated._PICKUPS": 2,
-    **{f"bench.{name}.BEYOND": 100 for name in ("backlog", "lanes", "pinned")},
+    **{f"bench.{name}.BEYOND": 100 for name in ("backlog", "pinned")},
     "bench.tools.calls._ROUNDS": 1,
     "bench.tools.calls._WARM": 5,
     "bench.tools.care._OLD_ROWS": 500,
-    "bench.tools.job_cost._WARM_JOBS": 100,
     "bench.pinned._TIMES": 2,
     "bench.sustained._ADDED": 1_000,
     "bench.sustained._QUEUED": 3_000,

@@ -6,13 +6,13 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from bench.tools.overdue import OVERDUE
 from supervisor.db.queries import depths as depths_sql
 from supervisor.db.queries import figures
 from supervisor.db.queries import status as status_sql
 from supervisor.parent.reporting.database_metrics import of_queues
 from supervisor.parent.reporting.metrics_refresh import MetricsRefresh
 from tests.support.jobs import dead, enqueue
+from tests.support.overdue import OVERDUE
 from tests.support.queue import Holder
 from tests.support.waiting import wait_slowly
 

@@ -5,7 +5,6 @@ import random
 import psycopg
 import pytest
 
-from bench.tools.overdue import KEEP, OVERDUE, SIGNAL_ALL, WAITING
 from supervisor.db.chores import Chore
 from supervisor.db.queries import retention as retention_sql
 from supervisor.errors import SettingsInvalid
@@ -13,6 +12,7 @@ from supervisor.metrics import metrics
 from supervisor.settings import Settings
 from tests.support.gates import at_gate, bring_notes, gated, look
 from tests.support.jobs import dead, enqueue
+from tests.support.overdue import KEEP, OVERDUE, SIGNAL_ALL, WAITING
 from tests.support.upkeep import keeping_gates, linked, retain
 from tests.support.waiting import wait_until_async
 

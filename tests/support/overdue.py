@@ -1,4 +1,4 @@
-"""Work for upkeep, made quickly: jobs that wait for signals, and rows whose time is over. Tests use it too."""
+"""Work for upkeep, made quickly: jobs that wait for signals, and rows whose time is over."""
 
 from typing import Final
 
