@@ -75,6 +75,11 @@ class HandlerStep:
         return self.state == "waits"
 
     @property
+    def timed_out(self) -> bool:
+        """Whether this is a wait, or a block with a timeout, whose time ran out."""
+        return self.state == "failed" and (self.kind == "sleep" or self.text == _FAILED.get(self.kind))
+
+    @property
     def asks(self) -> bool:
         """Whether an operator must supply the step's outcome (`answer_step`) once the job has stopped."""
         return self.state in ("in doubt", "no value")

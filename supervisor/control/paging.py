@@ -16,7 +16,8 @@ from __future__ import annotations
 
 import time
 from bisect import bisect_right
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -56,6 +57,11 @@ class JobPage:
     newer: int | None
     looked: int
     stopped: bool
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the page has all jobs that match."""
+        return self.older is None and self.newer is None and not self.stopped
 
 
 def page(
@@ -116,6 +122,12 @@ def latest(schema: str, wanted: Selection, most: int) -> Operation[list[int]]:
         if look.edge is None or len(ids) == most:
             return ids
         upto = look.edge - 1
+
+
+def window_start(schema: str, wanted: Selection, upto: int, window: int) -> Operation[int]:
+    """The lowest id of a range up to *upto* in which no table of *wanted* has more than *window* jobs. 0: all ids."""
+    look = yield from finding.find(schema, wanted.document(), after=None, upto=upto, window=window)
+    return look.edge or 0
 
 
 def running(schema: str, wanted: Selection, *, limit: int) -> Operation[JobPage]:
@@ -219,3 +231,31 @@ def count(
         if patience_s is not None and time.monotonic() - began >= patience_s:
             break
     return Counted(total, found, place is not None)
+
+
+def count_statuses(
+    schema: str, wanted: Selection, statuses: Iterable[str], *, most: int, patience_s: float
+) -> Operation[tuple[dict[str, Counted], int]]:
+    """Count the jobs that *wanted* would list with each of *statuses*. Also return how many jobs were read.
+
+    The statuses take turns, newest jobs first, so that a large one leaves time for the others. Each gets one turn
+    however long that takes. A count stops above *most*, or after *patience_s*.
+    """
+    deadline = time.monotonic() + patience_s
+    counts: dict[str, Counted] = {}
+    turns = deque[tuple[str, int | None, int]]((status, None, _FIRST_LOOK) for status in statuses)
+    looked = 0
+    while turns and (turns[0][0] not in counts or time.monotonic() < deadline):
+        status, upto, window = turns.popleft()
+        among = None
+        if status == "running":
+            among, _ = yield from finding.claimed_ids(schema, wanted.conditions.get("queue"))
+            window = len(among) + 1
+        document = replace(wanted, statuses=(status,)).document()
+        look = yield from finding.find(schema, document, after=None, upto=upto, among=among, window=window)
+        looked += look.looked
+        total = len(look.ids) + (counts[status].total if status in counts else 0)
+        counts[status] = Counted(min(total, most), [], total > most or look.edge is not None)
+        if look.edge is not None and total <= most:
+            turns.append((status, look.edge - 1, min(_largest_look(wanted), window * _GROWTH)))
+    return counts, looked

@@ -30,7 +30,7 @@ from supervisor.runtime.durations import seconds
 
 StatusWord: TypeAlias = Literal["queued", "scheduled", "waiting", "running", "done", "dead", "cancelled"]
 STATUSES: Final = ("queued", "running", "done", "dead", "cancelled")
-_AWAITED: Final = (*WAITS, *GATES)
+AWAITED: Final = (*WAITS, *GATES)
 _MOST_BYTES: Final = 100_000
 _MOST_AGE_S: Final = 100 * 366 * 86_400.0
 
@@ -73,8 +73,8 @@ def _text(name: str, value: object) -> str:
 
 
 def _awaited(name: str, value: object) -> object:
-    if value not in _AWAITED:
-        raise InvalidJob(name, f"must be one of {', '.join(_AWAITED)}")
+    if value not in AWAITED:
+        raise InvalidJob(name, f"must be one of {', '.join(AWAITED)}")
     return value
 
 
@@ -144,7 +144,7 @@ class JobFilter(TypedDict, total=False):
         ),
     ]
     waits_for: Annotated[
-        str | None, Condition(f"Only jobs that are waiting for this reason: {', '.join(_AWAITED)}.", _awaited)
+        str | None, Condition(f"Only jobs that are waiting for this reason: {', '.join(AWAITED)}.", _awaited)
     ]
     need: Annotated[str | None, Condition("Only jobs waiting for this dependency (supervisor needs list).", _text)]
     parent: Annotated[int | None, Condition("Only child jobs of the job with this id.", _id, "ID", _read_id)]

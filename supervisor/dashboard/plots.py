@@ -47,12 +47,12 @@ def _last_bound(times: Times) -> float:
     return max(bound for bound in times.buckets if bound != inf)
 
 
-def ticks(first: int, seconds: int) -> list[tuple[float, str]]:
-    """Round times in a range, each with its place in percent from the left."""
+def ticks(first: int, seconds: int) -> list[tuple[float, int, str]]:
+    """Round times in a range: the place of each in percent from the left, its seconds since 1970, and its label."""
     step = next(step for step in _TICKS_S if seconds / step <= _MOST_TICKS)
     form = "%b %d" if step >= _DAY_S else "%H:%M"
     places = {at: round(100 * (at - first) / seconds, 1) for at in range(first + -first % step, first + seconds, step)}
-    return [(x, f"{datetime.fromtimestamp(at, UTC):{form}}") for at, x in places.items() if x < 96]
+    return [(x, at, f"{datetime.fromtimestamp(at, UTC):{form}}") for at, x in places.items() if x < 96]
 
 
 def of_ends(periods: Sequence[Stats], ends: Sequence[str]) -> Plot:

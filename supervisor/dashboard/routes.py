@@ -110,7 +110,12 @@ def _of_database(dashboard: Answering, view: DatabaseView) -> list[BaseRoute]:
         ("charts", "/charts", "/charts.json", lambda request: charts.page(answers, request.query_params)),
         ("jobs", "/jobs/all", "/jobs/all.json", lambda request: all_jobs.ask(answers, request.query_params)),
         ("queues", "/queues/all", "/queues/all.json", lambda request: all_queues.ask(answers, request.query_params)),
-        ("jobs", "/jobs", "/jobs.json", lambda request: jobs.page(answers, request.query_params)),
+        (
+            "jobs",
+            "/jobs",
+            "/jobs.json",
+            lambda request: jobs.page(answers, request.query_params, data_only=wants_json(request)),
+        ),
         ("jobs", "/jobs/{id:int}", "/jobs/{id:int}.json", lambda request: job.page(answers, request.path_params["id"])),
         (
             "jobs",

@@ -1,6 +1,7 @@
 """Handlers whose jobs have different stories."""
 
 import asyncio
+from contextlib import suppress
 
 from supervisor import AsyncJob, Cancel, Ended, Job, Reject, Retry, Unavailable, handler, workflow
 
@@ -99,3 +100,22 @@ async def guarded(job: AsyncJob) -> None:
     if job.token == 1:
         await job.step("charge", work)
         await job.wait_for("approval")
+
+
+@workflow("reminder")
+async def reminder(job: AsyncJob, uncaught: str = "") -> None:
+    async def block() -> None:
+        async with job.timeout(0.05):
+            await job.wait_for("never")
+
+    waits = {
+        "signal": lambda: job.wait_for("approval", timeout=0.05),
+        "message": lambda: job.receive("reply", timeout=0.05),
+        "block": block,
+    }
+    for wait in waits.values():
+        with suppress(TimeoutError):
+            await wait()
+    await job.step("remind", work, 0)
+    if uncaught:
+        await waits[uncaught]()

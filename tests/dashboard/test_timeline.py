@@ -119,3 +119,17 @@ def test_a_saga_with_branches_is_one_picture(db, service, dashboard, browser):
     browser.open(f"{page.address}/jobs/{guarded}")
     assert "before it reached the recorded step 'charge'" in browser.text("#skipped")
     browser.quiet()
+
+
+def test_only_a_timeout_that_the_workflow_did_not_catch_is_a_failure(db, service, dashboard):
+    conn, page = db.connect(), dashboard()
+    service(handlers="tests.dashboard.story_handlers", processes=1)
+    failures = {"": [], "signal": ["failed"], "message": ["failed"], "block": ["failed"], "another error": []}
+    ids = {name: enqueue(conn, "reminder", {"uncaught": name}, max_attempts=1).id for name in failures}
+    db.wait_for("select count(*) from supervisor.jobs where finished_at is not null", len(ids), 60)
+
+    for name, job_id in ids.items():
+        text = page.get(f"/jobs/{job_id}").text
+        assert re.findall(r'class="status \w+">(timed out|failed)<', text) == ["timed out"] * 3 + failures[name], name
+        assert text.index('id="payload"') < text.index('id="steps"') < text.index('id="timeline"')
+        assert page.json(f"/jobs/{job_id}")["steps"][0]["state"] == "failed"

@@ -105,6 +105,7 @@ def _read(conn: Conn, schema: str, asked: Mapping[str, Any], due: Mapping[str, A
         "other": OTHER,
         "most_names": MAX_LABELS,
         "starts": [f"{at:%H:%M}" if span.period_s == MINUTE_S else f"{at:%b %d %H:%M}" for at in starts],
+        "first_s": first,
         "ticks": plots.ticks(first, span.seconds),
         "plots": {
             "backlog": plots.of_backlog(sizes) if sizes else None,

@@ -110,6 +110,15 @@ def _skipped(row: Mapping[str, Any], steps: list[dict[str, Any]]) -> str | None:
     return next((one.removeprefix(SKIPPED_PREFIX).strip() for one in notes if one.startswith(SKIPPED_PREFIX)), None)
 
 
+def _fatal_timeout(row: Mapping[str, Any], steps: list[HandlerStep]) -> HandlerStep | None:
+    """The wait whose timeout has made the job fail, if any. The workflow has caught all other timeouts."""
+    kind = row["reason"]
+    if row["status"] != "done" and (row["last_error"] or "").startswith("TimeoutError"):
+        kind = "sleep"  # the timer of a block
+    waits = [step for step in steps if step.timed_out and step.kind == kind]
+    return max(waits, key=lambda step: step.ended_at or row["created_at"], default=None)
+
+
 async def refused(answers: SharedAnswers, job_id: int, fields: Mapping[str, str], refusal: RequestRefused) -> Page:
     """The page of this job, with a form as it was sent and the reason for its *refusal*."""
     try:
@@ -189,6 +198,7 @@ async def page(answers: SharedAnswers, job_id: int) -> Page:
             "most_runs": logs_sql.MOST_RUNS,
             "events": of_runs,
             "chart": chart,
+            "fatal_timeout": _fatal_timeout(row, steps),
             "follower": job.follower,
             "failing": _failing(chart, names.get(row["follow_up"])),
             "skipped": _skipped(row, found),

@@ -1,4 +1,4 @@
-"""The page Jobs: a list with filters and a search, and links to newer and older jobs. It says how many it has searched.
+"""The page Jobs: a list with filters and a search, and links to newer and older jobs.
 
 Parameters of the address: the conditions of the filter (control/selection.py), and before or after (a job's id).
 """
@@ -11,26 +11,22 @@ from typing import Final
 
 from starlette.datastructures import QueryParams
 
-from supervisor.control import paging
+from supervisor.control import filter_choices, paging
 from supervisor.control.retry_preview import NO_PLAIN_RETRY
 from supervisor.control.selection import CONDITIONS, Selection, from_texts, select, status_words
-from supervisor.dashboard import backlog, parameters
+from supervisor.dashboard import job_counts, parameters
 from supervisor.dashboard.actions import JOB_COMMANDS
 from supervisor.dashboard.error_pages import RequestRefused
-from supervisor.dashboard.pages.queues import known
 from supervisor.dashboard.render import Page
 from supervisor.dashboard.shared_answers import PATIENCE_S, SharedAnswers
 from supervisor.db.queries import dashboard as dashboard_sql
-from supervisor.db.queries import status as status_sql
-from supervisor.db.queries.backlog import BacklogSize
 from supervisor.errors import InvalidJob
-from supervisor.runtime.formatting import count
 
 SIZE: Final = 50
 MOST_RUNNING: Final = 200
 _MOST_REREAD: Final = 20_000  # a search that reads more jobs is not repeated by itself
-_COUNTS_EVERY_S: Final = 1.0
-_ENDED_EVERY_S: Final = 10.0
+_MOST_CHARS: Final = 300
+_CHOICES_EVERY_S: Final = 30.0
 _NO_TIME_HELPS: Final = ("signal", "message", "jobs")
 FILTERS: Final = {one.address or name: name for name, one in CONDITIONS.items()}
 """The name of each condition, by its name in addresses."""
@@ -67,25 +63,59 @@ class Asked:
             raise RequestRefused(400, f"{CONDITIONS[error.field].address or error.field} {error.reason}") from None
 
 
-async def page(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
-    """The page with the jobs that match the parameters."""
+async def page(answers: SharedAnswers, params: Mapping[str, str], *, data_only: bool = False) -> Page:
+    """The page with the jobs that match the parameters. With *data_only*, it can be rendered only as JSON."""
     asked = Asked.read(params)
     wanted = asked.selection()
-    refresh_s: float | None = 2.0
-    if wanted.statuses == ("running",):
-        found = await answers.read(partial(paging.running, wanted=wanted, limit=MOST_RUNNING))
-    else:
-        async with answers.searching() if wanted.narrow else nullcontext(PATIENCE_S) as patience_s:
+    totals = counts = await job_counts.of_queues(answers, asked.filters)
+    is_running = wanted.statuses == ("running",)
+    searches = bool(wanted.conditions) if is_running else wanted.narrow
+    async with answers.searching() if searches else nullcontext(PATIENCE_S) as patience_s:
+        refresh_s: float | None = 2.0
+        if is_running:
+            found = await answers.read(partial(paging.running, wanted=wanted, limit=MOST_RUNNING))
+        else:
             found = await answers.read(
                 lambda schema: paging.page(
                     schema, wanted, before=asked.before, after=asked.after, limit=SIZE, patience_s=patience_s
                 )
             )
-        first = asked.before is None and asked.after is None
-        refresh_s = 5.0 if first and not found.stopped and found.looked <= _MOST_REREAD else None
+            first = asked.before is None and asked.after is None
+            refresh_s = 5.0 if first and not found.stopped and found.looked <= _MOST_REREAD else None
+        if wanted.conditions and not data_only:
+            missing = [status for status in status_words() if status not in counts]
+            totals = counts | await job_counts.of_matches(answers, wanted, missing, found, patience_s)
+    data = {"jobs": found.rows, "filter": asked.filters, "counts": counts}
+    data |= {name: getattr(found, name) for name in ("older", "newer", "looked", "stopped")}
+    if data_only:
+        return Page("jobs.html", "Jobs", data)
     ids = [row.id for row in found.rows]
     running = any(row.status == "running" for row in found.rows)
     ended = [row.id for row in found.rows if row.status in ("dead", "cancelled")]
+    hints = {
+        "payloads": await answers.pool.look(dashboard_sql.payload_starts, ids, _MOST_CHARS + 1) if ids else {},
+        "stuck": {one.id for one in await answers.stuck_jobs()} if running else (),
+        "renewed": await answers.pool.look(dashboard_sql.with_new_keys, ended) if ended else (),
+        "totals": totals,
+        "suggested": await _suggested(answers, found),
+        "choices": status_words(),
+        "names": FILTERS,
+        "by": next(iter(wanted.conditions.get("payload_contains", ())), None),
+        "most_running": MOST_RUNNING,
+        "most_chars": _MOST_CHARS,
+    }
+    return Page("jobs.html", "Jobs", data, hints | await _commands(answers, asked, found), refresh_s=refresh_s)
+
+
+async def _suggested(answers: SharedAnswers, found: paging.JobPage) -> dict[str, list[str]]:
+    """The values that the fields suggest, including the names on this page, which may be new."""
+    known = await answers.shared("choices", _CHOICES_EVERY_S, lambda: answers.read(filter_choices.choices))
+    listed = {"kind": {row.kind for row in found.rows}, "queue": {row.queue for row in found.rows}}
+    return known | {name: sorted(values.union(known[name])) for name, values in listed.items()}
+
+
+async def _commands(answers: SharedAnswers, asked: Asked, found: paging.JobPage) -> dict[str, object]:
+    """The template's values that say which commands apply to the filter, and which to each job."""
     commands = {}
     for order, kind in JOB_COMMANDS.items():
         with suppress(RequestRefused):  # it cannot change jobs with this status
@@ -97,46 +127,32 @@ async def page(answers: SharedAnswers, params: Mapping[str, str]) -> Page:
         commands.pop("compensate", None)
     hopeless = [row.id for row in found.rows if row.status == "dead" and row.reason in NO_PLAIN_RETRY]
     for_all = dict(commands)
-    if hopeless and hopeless == ended:
+    if hopeless and hopeless == [row.id for row in found.rows if row.status in ("dead", "cancelled")]:
         commands.pop("retry", None)
-        if found.older is None and found.newer is None:
+        if found.is_complete:
             for_all.pop("retry", None)
-    return Page(
-        "jobs.html",
-        "Jobs",
-        {"jobs": found.rows, "filter": asked.filters, "counts": await _counts(answers, asked.filters)}
-        | {name: getattr(found, name) for name in ("older", "newer", "looked", "stopped")},
-        {
-            "payloads": await answers.pool.look(dashboard_sql.payload_starts, ids) if ids else {},
-            "stuck": {one.id for one in await answers.stuck_jobs()} if running else (),
-            "renewed": await answers.pool.look(dashboard_sql.with_new_keys, ended) if ended else (),
-            "commands": commands,
-            "for_all": for_all,
-            "hopeless": hopeless,
-            "choices": status_words(),
-            "fields": [(address, name, CONDITIONS[name]) for address, name in FILTERS.items() if name != "status"],
-            "by": next(iter(wanted.conditions.get("payload_contains", ())), None),
-            "most_running": MOST_RUNNING,
-        },
-        refresh_s=refresh_s,
-    )
+    spared = {
+        "retry": hopeless,
+        "reschedule": [row.id for row in found.rows if row.waits_for in _NO_TIME_HELPS],
+        "release": await _without_key(answers, [row.id for row in found.rows if row.status == "dead"]),
+        "delete": [row.id for row in found.rows if row.status == "running"],
+    }
+    fitting = {
+        row.id: [
+            order
+            for order, kind in commands.items()
+            if row.status in kind.statuses and row.id not in spared.get(order, ())
+        ]
+        for row in found.rows
+    }
+    useless = set(for_all).difference(*fitting.values()) if found.is_complete else ()
+    return {"commands": commands, "for_all": for_all, "hopeless": hopeless, "fitting": fitting, "useless": useless}
 
 
-async def _counts(answers: SharedAnswers, filters: Mapping[str, str | None]) -> dict[str, str]:
-    """The number of jobs of each status, in words. Those that are not known for these *filters* are missing."""
-    if any(value for name, value in filters.items() if name not in ("status", "queue")):
-        return {}
-    queue = filters["queue"]
-    await answers.report_viewer()
-    queues = await answers.shared("counts", _COUNTS_EVERY_S, lambda: known(answers))
-    depths = [one for one in queues.depths if queue in (None, one.queue)]
-    counts = {"queued": f"{backlog.size_words(BacklogSize.of(*depths))} due"}
-    for status in ("scheduled", "waiting", "running", "dead"):
-        at_least = any(status in one.at_least or getattr(one, status) is None for one in depths)
-        counts[status] = count(sum(getattr(one, status) or 0 for one in depths), at_least)
-    if queue is None:
-        counts["running"] = count(sum(worker["running"] for one in queues.supervisors for worker in one["workers"]))
-        # This reads every day of the history. If one of them is locked, the list does not wait for it.
-        if ended := await answers.soon("ended", _ENDED_EVERY_S, partial(answers.pool.look, status_sql.ended), 1.0):
-            counts |= {name: count(getattr(ended, name), name in ended.at_least) for name in ("done", "cancelled")}
-    return counts
+async def _without_key(answers: SharedAnswers, dead: list[int]) -> list[int]:
+    """Those of the *dead* jobs that hold no ordering key."""
+    if not dead:
+        return []
+    holding = Selection(("dead",), {"holds_order": True}, among=tuple(sorted(dead)))
+    ids, _ = await answers.read(partial(paging.next_batch, wanted=holding, place=paging.Place(max(dead))))
+    return [one for one in dead if one not in ids]

@@ -47,6 +47,7 @@ async function refresh() {
     else throw new Error(answer.status);
     return;
   }
+  document.dispatchEvent(new CustomEvent("fetched", { detail: page }));
   const focused = document.activeElement;
   for (const part of document.querySelectorAll("[data-live]")) {
     const fresh = page.getElementById(part.id);

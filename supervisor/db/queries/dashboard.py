@@ -20,7 +20,6 @@ from supervisor.db.fetch import rows_sync
 from supervisor.db.statements import statement
 
 _MOST_WORKERS: Final = 2_000
-_PAYLOAD_CHARS: Final = 200
 _PAYLOAD_BYTES: Final = 8_192
 
 
@@ -32,9 +31,9 @@ class PayloadStart(NamedTuple):
     encrypted: bool
 
 
-def payload_starts(conn: Connection, schema: str, ids: Sequence[int]) -> dict[int, PayloadStart]:
-    """The first characters of the payloads of *ids*, as far as they are kept."""
-    found = rows_sync(conn, schema, "payload_starts", ids=list(ids), chars=_PAYLOAD_CHARS, most=_PAYLOAD_BYTES)
+def payload_starts(conn: Connection, schema: str, ids: Sequence[int], chars: int = 200) -> dict[int, PayloadStart]:
+    """The first *chars* characters of the payloads of *ids*, as far as they are kept."""
+    found = rows_sync(conn, schema, "payload_starts", ids=list(ids), chars=chars, most=_PAYLOAD_BYTES)
     return {row[0]: PayloadStart(*row[1:]) for row in found}
 
 

@@ -3,7 +3,7 @@
 Always true: each statement limits the rows that it reads, not only those that it returns. None counts all rows or skips
 rows by an offset.
 
-Elsewhere: what matches (functions/079_filter.sql); the only caller (control/paging.py).
+Elsewhere: what matches (functions/079_filter.sql); the callers (control/paging.py, control/filter_choices.py).
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from supervisor.adapters.operation import Operation
 
 _FRONT_ROWS: Final = 20_000
+_STATS_ROWS: Final = 50_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,3 +113,9 @@ def claimed_ids(schema: str, queue: object) -> Operation[tuple[list[int], int]]:
     """The ids of jobs that may be claimed now, at least those of *queue*, and how many rows were read for them."""
     [row] = yield from ask(schema, "claimed_ids", queue=queue, rows=_FRONT_ROWS)
     return list(row[0]), row[1]
+
+
+def names_in_use(schema: str, *, most: int, period_s: int, other: str) -> Operation[tuple[list[str], list[str]]]:
+    """The first *most* kinds and queues that have jobs, handlers or statistics of *period_s*, except for *other*."""
+    [row] = yield from ask(schema, "names_in_use", most=most, period_s=period_s, stats=_STATS_ROWS, other=other)
+    return list(row[0]), list(row[1])

@@ -48,3 +48,45 @@ front as materialized (
             limit (select greatest(50, least(1000, %(rows)s::integer / greatest(1, count(*)))) from {schema}.lane)) x)
 select array(select id from said union select id from front where lease is not null),
        (select count(*) from front) + (select count(*) from said)
+
+
+-- names_in_use: list the kinds and the queues that a filter can suggest.
+--
+-- Those of done jobs come from the statistics, because today's history has no index for them.
+-- Params   most: the most names of each sort. period_s: the longest period of run_stats. stats: how many of its rows to
+--          read. other: the name under which it sums up what exceeds its limit on names.
+-- Returns  one row: kinds, queues; both sorted.
+-- Index    job_by_kind, dead_letter_by_kind, dead_letter_by_queue: one entry for each name, and none until
+--          0048_filters.sql has built its last index. run_stats_pkey from its upper end.
+with recursive start (name) as (
+    select ''::text collate "POSIX" where to_regclass('{schema}.history_by_key') is not null),
+queued_kinds (name) as (
+    select name from start
+     union all
+    select (select j.kind collate "POSIX" from {schema}.job j where j.kind collate "POSIX" > k.name order by 1 limit 1)
+      from queued_kinds k where k.name is not null),
+dead_kinds (name) as (
+    select name from start
+     union all
+    select (select d.kind collate "POSIX" from {schema}.dead_letter d where d.kind collate "POSIX" > k.name order by 1 limit 1)
+      from dead_kinds k where k.name is not null),
+dead_queues (name) as (
+    select name from start
+     union all
+    select (select d.queue collate "POSIX" from {schema}.dead_letter d where d.queue collate "POSIX" > q.name order by 1 limit 1)
+      from dead_queues q where q.name is not null),
+ran as (
+    select distinct nullif(s.kind, %(other)s::text) as kind, nullif(s.queue, %(other)s::text) as queue
+      from (select kind, queue from {schema}.run_stats where period_s = %(period_s)s::integer
+             order by at desc limit %(stats)s::integer) s)
+select array(select name
+               from ((select name from queued_kinds limit %(most)s::integer + 1)
+                     union (select name from dead_kinds limit %(most)s::integer + 1)
+                     union select kind collate "POSIX" from ran
+                     union select jsonb_object_keys(kinds) from {schema}.handler_version) k
+              where name <> '' order by name limit %(most)s::integer),
+       array(select name
+               from ((select name from dead_queues limit %(most)s::integer + 1)
+                     union select queue collate "POSIX" from ran
+                     union select queue collate "POSIX" from {schema}.lane) q
+              where name <> '' order by name limit %(most)s::integer)

@@ -290,6 +290,7 @@ CASES = [
     case("doctor_history", days=2),
     case("add_tally", minutes="{0}", events="{done}", counts="{1}"),
     case("add_run_stats", rows="[]"),
+    case(PLANS, "names_in_use", period_s=60, stats=5, other="other"),
     case("record_backlog", "record_backlog", "backlog_samples", sizes='{"": 1}', age_s=0, periods_s="{60,900}",
          slots="{60,96}", period_s=60, points=60),
     case("sampled_due"),

@@ -1,0 +1,31 @@
+"""The values that the dashboard and Django's admin offer in the fields of the job filter.
+
+Always true: the cost depends on the number of names, not on the number of jobs.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from supervisor.control.selection import AWAITED, status_words
+from supervisor.db.queries import finding
+from supervisor.db.queries.run_stats import SIX_HOURS_S
+from supervisor.metrics.labels import OTHER
+
+if TYPE_CHECKING:
+    from supervisor.adapters.operation import Operation
+
+MOST_NAMES: Final = 1_000
+"""The most kinds, and the most queues, that are offered."""
+
+
+def choices(schema: str) -> Operation[dict[str, list[str]]]:
+    """The values to offer, by the name of their condition."""
+    kinds, queues = yield from finding.names_in_use(schema, most=MOST_NAMES, period_s=SIX_HOURS_S, other=OTHER)
+    return {
+        "status": list(status_words()),
+        "kind": kinds,
+        "queue": queues,
+        "waits_for": list(AWAITED),
+        "compensation": ["held"],
+    }

@@ -1,0 +1,86 @@
+"""The numbers beside the statuses of the job list, as texts.
+
+Always true: a count that stopped early ends in "+", or is "?" if it had found nothing by then.
+"""
+
+from collections.abc import Mapping, Sequence
+from functools import partial
+from typing import Final
+
+from supervisor.control import paging
+from supervisor.control.selection import Selection
+from supervisor.dashboard import backlog
+from supervisor.dashboard.pages.queues import known
+from supervisor.dashboard.shared_answers import SharedAnswers
+from supervisor.db.queries import status as status_sql
+from supervisor.db.queries.backlog import BacklogSize
+from supervisor.db.queries.depths import MOST_COUNTED
+from supervisor.db.queries.operator import StatementRefused
+from supervisor.errors import DatabaseUnavailable
+from supervisor.runtime.formatting import count
+
+UNKNOWN: Final = "?"
+_COUNTS_EVERY_S: Final = 1.0
+_ENDED_EVERY_S: Final = 10.0
+_COSTLY_EVERY_S: Final = 15.0
+_COSTLY_ROWS: Final = 5_000
+_WAIT_S: Final = 1.0  # if a day of the history is locked, the list does not wait for its count
+
+
+async def of_matches(
+    answers: SharedAnswers, wanted: Selection, statuses: Sequence[str], listed: paging.JobPage, patience_s: float
+) -> dict[str, str]:
+    """The number of jobs with each of *statuses* that meet the conditions of *wanted*, whose page is *listed*."""
+    counts: dict[str, paging.Counted] = {}
+    # The history is counted separately, so that the other counts are there even if it is slow or locked.
+    for group in ([one for one in statuses if one != "done"], [one for one in statuses if one == "done"]):
+        counts |= await _counted(answers, wanted, group, patience_s / 2)
+    return {status: _text(status, counted, wanted, listed) for status, counted in counts.items()}
+
+
+async def _counted(
+    answers: SharedAnswers, wanted: Selection, statuses: list[str], patience_s: float
+) -> dict[str, paging.Counted]:
+    name = f"matches {statuses} {wanted.conditions}"
+    counting = partial(
+        paging.count_statuses, wanted=wanted, statuses=statuses, most=MOST_COUNTED, patience_s=patience_s
+    )
+    try:
+        answer = await answers.soon(name, _COSTLY_EVERY_S, partial(answers.read, counting), _WAIT_S)
+    except (DatabaseUnavailable, StatementRefused):  # the list has been read, and shows these counts as unknown
+        answer = None
+    if answer is None:
+        return dict.fromkeys(statuses, paging.Counted(0, [], more=True))
+    counts, looked = answer
+    if looked < _COSTLY_ROWS:
+        answers.forget(name)  # a small database shows each change at once
+    return counts
+
+
+def _text(status: str, counted: paging.Counted, wanted: Selection, listed: paging.JobPage) -> str:
+    """A count that agrees with the list, which may be newer or have searched further."""
+    is_alone = wanted.statuses == (status,)
+    shown = sum(is_alone or row.status == status for row in listed.rows)
+    if listed.is_complete and (is_alone or (status in wanted.statuses and status not in ("scheduled", "waiting"))):
+        return count(shown)
+    total, more = max(counted.total, shown), counted.more or shown > counted.total
+    return UNKNOWN if more and not total else count(total, more)
+
+
+async def of_queues(answers: SharedAnswers, filters: Mapping[str, str | None]) -> dict[str, str]:
+    """The counts that the overview has too. Those that it does not know for these *filters* are missing."""
+    if any(value for name, value in filters.items() if name not in ("status", "queue")):
+        return {}
+    queue = filters["queue"]
+    await answers.report_viewer()
+    queues = await answers.shared("counts", _COUNTS_EVERY_S, lambda: known(answers))
+    depths = [one for one in queues.depths if queue in (None, one.queue)]
+    counts = {"queued": f"{backlog.size_words(BacklogSize.of(*depths))} due"}
+    for status in ("scheduled", "waiting", "running", "dead"):
+        at_least = any(status in one.at_least or getattr(one, status) is None for one in depths)
+        counts[status] = count(sum(getattr(one, status) or 0 for one in depths), at_least)
+    if queue is None:
+        counts["running"] = count(sum(worker["running"] for one in queues.supervisors for worker in one["workers"]))
+        if ended := await answers.soon("ended", _ENDED_EVERY_S, partial(answers.pool.look, status_sql.ended), _WAIT_S):
+            counts |= {name: count(getattr(ended, name), name in ended.at_least) for name in ("done", "cancelled")}
+    return counts
