@@ -22,7 +22,7 @@ from urllib.parse import urlencode
 from django.contrib import admin, messages
 from django.core.exceptions import PermissionDenied
 from django.core.paginator import Paginator
-from django.db.models import Model, Q, QuerySet, TextField
+from django.db.models import Model, QuerySet, TextField
 from django.db.models.expressions import RawSQL
 from django.db.models.functions import Cast, Left
 from django.http import HttpRequest, HttpResponse, HttpResponseRedirect
@@ -34,16 +34,16 @@ from django.utils.html import format_html
 from django.views.decorators.csrf import csrf_protect
 
 from supervisor import adapters
-from supervisor.control import consequences, paging
+from supervisor.control import consequences, filter_choices, paging
 from supervisor.control.commands import JobCommand
 from supervisor.control.describe import describe
 from supervisor.control.job_commands import CHOICES, COMMANDS, RetryJobs
-from supervisor.control.selection import CONDITIONS, from_texts, select, status_words
+from supervisor.control.selection import CONDITIONS, from_texts, select
 from supervisor.control.story import status_word, tell
 from supervisor.db.queries import operator, status
 from supervisor.db.schema import job_columns
-from supervisor.db.sending import ask
 from supervisor.db.statements import queue_schema, render
+from supervisor.django import admin_search
 from supervisor.django.database import queue_alias, queue_connection
 from supervisor.django.models import Job, Queue, Schedule
 from supervisor.errors import InvalidJob, SupervisorError
@@ -61,6 +61,8 @@ else:
 MOST_COUNTED: Final = 10_000
 _MOST_BYTES: Final = 100_000
 _MOST_STEPS: Final = 100
+_BEFORE_PAYLOAD: Final = 4  # id, kind, queue and status
+_COMMON: Final = ("status", "queue", "kind", "payload_contains", "error_contains")
 _MOST_OF_VALUE: Final = 2_000
 _ENCRYPTED: Final = re.compile(r'{"key_id": "([^"]*)", "encrypted": "[^"]*$')  # the beginning of a long one
 _NOT_DONE: Final = {"retry": "Not dead, or its unique key is taken", "cancel": "Already finished"}
@@ -70,16 +72,24 @@ class LimitedPaginator(Paginator):  # type: ignore[type-arg]  # Django's own cla
     """Counts no further than MOST_COUNTED: the history may have millions of jobs."""
 
     @cached_property
+    def _found(self) -> int:
+        objects: Any = self.object_list
+        return int(objects.values("pk")[: MOST_COUNTED + 1].count())
+
+    @cached_property
     def count(self) -> int:
         """How many objects there are, at most MOST_COUNTED."""
-        found: Any = self.object_list[:MOST_COUNTED]
-        return int(found.count())
+        return min(self._found, MOST_COUNTED)
+
+    @property
+    def is_capped(self) -> bool:
+        """Whether there are more objects than `count`."""
+        return self._found > MOST_COUNTED
 
 
 class QueueAdminBase(Base):
     """What the pages have in common."""
 
-    actions_selection_counter = False
     show_full_result_count = False
     show_facets = admin.ShowFacets.NEVER  # they count everything
     paginator = LimitedPaginator
@@ -130,6 +140,7 @@ class JobListFilter(admin.ListFilter):
         texts = {name: ",".join(each) if CONDITIONS[name].many else each[-1] for name, each in given.items()}
         self.texts = {name: text if CONDITIONS[name].exact else text.strip() for name, text in texts.items()}
         self.search = request.GET.get("q", "")
+        self.has_lookups = bool(params)
 
     def has_output(self) -> bool:
         """Always."""
@@ -140,20 +151,30 @@ class JobListFilter(admin.ListFilter):
         return list(CONDITIONS)
 
     def choices(self, changelist: Any) -> Iterator[Any]:
-        """The fields. The statuses and the queues in use are suggested."""
+        """The fields. One whose values are all known is a list to choose from."""
         adapter, schema = adapters.of(queue_connection()), queue_schema(None)
         status.register_lanes(adapter.driver, schema)
-        rows: Any = adapter.run(ask(schema, "queue_names"))
-        known = {"status": status_words(), "queue": [name for (name,) in rows]}
+        known: Any = adapter.run(filter_choices.choices(schema))
         for name, one in CONDITIONS.items():
-            label = name.replace("_", " ")
-            yield {"name": name, "label": label, "help": one.help, "text": self.texts[name], "known": known.get(name)}
+            text, values = self.texts[name], known.get(name, [])
+            yield {
+                "name": name,
+                "label": name.replace("_", " "),
+                "help": one.help,
+                "text": text,
+                "known": [(value, clean(value)) for value in dict.fromkeys([*values, text]) if value and values],
+                "is_list": 0 < len(values) < filter_choices.MOST_NAMES,
+                "is_folded": not text and name not in _COMMON,
+            }
 
     def queryset(self, request: HttpRequest, queryset: QuerySet[Any]) -> QuerySet[Any]:
         """The jobs that match. None of them if a condition is invalid."""
         texts = {name: text for name, text in self.texts.items() if text}
         if not texts:
-            return queryset
+            # An action must reach the selected jobs, however many have been added since.
+            if self.search.strip() or self.has_lookups or queryset.query.where or request.method == "POST":
+                return queryset
+            return queryset.filter(pk__gte=admin_search.window_start(MOST_COUNTED + 1))
         try:
             wanted = select(from_texts(texts), any_name=True)
         except InvalidJob as error:
@@ -173,7 +194,7 @@ class JobListFilter(admin.ListFilter):
 class JobAdmin(QueueAdminBase):
     """The jobs, the latest first."""
 
-    list_display = ("id", "kind_", "queue_", "status_", "tries", "run_at", "more", "error")
+    list_display = ("id", "kind_", "status_", "error", "queue_", "tries", "run_at", "more")
     list_display_links = ("id", "kind_")
     list_filter = (JobListFilter,)
     search_fields = ("kind",)
@@ -225,11 +246,9 @@ class JobAdmin(QueueAdminBase):
         term = term.strip()
         if not term:
             return queryset, False
-        held = render("select job_id from {schema}.unique_hold where unique_key = %s", queue_schema(None))
-        wanted = Q(kind__icontains=term) | Q(unique_key=term) | Q(pk__in=RawSQL(held, [term]))  # noqa: S611 - a constant
-        if term.isascii() and term.isdecimal() and len(term) < 20 and int(term) < 2**63:
-            wanted |= Q(pk=int(term))
-        return queryset.filter(wanted), False
+        if not any(request.GET.get(name, "").strip() for name in CONDITIONS):  # else JobListFilter has limited the jobs
+            queryset = queryset.filter(pk__in=admin_search.candidates(queryset, term, MOST_COUNTED + 1))
+        return queryset.filter(admin_search.condition(term)), False
 
     def commands(self, request: HttpRequest) -> dict[str, type[JobCommand]]:
         """The commands that the user may give, by the names of their actions."""
@@ -301,7 +320,8 @@ class JobAdmin(QueueAdminBase):
         shown = [field.name for field in Job._meta.fields if field.name not in ("payload", "headers", "last_error")]
         more = ["more"] if obj is not None and self.more(obj) else []
         filled = [name for name in shown if getattr(obj, name, None) not in (None, "")]
-        return [*("status_" if name == "status" else name for name in filled), *more, "payload_", "headers_"]
+        fields = ["status_" if name == "status" else name for name in filled]
+        return [*fields[:_BEFORE_PAYLOAD], "payload_", *fields[_BEFORE_PAYLOAD:], *more, "headers_"]
 
     def get_readonly_fields(self, request: HttpRequest, obj: Any = None) -> list[Any]:
         """All fields are read-only."""
@@ -336,7 +356,7 @@ class JobAdmin(QueueAdminBase):
             fitting = {name: _label(kind, "this job") for name, kind in commands.items() if job.status in kind.statuses}
             if "compensate" in fitting and not _is_held(job):
                 del fitting["compensate"]
-            more |= {"story": _story(job), "commands": fitting}
+            more |= {"story": _story(job), "commands": fitting, **_last_error(job)}
         return super().change_view(request, object_id, form_url, more)
 
 
@@ -353,6 +373,11 @@ def _label(kind: type[JobCommand], jobs: str) -> str:
 def _is_held(job: Any) -> bool:
     row = operator.show_job(adapters.of(queue_connection()).driver, queue_schema(None), job.pk, most=0)
     return row is not None and bool(row["compensation_held"])
+
+
+def _last_error(job: Any) -> dict[str, str]:
+    first, _, rest = shorten_traceback(job.last_error or "").strip().partition("\n")
+    return {"last_error": clean(first), "traceback": rest}
 
 
 def _story(job: Any) -> list[dict[str, Any]]:

@@ -173,7 +173,7 @@ def test_jobs_are_found_by_their_tags(browser: Any, db: Database) -> None:
     enqueue(connection, "mail.other", tags=["eu"])
     text = browser("view_job").get("/admin/supervisor/job/?tags=vip,eu").content.decode()
     assert "tags: eu, vip" in text
-    assert "mail.other" not in text
+    assert "mail.other</a>" not in text
 
 
 def test_a_job_that_waits_is_called_so_and_its_count_leads_to_it(browser: Any, db: Database) -> None:

@@ -78,6 +78,8 @@ NOT_RUN = {
 """Folders, files and tests that are not run: the reason, and a text in their source that confirms it."""
 
 EDITS = {
+    # The filter now offers every kind, so it must look among the links of the list.
+    "56 django/test_admin.py": ('"mail.other" not in text', '"mail.other</a>" not in text'),
     # It joins two internal tables, which now both have that column.
     "56 celery/test_sending.py": ("priority from supervisor.job join", "job.priority from supervisor.job join"),
     # The package is a link here. Without this edit, each command that starts another would import everything again.

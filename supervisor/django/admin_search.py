@@ -1,0 +1,64 @@
+"""The search box of the admin's job list: it finds an id, a unique key, or a part of a kind.
+
+Always true: each statement reads a bounded number of jobs. Ids and keys come from indexes. No index finds a part of a
+kind, so that search pages through the jobs. It is cut short only if the term is the id or the key of a job, and is
+part of no kind that is in use or among the latest jobs.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from django.db.models import Q, QuerySet
+from django.db.models.expressions import RawSQL
+
+from supervisor import adapters
+from supervisor.control import filter_choices, paging
+from supervisor.control.selection import STATUSES, Selection
+from supervisor.db.statements import queue_schema, render
+from supervisor.django.database import queue_connection
+
+_HIGHEST_ID: Final = 2**63 - 1
+WINDOW: Final = 10_000
+"""How many jobs of each table one statement searches for a part of a kind."""
+
+
+def window_start(window: int, upto: int = _HIGHEST_ID) -> int:
+    """An id from which on there are the latest *window* jobs up to *upto*, and at most three times as many.
+
+    Without such a bound, ordering the view of all jobs by id reads the whole table of queued jobs.
+    """
+    operation = paging.window_start(queue_schema(None), Selection(STATUSES), upto, window)
+    start: Any = adapters.of(queue_connection()).run(operation)
+    return int(start)
+
+
+def condition(term: str) -> Q:
+    """The condition that a job matches *term*."""
+    held = render("select job_id from {schema}.unique_hold where unique_key = %s", queue_schema(None))
+    by_key = Q(unique_key=term) | Q(pk__in=RawSQL(held, [term]))  # noqa: S611 - a constant
+    return Q(kind__icontains=term) | by_key | Q(pk__in=_as_ids(term))
+
+
+def candidates(jobs: QuerySet[Any], term: str, most: int) -> list[int]:
+    """Ids that include the *most* latest of *jobs* that match *term*."""
+    adapter, schema = adapters.of(queue_connection()), queue_schema(None)
+    by_key: Any = adapter.run(paging.latest(schema, Selection(STATUSES, {"key": term}), most))
+    known: Any = adapter.run(filter_choices.choices(schema))
+    kinds = known["kind"]
+    may_match = len(kinds) == filter_choices.MOST_NAMES or any(term.upper() in kind.upper() for kind in kinds)
+    matching = jobs.filter(kind__icontains=term).order_by("-pk").values_list("pk", flat=True)
+    exact = [*jobs.filter(pk__in=_as_ids(term)).values_list("pk", flat=True), *by_key]
+    by_kind: list[int] = []
+    upto = _HIGHEST_ID
+    while upto > 0 and len(by_kind) < most:
+        start = window_start(WINDOW, upto)
+        by_kind += matching.filter(pk__range=(start, upto))[: most - len(by_kind)]
+        if exact and not (may_match or by_kind):
+            break
+        upto = start - 1
+    return exact + by_kind
+
+
+def _as_ids(term: str) -> list[int]:
+    return [int(term)] if term.isascii() and term.isdecimal() and len(term) < 20 and int(term) <= _HIGHEST_ID else []

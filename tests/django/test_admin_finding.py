@@ -1,0 +1,99 @@
+"""Finding a job in Django's admin: its filters, its search, its counts, and its pages in a real browser."""
+
+import pytest
+from django.contrib.staticfiles.handlers import StaticFilesHandler
+from django.db import connection, transaction
+from django.test.testcases import LiveServerThread
+from django.test.utils import CaptureQueriesContext
+
+from tests.dashboard.test_many_rows import OWN_SCANS
+from tests.django.test_admin import EVIL, browser  # noqa: F401
+from tests.support.browser import PHONE, started
+from tests.support.jobs import dead, enqueue
+from tests.support.many import fill
+from tests.support.queue import Holder
+
+JOBS = "/admin/supervisor/job/"
+
+
+@pytest.fixture
+def admin(browser):  # noqa: F811
+    return browser("view_job", "change_job")
+
+
+@pytest.fixture
+def address(site):
+    server = LiveServerThread("127.0.0.1", StaticFilesHandler)
+    server.start()
+    server.is_ready.wait()
+    assert server.error is None
+    yield f"http://127.0.0.1:{server.port}"
+    server.terminate()
+
+
+def test_a_dead_job_is_found_by_choices_and_shows_its_error_first(db, admin, address):
+    dead(db, "other")
+    job_id, _ = dead(db, "mail")
+    db.execute("update supervisor.dead_letter set last_error = %s", [f"{EVIL}\nTraceback: {'x' * 300}"])
+    enqueue(db, "mail")
+    with started() as page:
+        session = {"name": "sessionid", "value": admin.cookies["sessionid"].value, "url": address}
+        page.driver.execute_cdp_cmd("Network.setCookie", session)
+        page.size(*PHONE)
+        page.open(address + JOBS)
+        for name, value in (("status", "dead"), ("kind", "mail"), ("queue", "default")):
+            page.one(f"select[name={name}] [value={value}]").click()
+        page.one("#changelist-filter [type=submit]").click()
+        page.one("select[name=kind] [value=mail][selected]")
+        page.wait(lambda: page.script("return document.readyState") == "complete", 30, "the scripts have run")
+        page.one("#action-toggle").click()
+        page.wait_text("1 of 1 selected", ".action-counter")
+
+        page.open(f"{address}{JOBS}{job_id}/change/")
+        assert page.text("#job_form fieldset").startswith(f"Last error\n{EVIL}\nTraceback")
+        assert page.script("return document.documentElement.scrollWidth") <= PHONE[0]
+        assert [line for line in page.log() if "Uncaught" in line] == []
+        page.quiet()
+
+
+def test_a_filter_keeps_a_value_that_is_not_among_its_choices(admin):
+    assert b'<option value="dead,running" selected>' in admin.get(f"{JOBS}?status=dead&status=running").content
+
+
+def test_a_count_that_is_capped_says_so(db, admin, monkeypatch):
+    monkeypatch.setattr("supervisor.django.admin.MOST_COUNTED", 3)
+    for added, is_capped in ((3, False), (1, True)):
+        enqueue(db, "mail", count=added)
+        for query in ("", "?q=ai", "?kind=mail"):
+            assert (b"Only the latest 3 are" in admin.get(JOBS + query).content) == is_capped, query
+
+
+def test_the_search_pages_through_the_jobs_only_for_a_part_of_a_kind(db, admin, monkeypatch):
+    monkeypatch.setattr("supervisor.django.admin_search.WINDOW", 2)
+    worker, [retired] = Holder(db), enqueue(db, "retired")
+    worker.ack(*worker.claim().jobs)
+    [keyed], [numbered] = enqueue(db, "k", unique_key="order:7"), enqueue(db, "v2")
+    mails = enqueue(db, "mail", count=5)
+    for term, found, windows in (
+        ("order:7", [keyed], 1),
+        (retired, [retired], 1),
+        (keyed, [numbered, keyed], 4),
+        ("AI", mails[::-1], 4),
+        ("tire", [retired], 4),
+    ):
+        with CaptureQueriesContext(connection) as sent:
+            assert [job.pk for job in admin.get(JOBS, {"q": term}).context["cl"].result_list] == found
+        assert sum('"id" BETWEEN' in one["sql"] for one in sent) == windows, term
+
+
+def test_no_list_reads_a_whole_table(db, admin, monkeypatch):
+    monkeypatch.setattr("supervisor.django.admin.MOST_COUNTED", 60)
+    monkeypatch.setattr("supervisor.django.admin_search.WINDOW", 60)
+    fill(db, 20_000)
+    rows_read = OWN_SCANS.replace("seq_scan", "seq_tup_read + idx_tup_fetch")
+    for query in ("", "?p=2", "?q=4711", "?q=mail"):
+        with transaction.atomic():
+            [(before,)] = connection.connection.execute(rows_read)
+            assert admin.get(JOBS + query).context["cl"].result_list
+            [(after,)] = connection.connection.execute(rows_read)
+        assert after - before < db.value("select count(*) from supervisor.job"), query
