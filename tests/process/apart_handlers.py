@@ -175,11 +175,11 @@ def large(job: Job, file: str) -> None:
 
 
 @handler("a.indirect", isolated=True, max_memory_mb=30, max_attempts=1)
-def indirect(shared: bool) -> None:
+def indirect(job: Job, shared: bool, file: str) -> None:
     memory = mmap.mmap(-1, len(PRELOADED)) if shared else PRELOADED
     for page in range(0, len(memory), mmap.PAGESIZE):
         memory[page] = 1
-    time.sleep(600)
+    until(job, file)
 
 
 @handler("a.scratch", isolated="reuse", max_processes=1, max_crashes=1)

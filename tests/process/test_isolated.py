@@ -157,12 +157,24 @@ def test_a_memory_limit_in_bytes_gets_a_warning():
         check_isolation("a.bytes", True, 500 * 1024 * 1024, None)
 
 
-def test_shared_memory_and_changes_to_preloaded_data_count_towards_the_limit(db, service):
+def test_shared_memory_counts_towards_the_limit(db, service, tmp_path):
     start(service, env={"PRELOAD_MB": "60"})
 
-    wait_status(db, jobs := [enqueue(db, "a.indirect", {"shared": shared})[0] for shared in (True, False)], "dead")
+    wait_status(db, jobs := enqueue(db, "a.indirect", {"shared": True, "file": str(tmp_path / "end")}), "dead")
 
-    assert all(job(db, one)["last_error"].startswith("memory limit") for one in jobs)
+    assert job(db, jobs[0])["last_error"].startswith("memory limit")
+
+
+def test_using_preloaded_data_gets_a_warning_but_does_not_count_towards_the_limit(db, service, tmp_path):
+    one = start(service, env={"PRELOAD_MB": "60"})
+    jobs = enqueue(db, "a.indirect", {"shared": False, "file": str(tmp_path / "end")}, count=2)
+    wait_started(db, jobs)
+
+    one.wait_event("isolated.memory_copied", DEADLINE_S, kind="a.indirect")
+    (tmp_path / "end").touch()
+
+    wait_status(db, jobs, "done")
+    assert len(one.events("isolated.memory_copied")) == 1
 
 
 def test_slow_hooks_and_ended_threads_get_one_warning_each_and_holding_the_gil_gets_none(db, service):

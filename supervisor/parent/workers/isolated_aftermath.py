@@ -59,6 +59,6 @@ class IsolatedAftermath:
                 "isolated.threads_ended",
                 kind=extra.last_kind,
                 threads=worker.left_threads,
-                reason="the handler has left threads behind, and their unfinished work has ended with its process",
+                reason="the handler has left threads behind; any work that they still had has ended with its process",
                 remedy='wait for them before the handler returns, or declare it with isolated="reuse"',
             )

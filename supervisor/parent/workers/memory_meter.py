@@ -1,8 +1,8 @@
 """Measures the memory of an isolated run, and the growth of a process that is reused.
 
-    counts           what the process allocates; its subprocesses; writable shared memory; preloaded data that it
-                     changes, because the kernel then copies the pages that it shared with the fork server
-    does not count   mapped files; what a forked subprocess still shares with the process
+    counts           what the process allocates; its subprocesses; writable shared memory
+    does not count   mapped files; what a forked subprocess still shares with the process; the pages of preloaded data
+                     that the kernel copies for it, because merely reading Python objects changes their reference counts
 
 Only the first item is cheap to read. The others are as of the last `survey`.
 
@@ -27,7 +27,9 @@ class MemoryMeter:
         """The `max_memory_mb` of the present run. None between runs."""
         self._subprocesses: dict[int, int] = {}  # with the anonymous bytes that each shares with others
         self._inherited: int | None = None
-        self._indirect = 0  # shared memory and copied pages
+        self.copied_bytes = 0
+        """How much of the memory that it shared with the fork server has been copied since its first run began."""
+        self._shared = 0
         self._surveyed_at = float("-inf")
         self._at_first_run: int | None = None
         self._before_run = 0
@@ -51,12 +53,13 @@ class MemoryMeter:
 
     def survey(self, subprocesses: Sequence[int]) -> None:
         """Read the figures that take longer."""
-        inherited, before = inherited_bytes(self._pid), self._indirect
+        inherited, before = inherited_bytes(self._pid), self._shared
         if self._inherited is None:
             self._inherited = inherited
-        self._indirect = shared_bytes(self._pid) + max(0, self._inherited - inherited)
+        self._shared = shared_bytes(self._pid)
+        self.copied_bytes = self._inherited - inherited if inherited else 0  # an exiting process has no memory
         if self._is_provisional:  # the previous run may have caused the difference
-            self._before_run += self._indirect - before
+            self._before_run += self._shared - before
         self._subprocesses = {pid: -private_bytes(pid) + anonymous_bytes(pid) for pid in subprocesses}
         self._surveyed_at, self._is_provisional = time.monotonic(), False
 
@@ -74,4 +77,4 @@ class MemoryMeter:
 
     def _total(self) -> int:
         beneath = sum(max(0, anonymous_bytes(pid) - shared) for pid, shared in self._subprocesses.items())
-        return anonymous_bytes(self._pid) + self._indirect + beneath
+        return anonymous_bytes(self._pid) + self._shared + beneath

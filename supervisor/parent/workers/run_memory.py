@@ -31,6 +31,7 @@ class RunMemoryWatch:
         self._fleet = fleet
         self._some = asyncio.Event()
         self._surveyed_at = 0.0
+        self._copying_kinds: set[str] = set()
         fleet.on_hand_over.add(lambda worker, _: self._some.set() if worker.memory.limit_mb else None)
 
     async def run(self) -> None:
@@ -43,8 +44,22 @@ class RunMemoryWatch:
                     children = children_by_parent()
                     for worker in watched:
                         worker.memory.survey(descendants(worker.pid, children))
+                        self._warn_of_copies(worker)
                     self._surveyed_at = time.monotonic()
                 await asyncio.sleep(next_look_s(min(map(self._check, watched))))
+
+    def _warn_of_copies(self, worker: WorkerProcess) -> None:
+        if (copied_mb := worker.memory.copied_bytes // _MIB) <= (worker.memory.limit_mb or 0):
+            return
+        for kind in {entry.kind for entry in worker.board.started()} - self._copying_kinds:
+            self._copying_kinds.add(kind)
+            log.warning(
+                "isolated.memory_copied",
+                kind=kind,
+                reason=f"its process has copied at least {copied_mb} MiB of data that was loaded at import time, "
+                "which max_memory_mb does not count",
+                remedy="allow for one copy in each process, and limit their number with max_processes",
+            )
 
     def _check(self, worker: WorkerProcess) -> int:
         """Kill *worker* if it is over its limit. Return how many more bytes it may use."""
