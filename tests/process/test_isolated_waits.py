@@ -92,18 +92,19 @@ def test_a_burst_that_arrives_during_a_claim_is_not_claimed_beyond_the_room(db, 
 
 
 def test_jobs_wait_out_a_failing_start_hook(db, service, cli, tmp_path):
-    outage = tmp_path / "outage"
-    one = start(service, env={"START_ERROR": str(outage)})
+    outage, gate = tmp_path / "outage", tmp_path / "gate"
+    one = start(service, env={"START_ERROR": str(outage), "START_GATE": str(gate)})
     quarantine(db, one)
     one.wait_event("worker.ready", count=2)
     outage.touch()
 
     jobs = enqueue(db, "a.alone") + enqueue(db, "a.fragile")
     one.wait_event("hook.failed", DEADLINE_S, count=3)
+    outage.rename(gate)  # more failures would suspend isolation while the doctor runs
     db.wait_for("select detail ->> 'start_failure' <> '' from supervisor.parent", True, DEADLINE_S)
     assert "the model store is down" in cli("doctor", "--json").out
     assert pids(db, jobs) == []
-    outage.unlink()
+    gate.unlink()
 
     wait_status(db, jobs, "done")
     assert not set(pids(db, jobs)) & set(one.worker_pids())

@@ -156,6 +156,7 @@ def test_if_a_start_hook_binds_a_port_the_supervisor_says_so_once_and_goes_on(db
     quarantine(db, one)
 
     later = enqueue(db, "a.fragile", count=3) + enqueue(db, "a.alone", count=3)
+    one.wait_event("isolation.suspended", 30 + DEADLINE_S)  # the pauses between the attempts take half a minute
     wait_status(db, later, "done")
 
     assert set(pids(db, later)) == set(one.wait_workers(1))
