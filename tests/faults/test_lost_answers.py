@@ -87,7 +87,7 @@ def test_lost_answers_cost_no_job_and_no_second_run(db: Database, service: Start
 
 def test_jobs_of_a_lost_claim_are_back_within_seconds_untouched(db: Database, service: Start, proxy: Proxy) -> None:
     """B18: only the database knows of the claim. The worker moves to a new session, and the jobs are queued again."""
-    one = service(**through(proxy, processes=1, concurrency=4, prefetch=0))
+    one = service(**through(proxy, processes=1, concurrency=4))
     conn = db.connect()
     for _ in range(5):
         before = proxy.lost["work"]

@@ -23,7 +23,7 @@ FIRST_S = 5.0
 def second_run_alone(db: Database, start: Start, proxy: Proxy, second_s: float, **settings: Any) -> tuple[Service, int]:
     """A worker in which run 2 of a job goes on and run 1 has just ended."""
     one = start(
-        handlers=MODULES, processes=1, concurrency=4, prefetch=0, lease_s=60, retry_base_s=0.05, retry_cap_s=0.1,
+        handlers=MODULES, processes=1, concurrency=4, lease_s=60, retry_base_s=0.05, retry_cap_s=0.1,
         env={"SUPERVISOR_DATABASE_URL": proxy.conninfo}, **settings,
     )  # fmt: skip
     job = enqueue(db.connect(), "t.stubborn_sync", {"seconds": FIRST_S}).id
