@@ -24,6 +24,7 @@ Every day
 More tests (see tests/README.md)
   make test-all       all tests, except those that need a program that is missing
   make test-release   what CI leaves out: version matrices and slow tests (40 to 90 minutes)
+  make time-limits    the times that the manual promises; needs a quiet machine (about 5 minutes)
   make chaos          half an hour of faults under load, then the mixer; ARGS='--seconds 60 --seed 7' for less
   make ledger         2,000 random sagas under random commands: does each command do what its preview said?
   make bad-neighbours ten minutes of healthy jobs next to kinds that hang, crash and leak, here and on 0.6.0
@@ -90,6 +91,11 @@ test-release:
 
 test-marked-release: MARKERS = -m release
 test-marked-release: test-all
+
+.PHONY: time-limits
+time-limits:
+	@sh scripts/venv.sh dev
+	@.venv/bin/python -m tests.support.time_limits $(ARGS)
 
 .PHONY: test-tools
 test-tools:

@@ -2,6 +2,7 @@
 
 import re
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -18,7 +19,7 @@ from supervisor.errors import DatabaseUnavailable, InvalidJob, SchemaMissing, Sc
 from tests.db.shared import shares_db
 from tests.support.database import Database
 from tests.support.queue import Conn, Holder, new_session_id, open_session, work
-from tests.support.sizes import FULL
+from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
 
 KNOWN = known_version()
@@ -307,6 +308,28 @@ def test_jobs_are_added_while_a_migration_waits_for_a_long_reader(
         reader.rollback()
         assert migrating.result(60).applied == ("9998_more",)
     enqueue(conn, "t.noop")
+
+
+@pytest.mark.release
+def test_an_attempt_to_get_the_locks_holds_up_an_enqueue_for_one_and_a_half_seconds_at_most(
+    db: Database, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The second reader begins too late for the migration to see it before it asks for the locks."""
+    _scripts(monkeypatch, "schema/migrations", [("9998_more", "alter table {schema}.job add column more int")])
+    conn, said, waits_s = db.connect(), [], []
+    with ThreadPoolExecutor(1) as pool, db.connect(autocommit=False) as first, db.connect(autocommit=False) as second:
+        first.execute("select from supervisor.job")
+        migrating = pool.submit(migrate, db.conninfo, lock_timeout_s=60, say=said.append)
+        wait_until(lambda: said, what="the migration waits for the first reader")
+        second.execute("select from supervisor.job")
+        first.rollback()
+        while f"pid {second.info.backend_pid} " not in said[-1] and not migrating.done():
+            began = time.monotonic()
+            enqueue(conn, "t.noop")
+            waits_s.append(time.monotonic() - began)
+            time.sleep(0.02)
+    assert migrating.result().applied == ("9998_more",)
+    assert max(waits_s) < within(1.5 + 0.1, busy_s=20)
 
 
 # -- beside a running service -------------------------------------------------------------------

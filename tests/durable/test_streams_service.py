@@ -16,7 +16,7 @@ from psycopg_pool import AsyncConnectionPool, ConnectionPool
 
 from supervisor import Results, StreamEnd, TakenBack, cancel_jobs, enqueue, result_of, send, stream_of
 from tests.durable.test_streams import Screen
-from tests.support.sizes import FULL
+from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
 
 HANDLERS = "tests.durable.talking_handlers"
@@ -117,7 +117,7 @@ def test_chunks_come_by_notification_while_their_step_runs_on_each_source(db, se
         print(
             f"{type(source).__name__}: median {statistics.median(late) * 1000:.1f} ms, most {max(late) * 1000:.1f} ms"
         )
-        assert not FULL or max(late) < 0.05
+        assert max(late) < within(0.05)
 
     async def each():
         with Results(db.conninfo) as threaded, ConnectionPool(db.conninfo, min_size=1, open=True) as pool:

@@ -12,7 +12,7 @@ from tests.support import proc
 from tests.support.database import Database
 from tests.support.fault_handlers import MODULES
 from tests.support.service import Service
-from tests.support.sizes import FULL
+from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
@@ -67,7 +67,7 @@ def test_jobs_of_a_dead_node_are_taken_up_within_lease_and_reaper_interval(
     db.wait_for("select count(*) from supervisor.jobs where status = 'done'", 10, 25)  # sooner than the default lease
     took = time.monotonic() - died
     print(f">>> {len(held)} jobs done {took:.1f} s after the death")
-    assert not FULL or took < LEASE_S + REAP_S + NOISE_S
+    assert took < within(LEASE_S + REAP_S + NOISE_S)
     rows = db.rows("select attempts, crashes from supervisor.jobs where id = any(%s)", [held])
     assert set(rows) == {(1, 1)}, "one crash each, for the lost lease, and no attempt"
     assert set(db.effects("start").values()) <= {1, 2}
@@ -93,6 +93,7 @@ def test_a_service_that_is_restarted_where_it_was_killed_takes_its_jobs_up_at_on
     kill_everything(first)
     db.execute("update supervisor.job set payload = '{\"seconds\": 0}'")
     second = service(**settings)
+    db.wait_for("select count(*) from supervisor.jobs where crashes = 1", 2, within(2, busy_s=15))
     db.wait_for("select count(*) from supervisor.jobs where status = 'done'", 2, 15)
     assert db.rows("select id, crashes from supervisor.jobs order by id") == [(job, 1) for job in jobs]
     assert "has died, along with all of its workers" in second.wait_event("lease.reaped")["reason"]

@@ -23,7 +23,7 @@ from tests.support.pgbouncer import PgBouncer
 from tests.support.replicas import DBNAME, Replicas
 from tests.support.servers import PASSWORD, ROLE, Server
 from tests.support.service import Service
-from tests.support.sizes import FULL
+from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
 
 PER_S = 500
@@ -147,7 +147,7 @@ def test_a_failover_loses_no_acknowledged_job_and_needs_no_operator(tmp_path: An
         assert code == 0
         assert not lost, f"{len(lost)} acknowledged jobs are gone, such as {sorted(lost)[:5]}"
         assert set(asked.acknowledged) <= effects
-        assert not FULL or max(resumed_in, avoided_in) < 15, "the documented bound is 10 s"
+        assert max(resumed_in, avoided_in) < within(15)
         assert max(worst.values()) <= 2  # one a second and worker, on two workers
 
 

@@ -141,7 +141,7 @@ def test_a_flood_of_an_unknown_kind_does_not_hold_up_the_known_ones(db: Database
         time.sleep(0.1)
     print(f">>> {len(good)} known jobs among {UNKNOWN} unknown ones: worst wait {worst:.2f} s")
     db.wait_for("select count(*)::int from supervisor.job where unknown_since is null", 0, 120)
-    assert worst < within(10, busy_s=8), "put back one by one they would take half a minute"
+    assert worst < (10 if FULL else 8), "put back one by one they would take half a minute"
     charged = db.rows("select id from supervisor.job where lease is null and attempts + crashes > 0")
     assert charged == []
     wait_until(lambda: one.metric("supervisor_unknown_kinds_total") >= UNKNOWN, 10, "each is counted")

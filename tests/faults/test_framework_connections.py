@@ -9,7 +9,7 @@ from supervisor.client.enqueueing import enqueue_many
 from supervisor.model.new_job import NewJob
 from tests.support.database import Database
 from tests.support.service import Service
-from tests.support.sizes import FULL, within
+from tests.support.sizes import FULL
 
 Start = Callable[..., Service]
 
@@ -57,13 +57,13 @@ def test_the_orm_survives_a_restart_of_the_server_and_leaks_no_connection(db: Da
     atomic = NewJob("orm.atomic_async", {"name": "async"})
     names = [{"name": str(number), "fail": number % 5 == 0} for number in range(count // 3 - 1)]
     enqueue_many(conn, [atomic, *(NewJob("orm.atomic", name) for name in names)])
-    db.wait_for(f"select ({ended}) > %s", True, within(300, busy_s=60), [count // 4])
+    db.wait_for(f"select ({ended}) > %s", True, 300 if FULL else 60, [count // 4])
     assert 0 < db.value(open_now) <= threads + 1, "one for each thread, and one for all async handlers"
 
     db.server.stop()
     db.server.start()
 
-    db.wait_for(ended, count, within(600, busy_s=60))
+    db.wait_for(ended, count, 600 if FULL else 60)
     written = db.rows("select count(*) from django_content_type group by app_label")
     assert written == [(count // 3,)] * 2, "each job has written exactly once, in its block and in the nested one"
     db.wait_for(open_now, 0, 10)  # the worker is idle
@@ -85,7 +85,7 @@ def test_sessions_of_sqlalchemy_leak_no_connection_and_work_after_a_cut(db: Data
     conn = db.connect()
     for done in (count, 2 * count):
         enqueue_many(conn, [NewJob("session.sync"), NewJob("session.async")] * (count // 2))
-        db.wait_for("select count(*) from effects", done, within(600, busy_s=60))
+        db.wait_for("select count(*) from effects", done, 600 if FULL else 60)
         borrowed = db.server_sessions("%handler%")
         assert 0 < len(borrowed) <= 2 * pool, "a pool for each kind of handler"
         db.terminate_sessions("%handler%")

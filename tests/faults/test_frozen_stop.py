@@ -9,7 +9,7 @@ from tests.support.database import Database
 from tests.support.jobs import enqueue
 from tests.support.proxy import Proxy
 from tests.support.service import Service
-from tests.support.sizes import FULL
+from tests.support.sizes import within
 
 
 def test_a_stop_with_a_silent_database_keeps_within_the_grace(
@@ -24,4 +24,4 @@ def test_a_stop_with_a_silent_database_keeps_within_the_grace(
     assert one.stop(deadline_s=needed_s(2) - HOOK_START_S) == exit_codes.CUT
     took = time.monotonic() - begun
     # All last statements share one deadline (unit/test_shutdown_cleanup.py).
-    assert not FULL or took < 2 + SETTLE_S + HANG_UP_S
+    assert took < within(2 + SETTLE_S + HANG_UP_S)

@@ -338,7 +338,7 @@ def test_an_outage_under_load_ends_when_the_database_is_back(db: Database, serve
     jobs = load.stop()
     all_done(db, jobs)
     assert {status for status, _ in live} == {200}
-    assert not FULL or max(took for _, took in live) < 1
+    assert max(took for _, took in live) < within(1)
     assert one.worker_pids() == workers, "nobody exited"
     assert set(Counter(db.effects("done").values())) == {1}
     print(f">>> lines of one second: {error_rates(one.log)}; livez at most {max(took for _, took in live):.3f} s")

@@ -17,12 +17,12 @@ from tests.support.brokers import Broker, Rabbit
 from tests.support.database import Database
 from tests.support.faketime import FAKETIME, environment
 from tests.support.relay import Role
-from tests.support.sizes import FULL
+from tests.support.sizes import FULL, within
 from tests.support.tools import missing
 
 SECONDS = 30.0 if FULL else 4.0
 RETRY_S = 5.0
-LATE_S = 1.0 if FULL else 5.0  # a loaded machine is late; a wrong clock would be 90 s or an hour
+LATE_S = within(1, busy_s=5)  # a loaded machine is late; a wrong clock would be 90 s or an hour
 BROKERS = ["nats", "rabbit"] if FULL else ["nats"]
 
 

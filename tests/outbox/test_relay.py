@@ -11,8 +11,8 @@ from supervisor import NewEvent, publish, publish_many
 from tests.support.brokers import Nats
 from tests.support.database import Database
 from tests.support.relay import SHORT_CONNECTS, Role
-from tests.support.sizes import FULL
-from tests.support.waiting import wait_until
+from tests.support.sizes import FULL, within
+from tests.support.waiting import DEADLINE_S, wait_until
 
 Starter = Callable[..., Role]
 
@@ -260,7 +260,10 @@ async def test_parts_are_shared_and_move_when_a_relay_dies(db: Database, nats: N
     )
     relays = [role("relay", outbox_url=nats.url, outbox_lease_s=3) for _ in range(4)]
     db.wait_for(shares, [16] * 4, 20)
+    first = db.value("select array_agg(distinct holder) from supervisor.outbox_part")
     relays[0].kill9()
+    held = "select count(distinct holder) = 3 and count(*) = 64 from supervisor.outbox_part where holder = any(%s)"
+    db.wait_for(held, True, 3 + within(0.5, busy_s=DEADLINE_S), [first])
     wait_until(lambda: sum(db.value(shares)) == 64 and len(db.value(shares)) == 3 and min(db.value(shares)) >= 20)
     assert relays[1].stop() == 0
     db.wait_for(shares, [32, 32])

@@ -8,7 +8,8 @@ from tests.e2e.test_cli import Cli
 from tests.support.database import Database
 from tests.support.jobs import enqueue, enqueue_all, wait_done
 from tests.support.service import Service
-from tests.support.waiting import wait_slowly
+from tests.support.sizes import within
+from tests.support.waiting import DEADLINE_S, wait_slowly
 
 PARKED = "select count(*) from supervisor.jobs where waits_for = 'resume'"
 
@@ -46,7 +47,7 @@ def test_a_running_job_finishes_and_prefetched_jobs_are_released(
     db.wait_for("select count(*) from supervisor.job where claims > 0", 4)
     wait_slowly(lambda: db.effects("start"), 30, "the first job has started")
     pause_kind(db.connect(), "t.wait")
-    db.wait_for(PARKED, 3)
+    db.wait_for(PARKED, 3, within(1.5, busy_s=DEADLINE_S))
     wait_slowly(lambda: one.metric("supervisor_released_total", reason="paused") == 3, 30, "the pause released them")
     (tmp_path / "go").touch()
     wait_done(db, 1)

@@ -94,9 +94,8 @@ def test_the_listen_session_survives_the_deaths_and_births_of_workers(
     latencies.sort()
     report(f"B01 {'TLS' if tls else 'TCP'}: enqueue to start right after a replacement: "
            f"median {latencies[half] * 1000:.0f} ms, max {latencies[-1] * 1000:.0f} ms")  # fmt: skip
-    if FULL:
-        assert latencies[half] < 0.25
-    assert latencies[-1] < (2.0 if FULL else 10.0), "polls are 30 s apart"
+    assert latencies[half] < within(0.25)
+    assert latencies[-1] < within(2, busy_s=10), "polls are 30 s apart"
     wait_done(db, 10 * half, 60)
     assert one.stop() == exit_codes.OK
 

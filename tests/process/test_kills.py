@@ -25,15 +25,15 @@ import pytest
 
 from tests.support.database import Database
 from tests.support.service import Service
-from tests.support.sizes import FULL
+from tests.support.sizes import FULL, within
 from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
 ROUNDS = 100 if FULL else 6
 QUEUE_DEPTH = 60
 LONGEST_S = 0.1 if FULL else 0.2  # of a job: long ones keep as many workers busy for less
-# Limits of the maximum and the median at full size. The promise is 1 s. The default size only shows the figures.
-CLAIMS_AGAIN_WITHIN_S, HALF_WITHIN_S = 5.0, 1.0
+# Limits of the maximum and the median. The promise is 1 s.
+CLAIMS_AGAIN_WITHIN_S, HALF_WITHIN_S = within(5), within(1)
 
 
 class Feeder:
@@ -185,6 +185,5 @@ def test_random_kills_lose_nothing_and_charge_only_the_culprit(
         f"{len(late)} of {len(gaps)} above 1 s"
     )
     assert len(gaps) == ROUNDS
-    if FULL:
-        assert max(gaps) < CLAIMS_AGAIN_WITHIN_S
-        assert statistics.median(gaps) < HALF_WITHIN_S
+    assert max(gaps) < CLAIMS_AGAIN_WITHIN_S
+    assert statistics.median(gaps) < HALF_WITHIN_S

@@ -53,7 +53,7 @@ def test_jobs_go_on_while_indexes_are_rebuilt(db: Database, service: Start) -> N
         wait_done(db, len(ids))
         longest = max(longest, time.monotonic() - began)
         assert len(ids) < 1000 * EACH, "the rebuilds are done long before this"
-    assert not FULL or longest < 1.0, "no batch of jobs waited for a rebuild"
+    assert longest < within(1), "no batch of jobs waited for a rebuild"
     assert db.effects("done") == dict.fromkeys(ids, 1)
     after = sizes(db)
     for event in one.events("rebuild.done"):

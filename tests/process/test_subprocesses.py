@@ -13,6 +13,7 @@ from tests.support.database import Database
 from tests.support.jobs import enqueue, job
 from tests.support.leaving_handlers import MODULES
 from tests.support.service import Service
+from tests.support.sizes import within
 from tests.support.waiting import wait_until
 
 Start = Callable[..., Service]
@@ -65,6 +66,17 @@ def test_a_stopped_run_ends_its_programs_and_no_others(db: Database, service: St
     cancel(db, neighbour)
     assert notes(db, neighbour) == []  # its wait has raised
     assert one.events("worker.exited") == []
+
+
+@shares_service
+def test_a_program_that_ignores_sigterm_is_killed_within_a_second(db: Database, service: Start) -> None:
+    one = service(**ONE)
+    [stopped] = enqueue(db, "l.program", {"way": "deaf"})
+    program = started(one, stopped)
+    db.execute("select supervisor.cancel_job(%s::bigint[])", [[stopped]])
+    # The second begins when the cancellation has reached the worker.
+    wait_until(lambda: not runs(program), within(0.3 + 1, busy_s=30), "the program has ended")
+    until(db, stopped, "cancelled")
 
 
 @shares_service

@@ -21,7 +21,7 @@ WAKES = 200_000 if FULL else 3_000
 
 
 # A machine that runs other tests besides may make a process wait; the stated limits hold at full size.
-ANSWERS_WITHIN_S, BACK_WITHIN_S = (1.0, 1.0) if FULL else (3.0, 10.0)
+ANSWERS_WITHIN_S, BACK_WITHIN_S = within(1, busy_s=3), within(1, busy_s=10)
 PROMPT_S = within(0.25, busy_s=2.0)  # polls are a minute apart
 
 

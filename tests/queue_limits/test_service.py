@@ -5,7 +5,7 @@
 From these rows the most jobs that ran at one time is known without asking the service.
 
 Elsewhere: the rules in the database (test_sql.py); fault, then claim: the bounds are lease + reaper
-interval for a lost node (B17), a second for everything else; a busy machine is allowed NOISE_S more.
+interval for a lost node (B17), a second for everything else; a busy machine is allowed more.
 """
 
 import contextlib
@@ -28,6 +28,7 @@ Start = Callable[..., Service]
 LEASE_S = 3.0
 REAP_S = 0.5
 NOISE_S = within(3.0, busy_s=8.0)
+A_SECOND_S = within(1.2, busy_s=9.0)  # includes the claim and the start of a job
 CHAOS_JOBS, CHAOS_KILLS = (1000, 60) if FULL else (100, 8)
 QUICK = {"lease_s": LEASE_S, "reap_every_s": REAP_S, "retry_base_s": 0.05}
 NOTIFIED = {"poll_every_s": 60.0}  # whatever happens at once can have come by notification only
@@ -149,22 +150,23 @@ def test_two_services_never_exceed_a_limit_while_workers_are_killed(db: Database
     assert len(starts(db)) > 2 * CHAOS_JOBS, "no run was cut short: nothing was shown"
 
 
-def test_a_place_that_another_node_frees_is_taken_within_a_second(db: Database, service: Start) -> None:
+def test_a_place_that_another_node_frees_is_taken_within_a_second(db: Database, service: Start, tmp_path) -> None:
     """The first worker goes on with another queue, and the waiting node gets no notification."""
     service(name="a", processes=1, concurrency=1, queues="q,other", **NOTIFIED)
     limit(db, 1)
-    [first] = enqueue(db, "t.sleep", {"seconds": 1.0}, queue="q")
+    [first] = enqueue(db, "t.wait", {"file": str(tmp_path / "end"), "then_s": 0.5}, queue="q")
     wait_until(lambda: len(starts(db)) == 1, 20, "it runs")
     service(name="b", processes=1, concurrency=1, queues="q", **NOTIFIED)
     enqueue(db, "t.sleep", {"seconds": 30.0}, queue="other", priority=-100)
     [second] = enqueue(db, "t.sleep", {"seconds": 0.0}, queue="q")
+    (tmp_path / "end").touch()
     db.wait_for("select count(*)::int from effects where note = 'done' and job_id = %s", 1, 20, [second])
     waited = db.value(
         "select extract(epoch from b.at - a.at)::float8 from effects a, effects b"
         " where a.job_id = %s and a.note = 'done' and b.job_id = %s and b.note = 'start'",
         [first, second],
     )
-    assert waited < 1.0 + NOISE_S
+    assert waited < A_SECOND_S
 
 
 def test_many_jobs_of_a_limited_queue_fill_every_worker_at_once(db: Database, service: Start) -> None:
@@ -192,7 +194,7 @@ def test_pause_and_resume_are_effective_within_a_second_everywhere(db: Database,
     assert ran < 200
     late = db.value(
         "select count(*)::int from effects where note = 'start' and at > %s + %s * interval '1 s'",
-        params=[paused, 1.0 + NOISE_S],
+        params=[paused, A_SECOND_S],
     )
     assert late == 0
     # Others run, jobs can be added, and none of the paused ones has started meanwhile.
@@ -204,7 +206,7 @@ def test_pause_and_resume_are_effective_within_a_second_everywhere(db: Database,
     resumed = db.value("select clock_timestamp() from supervisor.resume_queue('q')")
     wait_until(lambda: len({pid for _, pid in starts(db)[ran + 5 :]}) == 2, 20, "both go on")
     first = db.value("select min(at) from effects where note = 'start' and at > %s", [resumed])
-    assert (first - resumed).total_seconds() < 1.0 + NOISE_S
+    assert (first - resumed).total_seconds() < A_SECOND_S
     db.wait_for("select count(*)::int from supervisor.history where queue = 'q'", 205, 60)
 
 
@@ -220,7 +222,7 @@ def test_a_new_limit_counts_what_runs_and_a_raised_one_is_used(db: Database, ser
     asked = db.value("select clock_timestamp() from supervisor.set_queue('q', max_running => 7)")
     wait_until(lambda: len(starts(db)) >= 7, 20, "two more run")
     at = db.value("select at from effects where note = 'start' order by at offset 6 limit 1")
-    assert (at - asked).total_seconds() < 1.0 + NOISE_S
+    assert (at - asked).total_seconds() < A_SECOND_S
     db.wait_for("select count(*)::int from supervisor.history", 8, 30)
     assert most_at_once(db) == 7
 

@@ -81,7 +81,8 @@ class Suite:
         for path in self._files:
             module = _module_name(path)
             for name, node in self._modules[module].tests.items():
-                found[f"{path}::{name}"] = sorted(self._reachable([(module, node)]))
+                uses = {use for one in self._reachable(module, node) for use in self._direct[one][0]}
+                found[f"{path}::{name}"] = sorted(uses)
         return found
 
     def fingerprints(self) -> dict[str, str]:
@@ -99,17 +100,26 @@ class Suite:
                 found[f"{path}::{name}"] = hashlib.sha256("".join(map(ast.dump, nodes)).encode()).hexdigest()
         return found
 
-    def _reachable(self, pending: list[tuple[str, ast.AST]]) -> set[str]:
-        found, seen = set(), set()
+    def tests_that_use(self, module: str, name: str) -> list[str]:
+        """The ids of the test functions that use this definition of the suite, directly or not."""
+        wanted = set(self._modules[module].definitions[name])
+        return [
+            f"{path}::{test}"
+            for path in self._files
+            for test, node in self._modules[_module_name(path)].tests.items()
+            if wanted & self._reachable(_module_name(path), node)
+        ]
+
+    def _reachable(self, module: str, node: ast.AST) -> set[ast.AST]:
+        pending, seen = [(module, node)], set()
         while pending:
             module, node = pending.pop()
             if node not in seen and module not in HARNESS:
                 seen.add(node)
                 if node not in self._direct:
                     self._direct[node] = self._read(module, node)
-                found |= self._direct[node][0]
                 pending += self._direct[node][1]
-        return found
+        return seen
 
     def _read(self, module: str, node: ast.AST) -> tuple[set[str], list[tuple[str, ast.AST]]]:
         """The internal uses in *node* itself, and the definitions of the suite that it refers to."""

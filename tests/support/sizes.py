@@ -1,15 +1,17 @@
 """Which sizes tests have: those of the reported failures with TEST_FULL=1, else ones that take seconds."""
 
+import math
 import os
 from typing import Final
 
 FULL: Final = os.environ.get("TEST_FULL", "") not in ("", "0")
+_IS_TIMED: Final = FULL or os.environ.get("TEST_TIMED", "") not in ("", "0")
 
 
-def within(stated_s: float, *, busy_s: float) -> float:
-    """How long something may take: as stated at full size, which is run on a quiet machine; else *busy_s*.
+def within(stated_s: float, *, busy_s: float = math.inf) -> float:
+    """How long something may take: *stated_s* in `make time-limits` and at full size, which need a quiet machine.
 
-    Short forms run beside other tests on few processors. Their limit is still below what the fault they look for
-    would take (a poll, a time limit, a hang); how fast we are is measured, not asserted, there.
+    Other runs share few processors, and allow *busy_s*. Choose it below what the fault that the test looks for would
+    take, such as a poll or a timeout.
     """
-    return stated_s if FULL else busy_s
+    return stated_s if _IS_TIMED else busy_s
