@@ -58,6 +58,8 @@ def of_other_applications(app: Any, *, is_guessed: bool) -> Iterator[tuple[str, 
             remedy = "Choose the application with `SUPERVISOR_CELERY`, and run a supervisor for each one that you need."
             if not is_guessed:
                 remedy = "If you need that too, run another supervisor whose `SUPERVISOR_CELERY` names its application."
+            if schedules and other.main == app.main:
+                remedy += " Give it a name of its own, because only one beat runs for each name."
             yield _GUESS if is_guessed else NOTE, f"the application {other.main!r}: {cause} {remedy}"
 
 

@@ -5,6 +5,7 @@ from typing import Any, Final
 
 from supervisor.celery import database, internals, interrupting, lifecycle, receiver_errors
 from supervisor.celery.check import remarks, repeated_signals
+from supervisor.celery.choosing import chosen_application
 from supervisor.celery.message import TaskMessage
 from supervisor.celery.running import TaskRun, announce, hard_limit
 from supervisor.celery.sending import rate_options
@@ -31,7 +32,7 @@ def declare(path: str) -> None:
     global _app
     if _app is None:
         with receiver_errors.collecting():
-            _app = app = internals.load(path)
+            _app = app = internals.load(path, chosen_application)
         database.close_own_connections()
         finders.add(lambda _: _declare_tasks())
         advisers.append(

@@ -74,19 +74,19 @@ def number_process(index: int) -> None:
     current_process().index = index
 
 
-def moved_application() -> Any:
-    """An application that sends its tasks to this package: the current one if it does. None if there is none."""
-    current = _state.get_current_app()
-    for app in sorted(applications(), key=lambda one: (one is not current, str(one.main))):
-        way = str(app.conf.broker_transport or app.conf.broker_url).removeprefix("pg_")
-        if way.startswith(("supervisor.celery", "supervisor://")):
-            return app
-    return None
+def current_application() -> Any:
+    """The application that `celery.current_app` stands for."""
+    return _state.get_current_app()
 
 
-def load(path: str) -> Any:
-    """The application that `celery -A` would find at *path*, or else `moved_application`, ready to run its tasks."""
-    app = find_app(path) if path else moved_application() or _state.get_current_app()
+def settings_source(app: Any) -> Any:
+    """What *app* has passed to `config_from_object`, or None. This does not load its settings."""
+    return app._config_source
+
+
+def load(path: str, guess: Callable[[], Any]) -> Any:
+    """The application that `celery -A` would find at *path*, or else that of *guess*, ready to run its tasks."""
+    app = find_app(path) if path else guess() or current_application()
     app.loader.init_worker()
     trace.setup_worker_optimizations(app, hostname())  # without it, a task with its own __call__ loses its request
     return app

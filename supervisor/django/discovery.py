@@ -123,20 +123,18 @@ def declare_tasks() -> None:
 
 
 def declare_celery_tasks() -> None:
-    """Make handlers of Celery's tasks, if the current application or Django's settings send them here.
-
-    Any other application that sends its tasks here may only be a client of another service.
-    """
-    celery: Any = sys.modules.get("celery")
-    has_celery = getattr(celery, "VERSION", ()) >= (5,)  # an older one cannot have moved
-    app = import_module("supervisor.celery.internals").moved_application() if has_celery else None
-    if app is None:
-        if _has_moved_celery():
+    """Make handlers of Celery's tasks, if the project's application sends them here. Report it if that is unclear."""
+    if getattr(sys.modules.get("celery"), "VERSION", ()) >= (5,):  # an older one cannot have moved
+        choosing = import_module("supervisor.celery.choosing")
+        if choosing.chosen_application() is not None:
+            import_handlers(["celery:"])
+        elif (app := choosing.doubtful_application()) is not None:
+            if not import_module("supervisor.celery.handlers").has_application():
+                _report_guess(_HIDDEN_APPLICATION.format(app.main))
+        elif _has_moved_celery() and not choosing.has_sender():
             _report_guess(_NO_APPLICATION)
-    elif app == celery.current_app or _has_moved_celery():
-        import_handlers(["celery:"])
-    elif app.set_as_current and not import_module("supervisor.celery.handlers").has_application():
-        _report_guess(_HIDDEN_APPLICATION.format(app.main))
+    elif _has_moved_celery():
+        _report_guess(_NO_APPLICATION)
 
 
 def _report_guess(reason: str) -> None:

@@ -20,6 +20,7 @@ _OF_REPLAYS: Final = ("step", "order", "error", "unknown", "skipped")
 _SET_DRAIN_TIMEOUT: Final = (
     "set it above the duration of your longest task, and your platform's grace period above that"
 )
+_KEEP_CLIENT: Final = "follow the advice above, unless the application only sends tasks to another service"
 _WRONG_VALUE: Final = "make the parameter's type accept the stored values until these jobs are done"
 
 
@@ -153,8 +154,15 @@ class Group:
         return self.rule == "differs" and self.detail.startswith("shutdown:")
 
     @property
+    def is_unmoved_application(self) -> bool:
+        """Whether it is the warning about a second Celery application, which is not a setting."""
+        return self.rule == "ignored" and self.detail.startswith("the application ")
+
+    @property
     def what(self) -> str:
         """The finding as a sentence."""
+        if self.is_unmoved_application:
+            return f"Celery would keep using another broker for {self.detail}"
         whose = f" of {self.kind!r}" if self.kind else ""
         said = f"{self.count:,} {self.of if self.count > 1 else self.of[:-1]}{whose} {RULES[self.rule].outcome}"
         return f"{said}: {self.detail}" if self.detail else said
@@ -166,6 +174,8 @@ class Group:
             return _WRONG_VALUE
         if self.rule in ("step", "order") and _ABOUT_AGENT.search(self.detail):
             return _KEEP_AGENT
+        if self.is_unmoved_application:
+            return _KEEP_CLIENT
         return _SET_DRAIN_TIMEOUT if self.is_drain_timeout else RULES[self.rule].remedy
 
     def document(self) -> dict[str, Any]:

@@ -18,6 +18,16 @@ app.config_from_object("django.conf:settings", namespace="CELERY")
 app.autodiscover_tasks()
 """
 NOT_MOVED = "CELERY_BROKER_TRANSPORT, CELERY_BROKER_URL = None, 'memory://'\n"
+CLIENT = "import celery\nclient = celery.Celery('billing', {})\n"
+READS = "client.config_from_object({!r}, namespace='CELERY')\n"
+UNMOVED_APPLICATION = "app = celery.Celery('proj', broker='memory://')"
+NAMESAKES = """
+import celery, supervisor
+@celery.shared_task(name="mail")
+def old(): pass
+@supervisor.handler("mail")
+def new(): pass
+"""
 SCHEDULES = """
 from celery import schedules
 class Own(schedules.BaseSchedule): pass
@@ -88,15 +98,37 @@ def test_a_later_application_does_not_hide_the_one_that_has_moved(manage):
 
 def test_an_application_that_only_sends_tasks_is_not_run(manage):
     """The project's own task, which is still on its broker, has the name of a handler."""
-    tasks = """if True:
-        import celery, supervisor
-        client = celery.Celery("client", broker="supervisor://", set_as_current=False)
-        @celery.shared_task(name="mail")
-        def old(): pass
-        @supervisor.handler("mail")
-        def new(): pass
-    """
+    tasks = CLIENT.format("broker='supervisor://', set_as_current=False") + NAMESAKES
     assert checked(manage, {"tasks/__init__": tasks}, NOT_MOVED) == (0, [])
+
+
+@pytest.mark.parametrize(
+    ("source", "settings"),
+    [
+        (CLIENT.format("broker='supervisor://'") + APPLICATION, NOT_MOVED),
+        (CLIENT.format("") + READS.format("missing") + UNMOVED_APPLICATION, NOT_MOVED),
+        (CLIENT.format("set_as_current=False") + READS.format("django.conf:settings") + UNMOVED_APPLICATION, ""),
+    ],
+    ids=["created first", "workers lack its settings", "reads Django's settings"],
+)
+def test_a_client_is_neither_run_nor_reported(manage, source, settings):
+    assert checked(manage, {"celery": source, "tasks/__init__": NAMESAKES}, settings) == (0, [])
+
+
+def test_the_application_that_reads_the_settings_is_chosen_among_clients(db, manage):
+    own = APPLICATION + "@app.task(name='mail', shared=False)\ndef mail(): pass"
+    clients = CLIENT.format("broker='supervisor://'") + "last = celery.Celery('old', broker='memory://')"
+    db.execute("select supervisor.enqueue('mail')")
+    done = manage({"celery": own, "tasks/__init__": clients}, "supervisor", "check", "--json")
+    [found] = [one for one in json.loads(done.stdout)["findings"] if one["level"] != "note"]
+    assert found["what"].startswith("Celery would keep using another broker for the application 'old'")
+    assert (found["check"], "only sends tasks" in found["remedy"]) == ("ignored", True)
+
+
+def test_a_second_application_with_schedules_is_told_to_take_another_name(manage):
+    second = "import celery\napp = celery.Celery('proj', broker='supervisor://', set_as_current=False)\n"
+    code, [found] = checked(manage, {"tasks/a": second + "app.conf.beat_schedule = {'daily': {}}"})
+    assert (code, "a name of its own" in found) == (4, True)
 
 
 def test_a_hidden_application_that_the_settings_do_not_move_fails_until_it_is_named(manage):
