@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import json
 import threading
 import time
 import uuid
+from collections.abc import Iterable
 from typing import Final
 
 from supervisor.celery import store
@@ -18,6 +20,7 @@ class BeatLease:
 
     def __init__(self, name: str) -> None:
         self._key, self._holder = f"beat of {name}", uuid.uuid4().hex
+        self._entries_key = f"beat entries of {name}"
         self._until = 0.0
         self._lock = threading.Lock()
 
@@ -47,6 +50,16 @@ class BeatLease:
     def is_with_peer(self) -> bool:
         """Whether another supervisor has it."""
         return any(holder != self._holder for _, holder in store.read([self._key]))
+
+    def publish_entries(self, names: Iterable[str]) -> None:
+        """Tell the other supervisors which entries of `beat_schedule` this holder has."""
+        store.publish(self._entries_key, json.dumps({self._holder: sorted(names)}))
+
+    def entries_of_holder(self) -> list[str] | None:
+        """What the present holder has published. None if it has not, as with release 0.6."""
+        found = dict(store.read([self._key, self._entries_key]))
+        published: dict[str, list[str]] = json.loads(found.get(self._entries_key, "{}"))
+        return published.get(found.get(self._key, ""))
 
     def _hold(self) -> bool:
         asked = time.monotonic()

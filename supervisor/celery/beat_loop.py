@@ -7,6 +7,9 @@ One thread runs the scheduler, which may block: RedBeat waits for its lock in `b
 lease meanwhile. It gives up after a minute, so that another supervisor can try.
 
 Always true: only the holder of the lease ticks. A new holder reads the schedule anew.
+
+The lease belongs to the application's name. Two applications of one name look like two versions of one application
+during a deploy, which must not both tick. So a supervisor on standby only reports the entries that the holder lacks.
 """
 
 from __future__ import annotations
@@ -32,6 +35,7 @@ _PATIENCE_S: Final = 60.0
 _STEADY_S: Final = 2 * LEASE_S
 """After a failure, beat counts as failing for so long. Supervisors that fail in turns then never look healthy."""
 _STOP_S: Final = 1.0
+_RENAME: Final = "unless a deploy is in progress, give each Celery application its own name"
 
 log = get_logger("celery")
 
@@ -53,6 +57,7 @@ class BeatLoop:
         self._failure = ("", -_STEADY_S)
         self._patience_s = _PATIENCE_S
         self._peer_leads = False
+        self._peer_lacks_schedule = False
 
     def run(self) -> None:
         """Run the scheduler in another thread, and renew the lease in this one. Returns soon after the stop begins."""
@@ -70,13 +75,15 @@ class BeatLoop:
             self._resign()
 
     def problem(self) -> str:
-        """Why this beat does not work. Empty if it does, or if another supervisor leads."""
+        """Why this beat does not work. Empty if it does, or if another supervisor runs it."""
         what, blocked_s = self._blocked()
         if blocked_s > _BLOCKED_S:
             return "" if self._peer_leads else f"it is blocked in {what}"
         failure, at = self._failure
         if time.monotonic() - at < _STEADY_S:
             return f"its scheduler fails with {failure}"
+        if self._peer_lacks_schedule:
+            return f"another schedule runs under its application's name ({_RENAME})"
         sends = self._sends
         names = [] if sends is None else sends.failing_entries()
         return f"the task of the entry {names[0][:100]!r} cannot be sent" if names else ""
@@ -99,13 +106,27 @@ class BeatLoop:
             pause_s = RENEW_S
             try:
                 if self._lease.take():
+                    self._peer_lacks_schedule = False
                     self._lead()
+                else:
+                    self._compare_with_peer()
             except (_Deposed, DatabaseUnavailable):
                 pass
             except BaseException as error:  # a receiver may call sys.exit
                 self._failed(error)
                 pause_s *= 2  # so that another supervisor gets the lease
             self._stopping.wait(pause_s)
+
+    def _entries(self) -> set[str]:
+        return {str(name) for name in list(self._app.conf.beat_schedule or ())}
+
+    def _compare_with_peer(self) -> None:
+        own, of_peer = self._entries(), self._lease.entries_of_holder()
+        missing = set() if of_peer is None else own.difference(of_peer)
+        # A deploy that adds an entry must not fire an alert.
+        self._peer_lacks_schedule = bool(of_peer and missing) and missing == own
+        if missing:
+            self._repeats.tell(log.warning, "celery.beat_lacks_entries", entries=sorted(missing)[:10], remedy=_RENAME)
 
     def _lead(self) -> None:
         try:
@@ -127,6 +148,7 @@ class BeatLoop:
         self._call = ("a receiver of beat_init", time.monotonic())
         receiver_errors.send(signals.beat_init, sender=service)
         self._check()
+        self._lease.publish_entries(self._entries())
         log.info("celery.beat_started", scheduler=str(self._scheduler_class))
 
     def _tick_until_deposed(self) -> None:

@@ -36,6 +36,11 @@ def put(key: str, value: str | bytes, keep_s: float | None, *, final: bool = Fal
     ask("celery_put", key=key, value=stored(value), final=final, keep_s=keep_s)
 
 
+def publish(key: str, value: str) -> None:
+    """Store *value* unencrypted, so that supervisors with other payload keys can read it."""
+    ask("celery_put", key=key, value=json.dumps(value), final=False, keep_s=None)
+
+
 def hold(key: str, holder: str, for_s: float) -> bool:
     """Take or keep *key* for *holder*. False if another one has it."""
     return bool(ask("celery_put", key=key, value=json.dumps(holder), final=True, keep_s=for_s)[0][0])

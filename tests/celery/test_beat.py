@@ -1,5 +1,6 @@
 """Beat calls schedulers as Celery does, and says when it does not work."""
 
+import json
 from datetime import UTC, datetime, timedelta
 from functools import partial
 from zoneinfo import ZoneInfo
@@ -101,6 +102,24 @@ def test_a_failing_beat_is_reported_and_another_supervisor_takes_over(db, servic
     assert noted(db, "closed") > 0
     service(**plant("gated", settings=settings, PLANT_DIR=str(tmp_path / "other")))
     fires(db)
+
+
+def test_entries_that_the_leader_of_the_same_name_lacks_are_reported(db, service):
+    other = {"other": {"task": "record", "schedule": 0.3, "args": ["tock"]}}
+    leader = service(**plant("", settings=OFTEN))
+    leader.wait_event("celery.beat_started", PATIENCE_S)
+    assert leader.stop() == 0
+    [holder] = json.loads(store.read(["beat entries of shop"])[0][1])
+    assert store.hold("beat of shop", holder, 3600)  # so that a slow machine cannot change the leader
+
+    for schedule in (OFTEN["beat_schedule"] | other, other):  # a new version, and another application
+        standby = service(lease_s=6, **plant("", settings={"beat_schedule": schedule}))
+        assert standby.wait_event("celery.beat_lacks_entries", PATIENCE_S)["entries"] == ["other"]
+    wait_until(lambda: sorted("its own name" in str(one) for one in problems(db)) == [False, True], PATIENCE_S)
+    assert noted(db, "tock") == 0
+
+    db.execute("update supervisor.celery_state set value = '\"publishes nothing\"' where key = 'beat of shop'")
+    wait_until(lambda: problems(db) == [None, None], PATIENCE_S)
 
 
 def test_a_companion_that_keeps_exiting_is_reported_and_tasks_run(db, service):

@@ -90,7 +90,7 @@ async def _of_celery_beat(context: Context) -> list[Verdict]:
             found.append(
                 (problem if seconds > _BEAT_FAILING_S else warning)(
                     f"Celery's beat in supervisor {one.name} on {one.host} has not worked for {length(seconds)}: {why}",
-                    "see celery.beat_failed, celery.beat_blocked or companion.exited in the log of that supervisor",
+                    "see the events celery.beat_* and companion.exited in the log of that supervisor",
                 )
             )
     return found
