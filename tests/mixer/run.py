@@ -44,6 +44,7 @@ class Report:
     checked: Counter[str]
     ends: Counter[str]
     log: str
+    turns_left: int = 0
 
     def text(self) -> str:
         lines = [
@@ -51,6 +52,8 @@ class Report:
             for name, counter in (("used", self.used), ("checked", self.checked), ("ends", self.ends))
         ]
         verdict = f"{len(self.faults)} FAULTS" if self.faults else "clean"
+        if self.turns_left:
+            verdict += f", but cut short by {self.turns_left} enqueues, because the backlog had stopped falling"
         return "\n".join([*lines, *self.faults[:30], f"mixer: seed {self.seed}: {verdict}"])
 
 
@@ -111,7 +114,7 @@ def run(db: Database, *, seed: int, seconds: float, per_s: float) -> Report:
         fleet = Fleet(db, key, stack)
         fleet.services[0].wait_ready(_PATIENCE_S)
         db.wait_for("select exists (select from supervisor.handler)", True, _PATIENCE_S)
-        began = time.monotonic()
+        began, turn = time.monotonic(), 0
         for turn in range(1, turns + 1):
             time.sleep(max(0.0, began + turn / per_s - time.monotonic()))
             producer.add()
@@ -133,7 +136,7 @@ def run(db: Database, *, seed: int, seconds: float, per_s: float) -> Report:
     faults += fleet.faults
     log = "\n".join(service.tail(1_000_000) for service in fleet.services) if faults else ""
     ends = Counter(end.reason or end.status for end in happened.ends)
-    return Report(seed, faults, producer.used + operator.used + upsets, checked, ends, log)
+    return Report(seed, faults, producer.used + operator.used + upsets, checked, ends, log, turns - turn)
 
 
 def _calm(db: Database, operator: Operator, fleet: Fleet, most: int) -> bool:
