@@ -247,3 +247,20 @@ def test_short_suspects_do_not_wait_for_the_end_of_a_long_one(db, service, tmp_p
     (tmp_path / "end").touch()
     wait_status(db, long, "done")
     assert job(db, long[0])["crashes"] == 0
+
+
+@pytest.mark.parametrize("quarantined", ["a.fragile", "a.healthy"])
+def test_suspects_share_no_worker_if_only_one_of_them_is_quarantined(db, service, tmp_path, quarantined):
+    db.execute("insert into supervisor.quarantine values (%s, 'crash', 600, now() + '600 s')", [quarantined])
+    make_suspects(db, long := enqueue(db, "a.healthy", {"file": str(tmp_path / "end")}))
+    start(service, extra_workers=1)
+    wait_started(db, long)
+
+    make_suspects(db, guilty := enqueue(db, "a.fragile", {"how": "crash"}, delay=3600))
+    db.wait_for("select claims > 1 from supervisor.jobs where id = %s", True, DEADLINE_S, guilty)
+    assert pids(db, guilty) == []
+    (tmp_path / "end").touch()
+
+    wait_status(db, guilty, "dead")
+    wait_status(db, long, "done")
+    assert len(pids(db, long)) == 1

@@ -180,11 +180,15 @@ class ExtraWorkers:
         )
 
     def _place_suspect(self, request: Request) -> bool:
-        """A suspect of a quarantined kind may well kill its worker, so it joins another kind only as a last resort."""
-        is_kept_apart = request.asked.needs.kind in self._kept_apart and (
-            self._suspects.place(request, joins_any=False) or self._hosts.place(request)
+        """A suspect of a quarantined kind may well kill its worker, so it never shares one with a healthy kind."""
+        kind, quarantined = request.asked.needs.kind, self._kept_apart
+        if kind not in quarantined:
+            return self._suspects.place(request, joins=lambda other: other not in quarantined)
+        return (
+            self._suspects.place(request, joins=lambda other: other == kind)
+            or self._hosts.place(request)
+            or self._suspects.place(request, joins=lambda other: other in quarantined)
         )
-        return is_kept_apart or self._suspects.place(request, joins_any=True)
 
     def _quarantined_with_turns(self) -> tuple[str, ...]:
         """The quarantined kinds, except those that cannot expect an extra worker."""

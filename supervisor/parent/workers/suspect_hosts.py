@@ -10,6 +10,7 @@ Elsewhere: when suspects are claimed (crash_suspects.py).
 """
 
 import time
+from collections.abc import Callable
 from typing import Final
 
 from supervisor.parent.workers.extra_processes import SMALL_BOARD, Extra, ExtraProcesses, Request
@@ -41,8 +42,8 @@ class SuspectHosts:
         """Whether all suspects have run for so long that the next one should not wait for them."""
         return self._shareable() is not None
 
-    def place(self, request: Request, *, joins_any: bool) -> bool:
-        """Give a suspect to a worker, or return False. Unless it *joins_any*, it joins only its own kind."""
+    def place(self, request: Request, *, joins: Callable[[str], bool]) -> bool:
+        """Give a suspect to a worker, or return False. *joins* says with which kinds it may share one."""
         others = self._processes.of(Role.SUSPECT)
         if not others and time.monotonic() - self._gone_at > _FORGET_S:
             self._alone_s = _ALONE_S
@@ -50,7 +51,7 @@ class SuspectHosts:
         if extra is None and self._room.shortage(is_first=not others) is None:
             extra = self._processes.start(Role.SUSPECT, request.asked.needs.kind)
         if extra is None:
-            extra = self._shareable(None if joins_any else request.asked.needs.kind)
+            extra = self._shareable(joins)
         if extra is not None:
             self._processes.give(extra, request)
         return extra is not None
@@ -58,7 +59,7 @@ class SuspectHosts:
     def _idle(self) -> Extra | None:
         return next((extra for extra in self._processes.of(Role.SUSPECT) if extra.is_open and not extra.calls), None)
 
-    def _shareable(self, kind: str | None = None) -> Extra | None:
+    def _shareable(self, joins: Callable[[str], bool] = lambda _: True) -> Extra | None:
         latest: dict[Extra, float] = {}
         for extra in self._processes.of(Role.SUSPECT):
             if extra.worker is None or extra.is_leaving or extra.unanswered:
@@ -69,7 +70,7 @@ class SuspectHosts:
             if time.monotonic() - max(entry.started_ns for entry in started) / 1e9 < self._alone_s:
                 return None
             is_full = len(started) >= SMALL_BOARD or (self._max_jobs is not None and extra.jobs >= self._max_jobs)
-            is_taken = any(one.call.main_thread or kind not in (None, one.needs.kind) for one in extra.calls.values())
+            is_taken = any(one.call.main_thread or not joins(one.needs.kind) for one in extra.calls.values())
             if not (is_full or is_taken) and extra.worker.blocked_since is None:
                 latest[extra] = min(entry.started_ns for entry in started)
         return max(latest, key=latest.__getitem__, default=None)
