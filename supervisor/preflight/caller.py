@@ -113,7 +113,10 @@ def check(
         if not import_network:
             if isinstance(error, HandlersFailed):
                 raise
-            raise CheckFailed("the import has ended its process, or this system cannot block the network") from None
+            raise CheckFailed(
+                "the import has ended its process, or this system cannot block the network. Run the check on Linux, "
+                "for example in the image that you deploy"
+            ) from None
     return attempt(network=True)
 
 

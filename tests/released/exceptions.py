@@ -19,7 +19,6 @@ CORRECTED = {
 
 ADDED = {
     "6 upgrade/test_stored.py::test_a_custom_role_gets_the_functions_that_its_clients_call": "previews call one more",
-    "5 e2e/test_check.py::test_a_machine_that_cannot_refuse_calls_is_told": "only replays need to block the network",
     "56 doctor/test_command.py::test_the_page_names_every_check": "there are more checks",
     "5 db/test_roles.py::test_the_page_gives_a_role_to_every_command": "there are more commands",
     "5 e2e/test_cli.py::test_version_completion_and_typing_errors": "there is a further command, `jobs compensate`",
