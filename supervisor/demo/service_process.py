@@ -38,6 +38,8 @@ class LabService:
         self._ready = threading.Event()
         self.stalled = False
         """Whether a lease was not renewed in time, so that the service rightly gave up running jobs."""
+        self.renewed_late = False
+        """Whether a renewal has failed or come late. That explains a timeout, but no wrong count."""
         kept = {key: value for key, value in os.environ.items() if not key.startswith("SUPERVISOR_")}
         given = {f"SUPERVISOR_{key.upper()}": str(value) for key, value in settings.items()}
         given["SUPERVISOR_RUN_DIR"] = self._run_dir.name
@@ -132,4 +134,6 @@ class LabService:
             elif event.get("event") == "supervisor.ready":
                 self._ready.set()
             elif event.get("event") in _LATE_RENEWAL:
-                self.stalled = True
+                self.stalled = self.renewed_late = True
+            elif event.get("event") == "lease.renewal_failed":
+                self.renewed_late = True

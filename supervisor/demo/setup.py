@@ -41,6 +41,8 @@ SETTINGS: Final[dict[str, object]] = {
     "name": "demo",
 }
 DEADLINE_S: Final = 30.0
+START_DEADLINE_S: Final = 180.0
+"""The start is mostly imports, which take many times as long in a sandbox such as gVisor or on a busy machine."""
 _LOOK_EVERY_S: Final = 0.01
 _WARM_UP: Final = 200
 
@@ -64,21 +66,37 @@ class Setup:
         with self.db.connection.transaction():
             return [job.id for job in enqueue_many(self.db.connection, new_jobs(kinds), schema=SCHEMA)]
 
-    def ended(self, ids: Sequence[int], what: str) -> None:
-        """Wait until none of the jobs is queued or running."""
-        self.until(lambda: not self.db.living(ids), what)
+    def ended(self, ids: Sequence[int], what: str, *, show_progress: bool = False) -> None:
+        """Wait until none of the jobs is queued or running.
 
-    def until(self, condition: Callable[[], T | None], what: str, *, alive: bool = True) -> T:
+        Each job that ends renews the deadline, unless the lease is too short for this machine: another run does better.
+        """
+        left = len(ids)
+
+        def has_progressed() -> bool:
+            nonlocal left
+            before, left = left, self.db.living(ids)
+            if show_progress:
+                self.screen.note(f"{len(ids) - left} of {len(ids)}", len(ids) - left, len(ids))
+            return not left or (left < before and not self.service.renewed_late)
+
+        while self.until(has_progressed, what) and left:
+            time.sleep(_LOOK_EVERY_S)
+
+    def until(
+        self, condition: Callable[[], T | None], what: str, *, alive: bool = True, within_s: float = DEADLINE_S
+    ) -> T:
         """Wait until *condition* returns a true value, and return it.
 
         Args:
             what: What is waited for, for the text of the error.
             alive: Fail if the service ends meanwhile.
+            within_s: How long to wait.
 
         Raises:
-            DemoFailed: The service has ended, or DEADLINE_S has passed.
+            DemoFailed: The service has ended, or *within_s* has passed.
         """
-        deadline = time.monotonic() + DEADLINE_S
+        deadline = time.monotonic() + within_s
         while True:
             found = condition()
             if found:
@@ -86,7 +104,8 @@ class Setup:
             if alive and (code := self.service.exit_code) is not None:
                 raise DemoFailed(f"the supervisor exited with code {code} before {what}: {self.service.last_words()}")
             if time.monotonic() > deadline:
-                raise DemoFailed(f"timed out after {DEADLINE_S:g} s waiting until {what}: {self.service.last_words()}")
+                self.service.stalled |= self.service.renewed_late
+                raise DemoFailed(f"timed out after {within_s:g} s waiting until {what}: {self.service.last_words()}")
             self.screen.draw()
             time.sleep(_LOOK_EVERY_S)
 

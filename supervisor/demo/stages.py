@@ -15,7 +15,7 @@ Elsewhere: stage 4 (crashes.py); sizes and waiting (setup.py); the handlers (han
 import time
 
 from supervisor.demo.crashes import Deaths
-from supervisor.demo.setup import BATCH, CALLS, JOBS, KINDS, RETRY_BASE_S, SLOW_S, WORKERS, Setup
+from supervisor.demo.setup import BATCH, CALLS, JOBS, KINDS, RETRY_BASE_S, SLOW_S, START_DEADLINE_S, WORKERS, Setup
 
 
 class Stages:
@@ -32,7 +32,7 @@ class Stages:
 
     def start(self) -> None:
         """Wait until all workers are ready."""
-        self._setup.until(lambda: self._service.ready, "the supervisor is ready")
+        self._setup.until(lambda: self._service.ready, "the supervisor is ready", within_s=START_DEADLINE_S)
 
     def enqueue(self) -> None:
         """Stage 1: add the jobs."""
@@ -49,13 +49,7 @@ class Stages:
     def clear(self) -> None:
         """Stage 2: wait until every job has ended."""
         began = time.monotonic()
-
-        def cleared() -> bool:
-            left = self._db.living(self._all)
-            self._screen.note(f"{JOBS - left} of {JOBS}", JOBS - left, JOBS)
-            return left == 0
-
-        self._setup.until(cleared, f"{JOBS} jobs have finished")
+        self._setup.ended(self._all, f"{JOBS} jobs have finished", show_progress=True)
         took = time.monotonic() - began
         statuses, calls = self._db.statuses(), self._db.calls(self._all)
         report = self._report

@@ -6,13 +6,17 @@ import signal
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
+from itertools import count
 from pathlib import Path
 from typing import Final
+from unittest.mock import Mock
 
 import psycopg
 import pytest
 
+from supervisor.demo import setup
 from supervisor.demo.figures import DemoReport
+from supervisor.demo.service_process import DemoFailed
 from supervisor.runtime import exit_codes
 from tests.support import proc, warm, without_linux
 from tests.support.database import Database
@@ -174,6 +178,23 @@ def test_two_demos_do_not_meet(db: Database, demo: Start) -> None:
         _, err = process.communicate(timeout=DEADLINE_S)
     assert process.returncode == exit_codes.FAILED
     assert "another `supervisor demo`" in err
+
+
+def test_slow_jobs_are_a_hang_only_if_none_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(setup, "time", Mock(monotonic=count(step=20).__next__))
+    db, service = Mock(), Mock(exit_code=None, stalled=False, renewed_late=False)
+    waiting = setup.Setup(db, service, Mock(), DemoReport())
+    db.living.side_effect = [3, 2, 2, 1, 1, 0]
+    waiting.ended([1, 2, 3], "they end")
+    db.living.side_effect = [2, 2, 2]
+    with pytest.raises(DemoFailed, match="timed out after 30 s waiting until they end"):
+        waiting.ended([1, 2, 3], "they end")
+    assert not service.stalled
+
+    db.living.side_effect, service.renewed_late = [2, 1], True
+    with pytest.raises(DemoFailed):
+        waiting.ended([1, 2, 3], "they end")
+    assert service.stalled  # so the demo runs again, with a longer lease
 
 
 def test_one_wrong_figure_is_a_wrong_report() -> None:
